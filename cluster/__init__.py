@@ -1,7 +1,8 @@
 """A Redis-Cluster-compatible store in Python.
 
-This package exports the cluster clients. `pyredis_cluster.recipes` has caches and rate limiters, and
-`pyredis_cluster.testing` starts clusters for tests. All other modules are internal.
+This package exports the cluster clients. `pyredis_cluster.recipes` has caches and rate limiters,
+`pyredis_cluster.testing` starts clusters for tests, and `pyredis_cluster.modules` extends the server. All other
+modules are internal.
 
 ```python
 from pyredis_cluster import ClusterClient

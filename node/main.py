@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import sys
 
@@ -39,6 +40,8 @@ def _configure_process(server: Server, supervision: Supervision) -> None:
     server.allocated.enable(lambda: server.scripting.evals.memory_bytes + server.scripting.calls.memory_bytes)
     server.eviction.review()
     server.garbage_collector.disable()
+    _collect_garbage_of_modules(server)
+    server.modules.on_change.append(lambda: _collect_garbage_of_modules(server))
     server.heap.enable()
     server.title.enable()
     server.info.contribute("server", supervision.info)
@@ -52,6 +55,11 @@ def _configure_process(server: Server, supervision: Supervision) -> None:
         disable_huge_pages()
     set_cpu_affinity(config.server_cpulist)
     show_banner(config)
+
+
+def _collect_garbage_of_modules(server: Server) -> None:
+    """Collect garbage while a user's module is loaded. Unlike the node's own code, it may create reference cycles."""
+    (gc.enable if server.config.modules else gc.disable)()
 
 
 async def _serve(server: Server, supervision: Supervision) -> int:

@@ -40,6 +40,8 @@ from .memory.eviction import Eviction
 from .memory.heap import Heap
 from .memory.reclaiming import Reclaimer, seconds_to_tick
 from .migration.migrations import Migrations
+from .modules.listeners import KeyspaceListeners
+from .modules.loader import Modules
 from .native.binding import bind, describe_extension
 from .networking.client import CLIENT_BLOCKED, CLIENT_FORWARDING, CLIENT_MONITOR, CLIENT_PUBSUB, CLIENT_REPLICA, Client
 from .networking.connection import Connection, Service, close_unanswered
@@ -133,7 +135,11 @@ class Server:
         config.on_change("proto-max-bulk-len", self._limit_requests)
 
         # Command execution
-        self.dispatcher = Dispatcher(self, _command_table(config))
+        table = discover()
+        self.modules = Modules(config, table)
+        self.modules.load_configured()
+        _rename_commands(config, table)
+        self.dispatcher = Dispatcher(self, table)
         self.blocking = Blocking(self.dispatcher, self.reactor, self.expiry_rule)
         self.blocking.on_deadline = self._move_timer
         self.faults = Faults(self.dispatcher, self.blocking, self.connector)
@@ -171,6 +177,7 @@ class Server:
 
         self._connect_info()
         self._connect_hooks()
+        self._connect_modules()
         if config.cluster_enabled:
             self._enable_cluster()
         elif config.gateway_nodes:
@@ -187,6 +194,7 @@ class Server:
         contribute("stats", defragmenter.stats_fields)
         contribute("stats", self.eviction.stats_fields)
         contribute("stats", lambda: {"evicted_clients": self.client_eviction.evicted})
+        contribute("modules", self.modules.info_fields)
         contribute("cluster", self.observation.cluster_fields)
 
     def _connect_hooks(self) -> None:
@@ -231,6 +239,16 @@ class Server:
             self.migrate_links.close,
         ]
         """Called in order after the last command."""
+
+    def _connect_modules(self) -> None:
+        listeners = KeyspaceListeners(self)
+        listeners.review()
+        self.modules.on_change += [
+            self.users.review_commands,
+            self.keyspace_events.configure,
+            self.observation.reset_latencies,
+            listeners.review,
+        ]
 
     def _enable_cluster(self) -> None:
         self._cluster = Cluster(self)
@@ -438,9 +456,8 @@ class Server:
         return self.replication.is_replica
 
 
-def _command_table(config: Config) -> CommandTable:
-    """Return the commands with rename-command applied. Raise `ConfigFileError` if a rename is invalid."""
-    table = discover()
+def _rename_commands(config: Config, table: CommandTable) -> None:
+    """Apply rename-command. Raise `ConfigFileError` if a rename is invalid."""
     for name, new_name in config.renames:
         try:
             table.rename(name.encode("utf-8", "surrogateescape"), new_name.encode("utf-8", "surrogateescape"))
@@ -448,4 +465,3 @@ def _command_table(config: Config) -> CommandTable:
             raise ConfigFileError("No such command in rename-command") from None
         except ValueError:
             raise ConfigFileError("Target command name already exists") from None
-    return table

@@ -134,7 +134,10 @@ def _import_node() -> str:
 
         from ..node import main  # noqa: F401
         from ..node.dispatch.command import prebuild_table
+        from ..node.modules.importing import BUILT_IN, import_module
 
+        for source in BUILT_IN:
+            import_module(source)
         prebuild_table()
     except Exception:
         return traceback.format_exc()

@@ -234,8 +234,8 @@ class ClusterRouter:
             if moves_keys:
                 return None
             is_script = bool(client.flags & CLIENT_SCRIPT)
-            if is_script and (importing or client.origin.backend is not None):
-                keys = self._undeclared(keys)
+            if is_script and (importing or client.called_from is not None or client.origin.backend is not None):
+                keys = self._undeclared(client, keys)
             missing = _count_missing(keys)
             if migrating and missing:
                 return TRYAGAIN if missing < len(keys) else self.ask(client, slot, slot_map.migrating[slot])
@@ -259,12 +259,16 @@ class ClusterRouter:
             return self.moved(client, slot, owner)
         return TRYAGAIN if missing < len(keys) else self.ask(client, slot, self._core.roles.current_primary(target))
 
-    def _undeclared(self, keys: list[DatabaseKey]) -> list[DatabaseKey]:
-        """Drop the running script's declared keys, which were found to belong here when it started."""
-        running = self._server.scripting.running
-        assert running is not None and running.caller is not None
-        declared = running.args[3 : 3 + int(running.args[2])]
-        return [(database, key) for database, key in keys if key not in declared or database is not running.caller.db]
+    def _undeclared(self, client: Client, keys: list[DatabaseKey]) -> list[DatabaseKey]:
+        """Drop the declared keys of the calling script or module, which were found to belong here when it started."""
+        if client.called_from is not None:
+            caller, args = client.called_from
+            declared = [args[at] for at in caller.command.key_positions(args)] if caller.command is not None else []
+        else:
+            running = self._server.scripting.running
+            assert running is not None and running.caller is not None
+            caller, declared = running.caller, running.args[3 : 3 + int(running.args[2])]
+        return [(database, key) for database, key in keys if key not in declared or database is not caller.db]
 
     def _acts_as_standalone_replica(self, client: Client, owner: Node | None, is_write: bool) -> bool:
         """Return whether to skip the redirect to `owner` because the client may have come here through Sentinel."""

@@ -19,7 +19,7 @@ from ..errors import CommandError, SyntaxError_, as_text
 from ..resp.quoting import split_args
 from ..version import REDIS_VERSION
 from .kinds import ConfigError, Directive, Flags
-from .table import DEPRECATED, DIRECTIVES, REJECTED_LINES, SECRET_LINES, by_name
+from .table import DEPRECATED, DIRECTIVES, SECRET_LINES, by_name
 from .text import argv_to_lines
 
 log = logging.getLogger("pyredis")
@@ -59,6 +59,10 @@ class Config:
         """rename-command lines: (command, new name or "" to remove it)."""
         self.users: dict[bytes, list[bytes]] = {}
         """The rules of each `user` line, by user name."""
+        self.modules: dict[str, None] = {}
+        """The file names and import paths of the `loadmodule` lines, and of later MODULE LOAD commands."""
+        self._module_lines: list[tuple[int, bytes]] = []
+        """The number and text of each line that has to wait for its module, because its directive has a dot."""
         self._listeners: dict[str, list[Listener]] = {}
         self._save_given = False
         self._source_lines: dict[str, tuple[int, bytes]] = {}
@@ -125,12 +129,16 @@ class Config:
             line = raw.strip(b" \t\r\n")
             if not line or line.startswith(b"#"):
                 continue
+            name = as_text(line.split(maxsplit=1)[0]).lower()
+            if "." in name and name not in self.table:
+                self._module_lines.append((number, line))
+                continue
             try:
                 self._apply_line(line, depth)
             except ConfigError as error:
                 raise _file_error(str(error), number, line) from None
-            name = as_text(line.split(maxsplit=1)[0]).lower()
-            self._source_lines[self.table[name].name if name in self.table else name] = (number, line)
+            if name in self.table:
+                self._source_lines[self.table[name].name] = (number, line)
 
     def _apply_line(self, line: bytes, depth: int) -> None:
         split = split_args(line)
@@ -165,7 +173,11 @@ class Config:
             if split[1] in self.users:
                 raise ConfigError("Duplicate user found. A user can only be defined once in config files")
             self.users[split[1]] = split[2:]
-        elif name not in REJECTED_LINES and not (name in DEPRECATED and len(args) == 1):
+        elif name == "loadmodule" and args:
+            if len(args) > 1:
+                raise ConfigError("Modules take no arguments. Set their directives instead.")
+            self.modules[args[0]] = None
+        elif not (name in DEPRECATED and len(args) == 1):
             raise ConfigError("Bad directive or wrong number of arguments")
 
     def _parse(self, directive: Directive, args: Sequence[str]) -> Any:
@@ -177,14 +189,37 @@ class Config:
     def _clamp_hz(self) -> None:
         self.hz: int = min(max(self.hz, HZ_MIN), HZ_MAX)
 
+    # Directives of modules
+
+    def add_directive(self, directive: Directive, value: Any, on_value: Callable[[Any], None]) -> None:
+        """Add a directive with its first value. `on_value` receives that value and each later one."""
+        self.table[directive.name] = directive
+        setattr(self, directive.attribute, value)
+        self.on_change(directive.name, lambda: on_value(getattr(self, directive.attribute)))
+        on_value(value)
+
+    def remove_directive(self, directive: Directive) -> None:
+        """Undo `add_directive`."""
+        del self.table[directive.name], self._listeners[directive.name]
+
+    def apply_module_lines(self) -> None:
+        """Apply the lines that have waited for the modules to be loaded, or raise ConfigFileError."""
+        for number, line in self._module_lines:
+            args = [as_text(arg) for arg in split_args(line) or ()]
+            if len(args) != 2 or args[0].lower() not in self.table:
+                raise _file_error("No loaded module has this directive, or wrong number of arguments", number, line)
+            try:
+                self.set({args[0]: args[1]})
+            except CommandError as error:
+                raise _file_error(error.message.partition(" - ")[2], number, line) from None
+
     # Unsupported directives
 
     def _is_rejected(self, name: str) -> bool:
         """Return whether an unsupported directive is set without being listed in `ignore-warnings`."""
-        directive = self.table.get(name)
-        is_set = directive is None or getattr(self, directive.attribute) != directive.default
-        rejected = name in REJECTED_LINES if directive is None else Flags.REJECTED in directive.flags
-        return rejected and is_set and name not in self.ignore_warnings.lower().split()
+        directive = self.table[name]
+        is_set = getattr(self, directive.attribute) != directive.default
+        return Flags.REJECTED in directive.flags and is_set and name not in self.ignore_warnings.lower().split()
 
     def _reject_unsupported(self) -> None:
         for name, (number, line) in self._source_lines.items():

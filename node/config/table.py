@@ -139,7 +139,7 @@ GENERAL: tuple[Directive, ...] = (
     Enum("oom-score-adj", "no", ("no", "yes", "absolute"), synonyms={"relative": "yes"}, check=_check_needs_linux),
     Enum("enable-protected-configs", "no", PROTECTED_ACTION, IMMUTABLE),
     Enum("enable-debug-command", "no", PROTECTED_ACTION, IMMUTABLE),
-    Enum("enable-module-command", "no", PROTECTED_ACTION, IMMUTABLE | IGNORED),
+    Enum("enable-module-command", "no", PROTECTED_ACTION, IMMUTABLE),
 )
 NETWORK: tuple[Directive, ...] = (
     Int("port", 6379, 0, PORT_MAX),
@@ -389,8 +389,6 @@ DIRECTIVES: tuple[Directive, ...] = (
     *(*GENERAL, *NETWORK, *TLS, *SECURITY, *MEMORY, *PERSISTENCE, *REPLICATION),
     *(*CLUSTER, *EXTENSIONS, *ENCODINGS, *OBSERVABILITY, *NEWER, *SPECIAL),
 )
-REJECTED_LINES = ("loadmodule",)
-"""Config file keywords that have no stored value and are treated like REJECTED directives."""
 
 SECRET_LINES = frozenset(
     {"user", *(name for each in DIRECTIVES if SENSITIVE in each.flags for name in (each.name, each.alias) if name)}

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
 from ..values.packed import Packed, encoding_of, kind_of, unpacked
 from ..values.set import SetLimits
@@ -24,8 +23,6 @@ The value may be None for an empty collection, or a `PartsReader` that decodes t
 """
 
 Commands = Iterator[list[bytes]]
-
-_MODULE_NAME_CHARACTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 
 
 class Limits(SetLimits, Protocol):
@@ -110,7 +107,8 @@ class ValueType(ABC, Generic[V]):
 
 VALUE_TYPES: Final[list[ValueType[Any]]] = []
 _by_class: Final[dict[type, ValueType[Any]]] = {}
-_by_rdb_type: Final[dict[int, ValueType[Any]]] = {}
+LOADERS: Final[dict[int, Callable[[int, bytes, int, Limits], Loaded]]] = {}
+"""The `ValueType.load` method for each RDB type code."""
 
 T = TypeVar("T", bound=ValueType[Any])
 
@@ -125,13 +123,18 @@ def register(cls: type[T]) -> type[T]:
     value_type = cls()
     if missing := [name for name in ValueType.__annotations__ if not hasattr(value_type, name)]:
         raise TypeError(f"{cls.__name__} must define {', '.join(missing)}")
-    is_name_taken = any(each.name == value_type.name for each in VALUE_TYPES)
-    if is_name_taken or _by_class.keys() & value_type.classes or _by_rdb_type.keys() & value_type.rdb_types:
-        raise ValueError(f"{cls.__name__} has the name, a class or an RDB type code of another value type")
+    add_type(value_type)
+    return cls
+
+
+def add_type(value_type: ValueType[Any]) -> None:
+    """Register a type. Raise ValueError if its name, a class or an RDB type code belongs to another type."""
+    is_name_taken = any(each.name.lower() == value_type.name.lower() for each in VALUE_TYPES)
+    if is_name_taken or _by_class.keys() & value_type.classes or LOADERS.keys() & value_type.rdb_types:
+        raise ValueError(f"{value_type.name.decode()} has the name, a class or an RDB type code of another value type")
     VALUE_TYPES.append(value_type)
     _by_class.update(dict.fromkeys(value_type.classes, value_type))
-    _by_rdb_type.update(dict.fromkeys(value_type.rdb_types, value_type))
-    return cls
+    LOADERS.update(dict.fromkeys(value_type.rdb_types, value_type.load))
 
 
 def type_of(value: Any) -> ValueType[Any]:
@@ -156,13 +159,6 @@ def encode_value(value: Any) -> Encoded:
 
 def read_value(rdb_type: int, buffer: bytes, position: int, limits: Limits) -> tuple[Any | PartsReader | None, int]:
     """Decode a value of any type. See `ValueType.load`."""
-    if (value_type := _by_rdb_type.get(rdb_type)) is not None:
-        return value_type.load(rdb_type, buffer, position, limits)
-    if rdb_type not in (rdb.TYPE_MODULE_PRE_GA, rdb.TYPE_MODULE_2):
+    if (load := LOADERS.get(rdb_type)) is None:
         raise RdbFormatError(f"unknown type {rdb_type}", position)
-    # A module ID is nine 6-bit characters followed by a 10-bit version (Redis: module.c).
-    module_id, _ = rdb.read_length(buffer, position)
-    name = "".join(_MODULE_NAME_CHARACTERS[module_id >> shift & 63] for shift in range(58, 9, -6))
-    raise RdbFormatError(
-        f"unsupported module type {name}: delete such keys at the source, or convert them to built-in types", position
-    )
+    return load(rdb_type, buffer, position, limits)

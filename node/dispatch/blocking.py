@@ -14,6 +14,7 @@ from time import perf_counter_ns
 from sortedcontainers import SortedList
 
 from ..errors import CommandError
+from ..keyspace.database import Database
 from ..keyspace.expiry_rule import ExpiryRule
 from ..networking.client import CLIENT_ASKING, CLIENT_BLOCKED, CLIENT_REPLICA, CLIENT_TRUSTED, BlockedState, Client
 from ..networking.reactor import Reactor
@@ -65,6 +66,8 @@ class Blocking:
         self._conditions: dict[Client, Condition] = {}
         self.on_deadline: Callable[[], None] = lambda: None
         """Called when the next deadline may have moved closer."""
+        self.on_key_ready: Callable[[Database, bytes], None] | None = None
+        """If set, called with each ready key before its clients are served, and not during a pause."""
 
     @property
     def keys_watched_for_deletion(self) -> int:
@@ -222,6 +225,11 @@ class Blocking:
 
     # Serving ready keys
 
+    def mark_ready(self, database: Database, key: bytes) -> None:
+        """Have a key served after the running command or, if that changes nothing, in the next iteration."""
+        self._keyspace.ready[database.index, key] = None
+        self._reactor.continue_later(self)
+
     def serve_ready(self) -> None:
         """Run the blocked commands whose keys have changed."""
         if self._serving:
@@ -262,6 +270,10 @@ class Blocking:
 
     def _serve_key(self, index: int, key: bytes) -> None:
         database = self._keyspace.databases[index]
+        if self.on_key_ready is not None and self.pauses.active:
+            self._postponed_keys[index, key] = None
+        elif self.on_key_ready is not None:
+            self.on_key_ready(database, key)
         for client in [*database.blocked.get(key, ())]:
             value = None if database.is_expired(key) else database.get_raw(key)
             blocked = client.blocked

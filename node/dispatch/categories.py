@@ -17,10 +17,20 @@ _CATEGORY_OF_GROUP = {
 }
 
 
+_module_categories: dict[str, None] = {}
+
+
+def add_category(name: str) -> None:
+    """Add a module's category. It remains after the module is unloaded, because ACL rules may name it."""
+    _module_categories[name] = None
+    all_categories.cache_clear()
+
+
 @cache
 def all_categories() -> tuple[str, ...]:
     """Return the category names in the order of ACL CAT. The commands must have been discovered."""
-    return (*dict.fromkeys([*_REDIS_CATEGORIES.split(), *(each.acl_category for each in VALUE_TYPES)]),)
+    of_types = filter(None, (each.acl_category for each in VALUE_TYPES))
+    return (*dict.fromkeys([*_REDIS_CATEGORIES.split(), *of_types, *_module_categories]),)
 
 
 @cache

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from ..errors import CommandError, SyntaxError_
 from .histogram import SCALE, SCALE_BITS, UNTRACKED, bucket_of, new_histogram
+from .syntax import Argument
 
 if TYPE_CHECKING:
     from ..networking.client import Client
@@ -51,6 +52,7 @@ FLAGS = (
     "write",
     "readonly",
     "denyoom",
+    "module",
     "admin",
     "pubsub",
     "noscript",
@@ -178,6 +180,12 @@ class Command:
     parent: Command | None = None
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     history: tuple[tuple[str, str], ...] = ()
+    module: str = ""
+    """The name of the module that defines it, if any."""
+    arguments: tuple[Argument, ...] | None = None
+    """The arguments for COMMAND DOCS, or None to derive them from the syntax line."""
+    is_in_place: bool = False
+    """Whether it is a module's command that is replicated as it was sent, and calls no other commands."""
 
     check_mask: int = 0
     is_write: bool = False
@@ -416,26 +424,52 @@ class CommandTable:
     def __init__(self, definitions: Iterable[Command]) -> None:
         """Copy the definitions, so that each table has its own statistics and renames."""
         self.by_name: dict[bytes, Command] = {}
+        self.original: dict[bytes, Command] = {}
+        """All commands and subcommands by their original names, unaffected by `rename`."""
+        self._by_original_name: dict[bytes, Command] = {}
+        self.renamed: set[Command] = set()
+        self.add(definitions)
+        if b"sentinel" in self.by_name:
+            self.rename(b"sentinel", b"")  # ACL rules can name it, but only the Sentinel port serves it
+
+    def add(self, definitions: Iterable[Command]) -> None:
+        """Add copies of commands whose names are unused."""
+        added: dict[bytes, Command] = {}
         commands = [replace(definition, subcommands={}) for definition in definitions]
         for found in commands:
             if "|" not in found.name:
-                self._add(self.by_name, found)
+                self._add(added, found)
         for found in commands:
             container, _, sub = found.name.partition("|")
             if sub:
-                parent = self.by_name.get(container.encode())
+                parent = added.get(container.encode())
                 if parent is None:
                     parent = _container(container, found)
-                    self._add(self.by_name, parent)
+                    self._add(added, parent)
                 found.name = sub
                 found.parent = parent
                 self._add(parent.subcommands, found)
-        self.original = {each.full_name.encode(): each for each in self.each()}
-        """All commands and subcommands by their original names, unaffected by `rename`."""
-        self._by_original_name = dict(self.by_name)
-        self.renamed: set[Command] = set()
-        if b"sentinel" in self.by_name:
-            self.rename(b"sentinel", b"")  # ACL rules can name it, but only the Sentinel port serves it
+        self.by_name.update(added)
+        self._by_original_name.update(added)
+        for name in sorted(filter(bytes.islower, added)):
+            self.original.update(
+                {each.full_name.encode(): each for each in (added[name], *subcommands_of(added[name]))}
+            )
+
+    def check_names(self, definitions: Sequence[Command]) -> None:
+        """Raise ValueError if a name is taken or occurs twice, so that `add` would fail."""
+        names = [each.name for each in definitions]
+        for name in names:
+            container, _, sub = name.partition("|")
+            is_taken = self._get_for_replay(container.encode()) is not None
+            if is_taken or names.count(name) > 1 or (sub and container in names):
+                raise ValueError(f"the command {name} exists already")
+
+    def remove(self, module: str) -> None:
+        """Remove the commands of a module."""
+        for table in (self.by_name, self._by_original_name, self.original):
+            for name in [name for name, each in table.items() if each.module == module]:
+                del table[name]
 
     @staticmethod
     def _add(table: dict[bytes, Command], found: Command) -> None:
@@ -551,6 +585,7 @@ def _container(name: str, sub: Command) -> Command:
         categories=(),
         since=sub.since,
         group=sub.group,
+        module=sub.module,
     )
 
 

@@ -92,6 +92,8 @@ def _key_spec(resp: Resp2, spec: KeySpec) -> bytes:
 
 def arguments_of(command: Command) -> tuple[Argument, ...]:
     """Return the argument tree of a command's syntax line. Containers have none."""
+    if command.arguments is not None:
+        return command.arguments
     return () if command.subcommands else parse_syntax(command.syntax, 2 if command.parent else 1)
 
 
@@ -103,6 +105,7 @@ def docs_entry(resp: Resp2, command: Command) -> bytes:
         ("since", command.since),
         ("group", command.group),
         ("complexity", command.complexity),
+        ("module", command.module),
     )
     for name, text in texts:
         if text:

@@ -2,6 +2,7 @@
 
 A transaction is applied completely or not at all. Keys do not expire during replay, because the stream contains their
 deletions. As in Redis, a command that fails is reported and the replay continues, except on a replica in a cluster.
+Data of a module that is not loaded always stops the replay.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..arguments.numbers import integer_or_none
+from ..datatypes.module import MISSING_TYPE
 from ..errors import CommandError
 from ..journal.open_slots import is_setslot
 from ..journal.optional import unwrap_optional
@@ -165,6 +167,9 @@ class Replayer:
             if not command.takes(len(args)):
                 raise command.arity_error()
         except CommandError as error:
+            if b"." in args[0] and table.find_for_replay(args) is None:
+                name = user_data(args[0][:64].decode(errors="replace"))
+                raise ReplayError(f"no loaded module has the command '{name}': load it with `loadmodule`") from None
             self._on_error_reply(error.encode(), UNKNOWN)
             return
         self._run(command, args)
@@ -199,6 +204,8 @@ class Replayer:
     def _on_error_reply(self, reply: bytes, name: str) -> None:
         if name == "select" or reply == b"-ERR DB index is out of range\r\n":  # Keys would end up in another database.
             raise ReplayError("a replicated command selects a database that this node lacks: configure more databases")
+        if name in ("restore", "restore-asking") and MISSING_TYPE.encode() in reply:
+            raise ReplayError(reply[reply.index(MISSING_TYPE.encode()) : -2].decode())
         if self._on_error is not None:
             self._on_error(reply, name)
         else:

@@ -74,6 +74,21 @@ def parse_syntax(syntax: str, words: int) -> tuple[Argument, ...]:
     return _Parser(_TOKENS.findall(text)[words:]).sequence(())
 
 
+def format_syntax(name: str, arguments: tuple[Argument, ...]) -> str:
+    """Return the syntax line of a command, without a reply. This reverses `parse_syntax`."""
+    return " ".join([name, *map(_format, arguments)])
+
+
+def _format(argument: Argument) -> str:
+    if argument.kind == "oneof":
+        text = " | ".join(map(_format, argument.children))
+        text = text if argument.optional and not (argument.token or argument.multiple) else f"<{text}>"
+    else:
+        text = "" if argument.kind == "pure-token" else " ".join(map(_format, argument.children)) or argument.name
+    text = f"{argument.token} {text} [{text} ...]" if argument.multiple else f"{argument.token} {text}"
+    return f"[{text.strip()}]" if argument.optional else text.strip()
+
+
 def _kind(name: str) -> str:
     if _KEY_NAMES.fullmatch(name):
         return "key"

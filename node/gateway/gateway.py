@@ -90,7 +90,10 @@ class Gateway:
     @cached_property
     def routes(self) -> Routes:
         """The routing tables, built for the first client."""
-        return Routes(self._server.dispatcher.table)
+        table = self._server.dispatcher.table
+        routes = Routes(table)
+        self._server.modules.on_change.append(lambda: routes.update(table))
+        return routes
 
     def attach(self, connection: Connection) -> None:
         """Start a session for a connection."""

@@ -34,7 +34,8 @@ _NAMES: Final = {
     Route.PRIMARIES: """save bgsave bgrewriteaof memory|purge script|exists script|kill function|kill
         function|load function|delete function|flush function|restore""",
     Route.LIVE_NODES: "script|load script|flush client|pause client|unpause config|resetstat",
-    Route.ALL_NODES: "acl|setuser acl|deluser acl|load acl|save config|set config|rewrite",
+    Route.ALL_NODES: """acl|setuser acl|deluser acl|load acl|save config|set config|rewrite
+        module|load module|loadex module|unload""",
     Route.WRITTEN: "wait waitaof",
     Route.LOCAL: "auth hello select reset quit monitor acl|log multi exec discard watch unwatch",
     Route.UNSUPPORTED: "sync psync replconf replicaof slaveof failover shutdown migrate restore-asking swapdb",
@@ -85,6 +86,8 @@ def slots_of(command: Command, args: Args, pinned_slot: int | None) -> set[int]:
 
 def can_use_undeclared_keys(command: Command) -> bool:
     """Return whether a command can access keys that its arguments do not name."""
+    if command.module:
+        return not command.is_in_place
     return command.name in ("sort", "sort_ro") or (command.group == "scripting" and command.parent is None)
 
 
@@ -92,6 +95,10 @@ class Routes:
     """Lookup tables derived from a node's command table."""
 
     def __init__(self, table: CommandTable) -> None:
+        self.update(table)
+
+    def update(self, table: CommandTable) -> None:
+        """Derive the tables again, after commands have been added or removed."""
         self.pipelined = {name: each for name, each in table.by_name.items() if route_of(each) is Route.SLOT}
         """Commands with `Route.SLOT`, by lower-case and upper-case name."""
         self.writes = frozenset(each for each in table.each() if _can_write(each))

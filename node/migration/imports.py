@@ -114,6 +114,11 @@ class SlotImport:
 
     def _apply(self, commands: list[list[bytes]]) -> None:
         stray = next((args for args in commands if not self._may_run(args)), None)
+        if stray is not None and self._server.dispatcher.table.find_for_replay(stray) is None:
+            self.reject(
+                CommandError(f"The target has no command {stray[0][:64]!r}: load the same modules on all nodes")
+            )
+            return
         if stray is not None or self.client.flags & CLIENT_BLOCKED:
             self.abort(f"the source sent an unexpected command: {stray[0]!r}" if stray else "data after FINISH")
             return

@@ -52,7 +52,7 @@ CLIENT_AUTH: Has not authenticated yet.
 CLIENT_REPLY: CLIENT REPLY OFF or SKIP is in effect.
 CLIENT_IMPORT: Carries the commands of an incoming slot migration.
 CLIENT_TRUSTED: A stream from our primary or a migration source. It is never redirected or paused.
-CLIENT_SCRIPT: Makes the calls of a running script, which must not block.
+CLIENT_SCRIPT: Makes the calls of a running script or module, which must not block.
 CLIENT_REPLICA: Receives the replication stream, and therefore no replies.
 CLIENT_JOINING: A cluster replica in its handshake. Its replies must not wait for a commit, which may need it.
 CLIENT_MONITOR: Receives all commands. Like a replica, it may not use the keyspace.
@@ -124,6 +124,7 @@ class Client:
         "authenticated",
         "backend",
         "blocked",
+        "called_from",
         "close_reason",
         "cluster_aware",
         "command",
@@ -207,6 +208,8 @@ class Client:
         """Set for a client of this node's gateway."""
         self.backend: Backend | None = None
         """Set for a gateway's connection to this node."""
+        self.called_from: tuple[Client, list[bytes]] | None = None
+        """For a call that a module makes: the client that is running the module's command, and its request."""
 
     def push(self, message: bytes) -> None:
         """Send an out-of-band message: a published message, an invalidation or a MONITOR line."""
@@ -251,7 +254,9 @@ class Client:
 
     @property
     def origin(self) -> Client:
-        """The client that sent the request: inside a script, the script's caller."""
+        """The client that sent the request: inside a script or a module's command, its caller."""
+        if self.called_from is not None:
+            return self.called_from[0].origin
         running = self.server.scripting.running if self.flags & CLIENT_SCRIPT else None
         return self if running is None or running.caller is None else running.caller
 

@@ -66,7 +66,7 @@ class Monitors:
 
 
 def _origin(client: Client) -> bytes:
-    """Return the source of a command: an address, `unix:path` or `lua`."""
+    """Return the source of a command: an address, `unix:path`, `lua` or `module`."""
     if client.flags & CLIENT_SCRIPT:
-        return b"lua"
+        return b"lua" if client.called_from is None else b"module"
     return b"unix:" + client.peer.removesuffix(b":0") if client.peer.startswith(b"/") else client.peer

@@ -2,7 +2,7 @@
 
 A full collection of a million values takes 200 ms, and even a young collection visits every entry of a young table. So
 no repeated operation may leave a reference cycle behind; `tests/node/process/test_garbage.py` checks this. DEBUG
-COLLECT-GARBAGE runs a collection on demand.
+COLLECT-GARBAGE runs a collection on demand. The collector stays on while a user's module is loaded.
 """
 
 from __future__ import annotations

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from ..keyspace.keyspace import Keyspace
     from .channels import PubSub
 
-CLASS_OF_GROUP = {"bitmap": "$", "hyperloglog": "$", "geo": "z"}
-"""The event classes of command groups that use another group's value type. Groups without a type are GENERIC."""
+CLASS_OF_GROUP = {"bitmap": "$", "hyperloglog": "$", "geo": "z", "module": "d"}
+"""The event classes of command groups without a value type of their own. All other such groups are GENERIC."""
 
 GENERIC = "g"
 CLASS_OF_EVENT = {
@@ -50,10 +50,11 @@ class KeyspaceEvents:
         """The events in the enabled classes."""
         self._by_key = self._by_event = False
         """Whether to publish on `__keyspace@0__:key` and on `__keyevent@0__:event`."""
-        self._config.on_change("notify-keyspace-events", self._configure)
-        self._configure()
+        self._config.on_change("notify-keyspace-events", self.configure)
+        self.configure()
 
-    def _configure(self) -> None:
+    def configure(self) -> None:
+        """Apply notify-keyspace-events to the current commands."""
         letters = self._config.notify_keyspace_events
         letters += NOTIFY_ALL if "A" in letters else ""
         commands = self._dispatcher.table.each() if letters else ()

@@ -57,9 +57,9 @@ class AclLog:
         self.counts[_COUNTERS[reason]] += 1
         in_script = bool(client.flags & CLIENT_SCRIPT)
         context = b"lua" if in_script else b"multi" if client.transaction is not None else b"toplevel"
-        caller = client.server.dispatcher.caller if in_script else None
+        context = context if client.called_from is None else b"module"
         what = reason, context, about, user
-        now_ms, info = self._clock.now_ms, _client_info(caller or client, command)
+        now_ms, info = self._clock.now_ms, _client_info(client.origin, command)
         for entry in islice(self._entries, GROUPING_SEARCH_ENTRIES):
             if entry.what == what and abs(now_ms - entry.updated_ms) <= GROUPING_WINDOW_MS:
                 self._entries.remove(entry)

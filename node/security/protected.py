@@ -7,6 +7,11 @@ import socket
 
 from ..networking.client import CLIENT_CLOSING, Client
 
+NOT_ALLOWED = (
+    '{} command not allowed. If the {} option is set to "local", you can run it from a local connection, '
+    "otherwise you need to set this option in the configuration file, and then restart the server."
+)
+
 
 def is_local(client: Client) -> bool:
     """Return whether the client is connected over loopback or a Unix socket."""

@@ -160,6 +160,11 @@ class Selector:
         else:
             raise RuleError(SYNTAX_ERROR)
 
+    def reapply_command_rules(self) -> None:
+        """Apply the command rules again, after commands have been added or removed."""
+        for rule in (b"+@all" if self.allows_future_commands else b"-@all", *self.rules):
+            self.apply(rule)
+
     def _allow_keys(self, rule: bytes) -> None:
         if self.all_keys:
             raise RuleError(_PATTERN_AFTER_WILDCARD.format("allkeys", "resetkeys", "patterns"))

@@ -118,6 +118,19 @@ class Users:
         self._close_clients(removed)
         return len(removed)
 
+    def review_commands(self) -> None:
+        """Update all permissions after commands have been added or removed."""
+        for user in (self.superuser, *self._by_name.values()):
+            for selector in user.selectors:
+                selector.reapply_command_rules()
+            user.update()
+
+    def has_rule_for(self, module: str) -> bool:
+        """Return whether any user's rules name one of a module's commands."""
+        rules = (rule for user in self for selector in user.selectors for rule in selector.rules)
+        commands = (self._table.original.get(rule[1:].partition(b"|")[0]) for rule in rules)
+        return any(each is not None and each.module == module for each in commands)
+
     def _set_default_password(self) -> None:
         """Apply `requirepass` to the default user. Later ACL rules can override it."""
         password = self._config.requirepass.encode("utf-8", "surrogateescape")

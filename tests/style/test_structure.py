@@ -45,7 +45,7 @@ def test_only_coordinators_import_the_server() -> None:
     allowed = (
         *("main", "commands/", "gateway/", "lifecycle/", "migration/", "observability/", "cluster/", "replication/"),
         *("persistence/aof/", "persistence/snapshots", "persistence/startup", "memory/eviction.", "memory/reclaiming"),
-        *("scripting/running", "dispatch/dispatcher", "dispatch/replay"),
+        *("scripting/running", "modules/listeners", "dispatch/dispatcher", "dispatch/replay"),
         *("networking/client.", "networking/connection", "networking/listeners"),
     )
     importers = {

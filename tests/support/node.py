@@ -41,11 +41,13 @@ class Node:
     pollers: ClassVar[list[Poller]] = []
     """The pollers of the nodes that the current test created."""
 
-    def __init__(self, **directives: str) -> None:
+    def __init__(self, *modules: str, **directives: str) -> None:
         Node.made += 1
         if Node.made % NODES_BETWEEN_COLLECTIONS == 0:
             gc.collect()
-        self.server = Server(Config(**directives))
+        config = Config(**directives)
+        config.modules = dict.fromkeys(modules)
+        self.server = Server(config)
         self.pollers.append(self.server.reactor._poller)
         self.server.clock.now_ms = START_MS
         self.server.keyspace.rng = Random(SEED)

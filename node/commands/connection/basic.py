@@ -8,10 +8,11 @@ from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_, as_text
 from ...networking.client import CLIENT_ASKING, CLIENT_NO_TOUCH, CLIENT_PUBSUB, CLIENT_READONLY, CLIENT_REPLY, Client
 from ...networking.client_info import check_client_name
-from ...resp.reply import EMPTY_ARRAY, NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
+from ...resp.reply import NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
 from ...security.auth import authenticate, block_if_throttled, reset_to_default_user
 from ...security.users import DEFAULT_USER
 from ...version import REDIS_VERSION
+from ..server.module import list_modules
 
 HANDSHAKE = "noscript loading stale fast no_auth allow_busy"
 CONNECTION = "connection"
@@ -181,7 +182,7 @@ def hello(client: Client, args: list[bytes]) -> bytes:
         (b"id", integer(client.id)),
         (b"mode", bulk(mode)),
         *role,
-        (b"modules", EMPTY_ARRAY),
+        (b"modules", list_modules(client)),
     ]
     if server.config.availability_zone:
         fields.append((b"availability_zone", bulk(server.config.availability_zone.encode())))

@@ -6,6 +6,7 @@ import logging
 
 from ...arguments.numbers import INT64_MAX, parse_integer
 from ...arguments.options import Options, flag, option
+from ...datatypes.module import MissingModuleError
 from ...datatypes.payload import PayloadFooterError, dump_value, load_value
 from ...dispatch.command import command, key
 from ...encodings.errors import RdbFormatError
@@ -94,6 +95,8 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
         value = load_value(args[3], server.config, verify_checksum=server.loader.verify_checksums)
     except PayloadFooterError:
         raise CommandError("DUMP payload version or checksum are wrong") from None
+    except MissingModuleError as error:
+        raise CommandError(f"Bad data format: {error.reason}") from None
     except RdbFormatError as error:
         encoding = ENCODING_NAMES.get(args[3][0], "Value")
         log.log(VERBOSE, "RESTORE: %s integrity check failed: %s", encoding, error)

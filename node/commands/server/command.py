@@ -93,6 +93,7 @@ def command_list(client: Client, args: list[bytes]) -> bytes:
             name = each.full_name.encode()
             if (
                 not kind
+                or (kind == b"module" and each.module and each.module.lower().encode() == value.lower())
                 or (kind == b"aclcat" and value.lower().decode("utf-8", "replace") in acl_categories(each))
                 or (kind == b"pattern" and matches(value, name, nocase=True))
             ):

@@ -76,7 +76,9 @@ class KeyScanOptions(ScanOptions):
             names = [name for name in names if not db.is_expired(name) or db.exists(name)]
         if self.type is not None:
             names = [
-                name for name in names if (value := db.get_raw(name)) is not None and type_of(value).name == self.type
+                name
+                for name in names
+                if (value := db.get_raw(name)) is not None and type_of(value).name.lower() == self.type
             ]
         return names
 

@@ -28,7 +28,7 @@ from ...keyspace.field_expiry import shift_expiry_times
 from ...networking.client import CLIENT_SCRIPT, Client
 from ...observability.info.sections import LRU_CLOCK_MASK
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
-from ...security.protected import is_allowed
+from ...security.protected import NOT_ALLOWED, is_allowed
 from ...values.hash import Hash
 from ...values.packed import unpacked
 from ...values.sorted_set import SortedSet
@@ -42,10 +42,6 @@ ARGUMENTS_MAX = 1 << 31
 QUICKLIST_PACKED_THRESHOLD_MAX = (1 << 32) - (1 << 20)
 DUMP_OVERHEAD_BYTES = 11
 """The type byte, RDB version and checksum of a DUMP payload."""
-NOT_ALLOWED = (
-    '{} command not allowed. If the {} option is set to "local", you can run it from a local connection, '
-    "otherwise you need to set this option in the configuration file, and then restart the server."
-)
 _PACKET_TYPES = {
     -2: frozenset(Kind),
     0: frozenset({Kind.PING, Kind.PING_REQ, Kind.RELAY}),

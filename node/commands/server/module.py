@@ -1,58 +1,105 @@
-"""MODULE subcommands. Modules are not supported, so the list is always empty and loading fails (Redis: module.c)."""
+"""MODULE subcommands (Redis: module.c)."""
 
 from __future__ import annotations
 
+from ...arguments.options import Options, repeated
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
-from ...errors import CommandError
+from ...errors import CommandError, as_text
+from ...modules.importing import ModuleError
+from ...modules.replies import encode_reply
 from ...networking.client import Client
-from ...resp.reply import array
+from ...resp.reply import OK
+from ...security.protected import NOT_ALLOWED, is_allowed
 
 LOADING = "admin noscript no_async_loading"
 
 
-@command("module|list", arity=2, flags="admin noscript", since="4.0.0", group="server")
+def list_modules(client: Client) -> bytes:
+    """Encode the loaded modules for MODULE LIST and HELLO."""
+    entries = [
+        {"name": each.module.name, "ver": each.module.version, "path": each.source, "args": []}
+        for each in client.server.modules
+    ]
+    return encode_reply(entries, client.resp)
+
+
+@command(
+    "module|list",
+    arity=2,
+    flags="admin noscript",
+    since="4.0.0",
+    group="server",
+    tips=("nondeterministic_output_order",),
+)
 def module_list(client: Client, args: list[bytes]) -> bytes:
-    """MODULE LIST -> an empty array
+    """MODULE LIST -> an array of maps
 
     Returns all loaded modules.
-    Complexity: O(1)
+    Complexity: O(N) where N is the number of loaded modules
     """
-    return array([])
+    return list_modules(client)
 
 
-def _unsupported_error() -> CommandError:
-    return CommandError("Redis modules are not supported. Implement new commands in Python instead.")
+def _require_enabled(client: Client) -> None:
+    if not is_allowed(client, client.server.config.enable_module_command):
+        raise CommandError(NOT_ALLOWED.format("MODULE", "enable-module-command"))
+
+
+def _load(client: Client, source: bytes, settings: list[tuple[str, str]]) -> bytes:
+    try:
+        client.server.modules.load(as_text(source), settings)
+    except ModuleError as error:
+        raise CommandError(f"Error loading the extension: {error}") from None
+    return OK
 
 
 @command("module|load", arity=-3, flags=LOADING, since="4.0.0", group="server")
 def module_load(client: Client, args: list[bytes]) -> bytes:
-    """MODULE LOAD path [arg [arg ...]] -> error
+    """MODULE LOAD path -> OK
 
-    Not supported. Always returns an error.
+    Loads a module from a Python file or an import path.
     Complexity: O(1)
     """
-    raise _unsupported_error()
+    _require_enabled(client)
+    if len(args) > 3:
+        raise CommandError("Modules take no arguments. Set their directives with MODULE LOADEX instead.")
+    return _load(client, args[2], [])
+
+
+class _LoadOptions(Options):
+    settings = repeated("CONFIG", lambda name, value: (as_text(name), as_text(value)), takes=2)
 
 
 @command("module|loadex", arity=-3, flags=LOADING, since="7.0.0", group="server")
 def module_loadex(client: Client, args: list[bytes]) -> bytes:
-    """MODULE LOADEX path [CONFIG name value [CONFIG name value ...]] [ARGS arg [arg ...]] -> error
+    """MODULE LOADEX path [CONFIG name value [CONFIG name value ...]] -> OK
 
-    Not supported. Always returns an error.
+    Loads a module and sets its directives.
     Complexity: O(1)
     """
-    raise _unsupported_error()
+    _require_enabled(client)
+    return _load(client, args[2], [*_LoadOptions.parse(args, 3).settings])
 
 
 @command("module|unload", arity=3, flags=LOADING, since="4.0.0", group="server")
 def module_unload(client: Client, args: list[bytes]) -> bytes:
-    """MODULE UNLOAD name -> error
+    """MODULE UNLOAD name -> OK
 
-    Unloads a module.
+    Unloads a module that has no value types.
     Complexity: O(1)
     """
-    raise CommandError("Error unloading module: no such module with that name")
+    _require_enabled(client)
+    server = client.server
+    try:
+        if (loaded := server.modules.find(as_text(args[2]))) is None:
+            raise ModuleError("no such module with that name")
+        if server.users.has_rule_for(loaded.module.name):
+            raise ModuleError("one or more ACL users reference commands from this module")
+        server.modules.unload(loaded)
+    except ModuleError as error:
+        raise CommandError(f"Error unloading module: {error}") from None
+    return OK
 
 
 @command("module|help", arity=2, flags="loading stale", since="5.0.0", group="server")

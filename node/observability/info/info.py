@@ -33,10 +33,11 @@ _UNSAFE = str.maketrans("#:\n\r", "____")
 
 
 def format_sections(sections: dict[str, Fields]) -> str:
-    """Render sections in INFO's text format."""
+    """Render sections in INFO's text format. A list gives one line for each element."""
     parts = []
     for section, fields in sections.items():
-        lines = [f"{name}:{value}\r\n" for name, value in fields.items()]
+        lists = ((name, value if type(value) is list else [value]) for name, value in fields.items())
+        lines = [f"{name}:{value}\r\n" for name, values in lists for value in values]
         parts.append(f"# {section.capitalize() if section != 'cpu' else 'CPU'}\r\n" + "".join(lines))
     return "\r\n".join(parts)
 

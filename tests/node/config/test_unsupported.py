@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.kinds import Flags
-from pyredis_cluster.node.config.table import DIRECTIVES, REJECTED_LINES
+from pyredis_cluster.node.config.table import DIRECTIVES
 from pyredis_cluster.node.errors import CommandError
 
 REJECTED, HARMLESS = next((each.name, str(each.default)) for each in DIRECTIVES if Flags.REJECTED in each.flags)
@@ -23,8 +23,8 @@ def load(tmp_path: Path, text: str, *args: str) -> Config:
     return config
 
 
-@pytest.mark.parametrize("line", [f"{REJECTED} 7", *(f"{name} something" for name in REJECTED_LINES)])
-def test_startup_fails_with_directive_name_and_line(tmp_path: Path, line: str) -> None:
+def test_startup_fails_with_directive_name_and_line(tmp_path: Path) -> None:
+    line = f"{REJECTED} 7"
     with pytest.raises(ConfigFileError) as caught:
         load(tmp_path, f"port 7000\n{line}\ntimeout 1\n")
     text = str(caught.value)
@@ -38,8 +38,7 @@ def test_default_value_is_accepted_even_as_an_override(tmp_path: Path) -> None:
 
 
 def test_ignore_warnings_allows_startup(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    line = REJECTED_LINES[0]
-    config = load(tmp_path, f"{REJECTED} 7\n{line} x\n", "--ignore-warnings", f"{REJECTED} {line}")
+    config = load(tmp_path, f"{REJECTED} 7\n", "--ignore-warnings", REJECTED)
     config.warn_of_ignored()
     assert REJECTED in caplog.text
 

@@ -43,7 +43,7 @@ def test_hello_returns_server_info_and_switches_protocol(node: Any) -> None:
     assert facts[b"proto"] == 3
     assert facts[b"mode"] == b"standalone"
     assert facts[b"role"] == b"master"
-    assert facts[b"modules"] == []
+    assert facts[b"modules"] == node.ask("MODULE", "LIST")
     assert node.ask("CLIENT", "GETNAME") == b"worker"
     assert node.ask("GET", "none") is None
     assert node.run(b"GET", b"none") == b"_\r\n"

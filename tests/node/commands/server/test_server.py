@@ -246,12 +246,6 @@ def test_containers_help(node: Any, container: str) -> None:
     assert node.error(container, "NOTHING") == f"ERR unknown subcommand 'NOTHING'. Try {container} HELP."
 
 
-def test_there_are_no_modules(node: Any) -> None:
-    assert node.ask("MODULE", "LIST") == []
-    assert node.error("MODULE", "LOAD", "x.so").startswith("ERR Redis modules are not supported")
-    assert node.error("MODULE", "UNLOAD", "x") == "ERR Error unloading module: no such module with that name"
-
-
 def test_lolwut_draws_rule_30(node: Any) -> None:
     lines = node.ask("LOLWUT", "VERSION", 1, 7, 3).decode().splitlines()
     assert lines[:3] == ["   █", "  ███", " ██  █"]

@@ -1,0 +1,38 @@
+"""Extend nodes with commands, value types, directives and keyspace listeners that are written in Python.
+
+```python
+from pyredis_cluster.modules import Context, Module, WritableKey
+
+module = Module("strings")
+
+
+@module.command("strrev")
+def reverse(context: Context, key: WritableKey) -> int:
+    value = context.call("GET", key) or b""
+    context.call("SET", key, value[::-1], "KEEPTTL")
+    return len(value)
+```
+
+The subpackages are the built-in modules, which use only this API.
+"""
+
+from pyredis_cluster.node.errors import CommandError, WrongTypeError
+from pyredis_cluster.node.modules.context import Context
+from pyredis_cluster.node.modules.module import Directive, Module
+from pyredis_cluster.node.modules.replies import OK, Status
+from pyredis_cluster.node.modules.signature import Counted
+from pyredis_cluster.node.modules.values import Key, Value, WritableKey
+
+__all__ = [
+    "OK",
+    "CommandError",
+    "Context",
+    "Counted",
+    "Directive",
+    "Key",
+    "Module",
+    "Status",
+    "Value",
+    "WritableKey",
+    "WrongTypeError",
+]

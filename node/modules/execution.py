@@ -1,0 +1,74 @@
+"""Command handlers that run a module's function, and keep replicas identical whatever it does."""
+
+from __future__ import annotations
+
+import logging
+
+from ..dispatch.command import WRITING_KEY_FLAGS, Function
+from ..errors import CommandError
+from ..networking.client import Client
+from .replies import encode_reply
+from .signature import Signature
+from .values import resynchronize
+
+log = logging.getLogger("pyredis")
+
+
+def replicating_effects(signature: Signature) -> Function:
+    """Return a handler whose function journals each change that it makes. They form one transaction."""
+
+    def run(client: Client, args: list[bytes]) -> bytes:
+        keyspace, journal = client.server.keyspace, client.server.journal
+        dirty = keyspace.dirty
+        journal.begin()
+        try:
+            return encode_reply(signature.call(client, args), client.resp)
+        except BaseException as error:  # Even `sys.exit` in a module must not stop the node.
+            return _reply_to_exception(client, error)
+        finally:
+            journal.commit()
+            if keyspace.dirty != dirty:
+                client.propagate_as()
+
+    return run
+
+
+def in_place(signature: Signature) -> Function:
+    """Return a handler that is journaled as it was sent, like a built-in command, unless it fails halfway."""
+    call = signature.call
+
+    def run(client: Client, args: list[bytes]) -> bytes:
+        dirty = client.db.keyspace.dirty
+        try:
+            return encode_reply(call(client, args), client.resp)
+        except BaseException as error:
+            if not isinstance(error, CommandError) or client.db.keyspace.dirty != dirty:
+                _replicate_written_keys(client, args, dirty)
+            return _reply_to_exception(client, error)
+
+    return run
+
+
+def _replicate_written_keys(client: Client, args: list[bytes], dirty: int) -> None:
+    assert client.command is not None
+    journal = client.server.journal
+    journal.begin()
+    try:
+        for position, flags in client.command.key_accesses(args):
+            if not WRITING_KEY_FLAGS.isdisjoint(flags.split()):
+                resynchronize(client, args[position])
+    finally:
+        journal.commit()
+    if client.db.keyspace.dirty != dirty:
+        client.propagate_as()
+
+
+def _reply_to_exception(client: Client, error: BaseException) -> bytes:
+    """Return an error reply. It is not raised, because the dispatcher assumes that a failed command had no effect."""
+    command = client.command
+    assert command is not None
+    if not isinstance(error, CommandError):
+        log.error("The command %s of the module %s raised", command.full_name, command.module, exc_info=error)
+        error = CommandError(f"'{command.full_name}' raised {type(error).__name__}, see the server's log")
+    error.__traceback__ = None  # A shared error object would otherwise accumulate frames.
+    return client.server.dispatcher.fail(command, error)

@@ -1,0 +1,85 @@
+"""Keyspace listeners.
+
+A change is recorded while its command runs. The listeners are called when blocked clients are served, which is after
+the outermost transaction and never while writes are paused.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+from ..arguments.glob import matches
+from ..keyspace.database import Database
+from ..keyspace.observer import Event
+from ..networking.client import CLIENT_TRUSTED, Client
+from .context import Context
+from .module import Listener
+
+if TYPE_CHECKING:
+    from ..server import Server
+
+log = logging.getLogger("pyredis")
+
+_MOVING_COMMANDS: Final = frozenset({"migrate", "restore-asking"})
+"""These commands move a key to another node of the cluster, which does not change it."""
+
+
+class KeyspaceListeners:
+    """Observes the keyspace while any loaded module has a listener."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._listeners: list[Listener] = []
+        self._pending: dict[tuple[int, bytes], dict[tuple[Listener, bytes], None]] = {}
+        """For each changed key, the listeners to call and their events, in the order of their last occurrence."""
+        self._is_running = False
+
+    def review(self) -> None:
+        """Adopt the listeners of the modules that are loaded now."""
+        self._listeners = listeners = self._server.modules.listeners
+        self._server.keyspace.observe(self, wanted=bool(listeners))
+        self._server.blocking.on_key_ready = self._run if listeners or self._pending else None
+
+    def on_key_changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
+        """Record a change, unless it is a copy of one that the listeners have seen elsewhere."""
+        server = self._server
+        caller = server.dispatcher.caller
+        command = None if caller is None else caller.command
+        if self._is_running or server.loading or server.is_replica or (caller and caller.flags & CLIENT_TRUSTED):
+            return
+        if command is not None and command.is_write:
+            if command.name in _MOVING_COMMANDS and server.config.cluster_enabled:
+                return
+            event = command.event if event is None else event
+        for listener in self._listeners if event else ():
+            assert event is not None
+            if (not listener.events or event in listener.events) and matches(listener.pattern, key):
+                calls = self._pending.setdefault((database.index, key), {})
+                calls.pop((listener, event), None)
+                calls[listener, event] = None
+                server.blocking.mark_ready(database, key)
+
+    def on_db_emptied(self, database: Database) -> None:
+        """Do nothing, because FLUSHDB and related commands have no events."""
+
+    def _run(self, database: Database, key: bytes) -> None:
+        calls = self._pending.pop((database.index, key), None)
+        server = self._server
+        if not calls or server.is_replica:
+            return
+        client = Client(server, 0)
+        client.db, client.user = database, server.users.superuser
+        outer, server.dispatcher.caller = server.dispatcher.caller, client
+        self._is_running = True
+        server.journal.begin()
+        try:
+            for listener, event in calls:
+                try:
+                    listener.function(Context(client, []), event.decode(), key)
+                except BaseException:
+                    log.exception("The keyspace listener %s raised", listener.function.__qualname__)
+        finally:
+            server.journal.commit()
+            self._is_running = False
+            server.dispatcher.caller = outer

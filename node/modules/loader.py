@@ -1,0 +1,141 @@
+"""The modules that a node has loaded."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from ..config.config import Config, ConfigFileError
+from ..config.kinds import ConfigError
+from ..dispatch.categories import add_category
+from ..dispatch.command import CommandTable
+from .importing import BUILT_IN, ModuleError, forget, import_module
+from .module import Directive, Listener, Module
+
+log = logging.getLogger("pyredis")
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedModule:
+    """A module, and the file name or import path from which it was loaded."""
+
+    module: Module
+    source: str
+
+    @property
+    def is_built_in(self) -> bool:
+        return self.source in BUILT_IN
+
+
+class Modules:
+    """Adds the definitions of modules to a command table and a configuration. It starts with the built-in modules."""
+
+    def __init__(self, config: Config, table: CommandTable) -> None:
+        self._config = config
+        self._table = table
+        self._loaded: dict[str, LoadedModule] = {}
+        self.on_change: list[Callable[[], None]] = []
+        """Called after a module has been loaded or unloaded."""
+        for source in BUILT_IN:
+            self.load(source)
+
+    def __iter__(self) -> Iterator[LoadedModule]:
+        return iter(self._loaded.values())
+
+    @property
+    def listeners(self) -> list[Listener]:
+        """The keyspace listeners of all modules."""
+        return [listener for each in self for listener in each.module._listeners]
+
+    def load_configured(self) -> None:
+        """Load the modules of the `loadmodule` lines, and apply their directives, or raise ConfigFileError."""
+        for source in [*self._config.modules]:
+            try:
+                self.load(source)
+            except ModuleError as error:
+                raise ConfigFileError(f"Can't load the module {source}: {error}") from None
+        self._config.apply_module_lines()
+
+    def load(self, source: str, settings: Sequence[tuple[str, str]] = ()) -> None:
+        """Load a module from a file or an import path, and set some of its directives.
+
+        Raises:
+            ModuleError: If that fails. The node's commands and directives are then unchanged.
+        """
+        try:
+            module = import_module(source)
+        except ModuleError as error:
+            if error.__cause__ is not None:
+                log.warning("The module %s failed to load", source, exc_info=error.__cause__)
+            raise
+        try:
+            self._check_conflicts(module)
+            values = _parse_settings(module, settings)
+            for value_type in module._value_types:
+                value_type.install()
+        except ValueError as error:
+            if not module._value_types and all(each.module is not module for each in self):
+                forget(source)
+            raise ModuleError(str(error)) from None
+        for command in module._commands:
+            add_category(command.categories[0])
+        self._table.add(module._commands)
+        for directive in module._directives:
+            self._add_directive(directive, values.get(directive, directive._definition.default))
+        self._loaded[module.name.lower()] = loaded = LoadedModule(module, source)
+        if not loaded.is_built_in:
+            self._config.modules[source] = None
+            log.info("Module '%s' loaded from %s", module.name, source)
+        for hook in self.on_change:
+            hook()
+
+    def _check_conflicts(self, module: Module) -> None:
+        if module.name.lower() in self._loaded:
+            raise ValueError(f"a module named {module.name} is loaded already")
+        self._table.check_names(module._commands)
+        names = [directive._definition.name for directive in module._directives]
+        for name in names:
+            if name in self._config.table or names.count(name) > 1:
+                raise ValueError(f"the directive {name} exists already")
+
+    def _add_directive(self, directive: Directive[Any], value: Any) -> None:
+        self._config.add_directive(directive._definition, value, partial(setattr, directive, "value"))
+
+    def find(self, name: str) -> LoadedModule | None:
+        """Return the module with this name in any letter case, or None."""
+        return self._loaded.get(name.lower())
+
+    def unload(self, loaded: LoadedModule) -> None:
+        """Remove a module's commands, directives and listeners. Raise ModuleError if it has value types."""
+        module = loaded.module
+        if module._value_types:
+            raise ModuleError("the module exports one or more module-side data types, can't unload")
+        self._table.remove(module.name)
+        for directive in module._directives:
+            self._config.remove_directive(directive._definition)
+        del self._loaded[module.name.lower()], self._config.modules[loaded.source]
+        forget(loaded.source)
+        log.info("Module '%s' unloaded", module.name)
+        for hook in self.on_change:
+            hook()
+
+    def info_fields(self) -> dict[str, object]:
+        """Return the `module` lines of INFO."""
+        fixed = "api=1,filters=0,usedby=[],using=[],options=[]"
+        return {"module": [f"name={each.module.name},ver={each.module.version},{fixed}" for each in self]}
+
+
+def _parse_settings(module: Module, settings: Sequence[tuple[str, str]]) -> dict[Directive[Any], Any]:
+    by_name = {directive._definition.name: directive for directive in module._directives}
+    values = {}
+    for name, text in settings:
+        if (directive := by_name.get(name.lower())) is None:
+            raise ValueError(f"the module has no directive {name}")
+        try:
+            values[directive] = directive._definition.parse([text], None)
+        except ConfigError as error:
+            raise ValueError(f"invalid value for {name}: {error}") from None
+    return values

@@ -1,0 +1,85 @@
+"""Conversion between RESP replies and the Python values that modules use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import hiredis
+
+from ..errors import CommandError
+from ..resp.reply import Resp2, array, bulk, integer, simple
+
+_INT64_LIMIT: Final = 1 << 63
+
+
+class Status(str):
+    """A simple string reply, such as `OK`. Line breaks are sent as spaces."""
+
+    __slots__ = ()
+
+
+OK: Final = Status("OK")
+"""The reply `+OK`."""
+
+
+def encode_reply(value: Any, resp: Resp2) -> bytes:
+    """Encode the return value of a command. Raise TypeError if it has no RESP form."""
+    kind = type(value)
+    if kind is bytes:
+        return bulk(value)
+    return (_ENCODERS.get(kind) or _find_encoder(kind))(value, resp)
+
+
+def _encode_integer(value: int, resp: Resp2) -> bytes:
+    return integer(value) if -_INT64_LIMIT <= value < _INT64_LIMIT else resp.big_number(b"%d" % value)
+
+
+def _encode_array(values: Any, resp: Resp2) -> bytes:
+    return array([encode_reply(each, resp) for each in values])
+
+
+def _encode_set(values: Any, resp: Resp2) -> bytes:
+    return resp.set([encode_reply(each, resp) for each in values])
+
+
+_ENCODERS: Final[dict[type, Callable[[Any, Resp2], bytes]]] = {
+    type(None): lambda value, resp: resp.null,
+    bool: lambda value, resp: resp.true if value else resp.false,
+    int: _encode_integer,
+    float: lambda value, resp: resp.double(value),
+    bytes: lambda value, resp: bulk(bytes(value)),
+    bytearray: lambda value, resp: bulk(bytes(value)),
+    Status: lambda value, resp: simple(encode_text(value.replace("\r", " ").replace("\n", " "))),
+    str: lambda value, resp: bulk(encode_text(value)),
+    list: _encode_array,
+    tuple: _encode_array,
+    set: _encode_set,
+    frozenset: _encode_set,
+    dict: lambda value, resp: resp.map([encode_reply(part, resp) for pair in value.items() for part in pair]),
+    CommandError: lambda value, resp: value.encode(),
+}
+
+
+def _find_encoder(kind: type) -> Callable[[Any, Resp2], bytes]:
+    for base in kind.__mro__:
+        if base in _ENCODERS:
+            return _ENCODERS[base]
+    raise TypeError(f"A command cannot reply with a value of type {kind.__name__}")
+
+
+def encode_text(text: str) -> bytes:
+    """Encode a string as UTF-8. This restores the bytes of a `str` argument that was not valid UTF-8."""
+    return text.encode("utf-8", "surrogateescape")
+
+
+def decode_reply(reply: bytes) -> Any:
+    """Decode a command's reply. An error becomes a `CommandError`, which is returned."""
+    reader = hiredis.Reader(replyError=_parse_error)
+    reader.feed(reply)
+    return reader.gets()
+
+
+def _parse_error(line: str) -> CommandError:
+    code, _, message = line.partition(" ")
+    return CommandError(message, code)

@@ -1,0 +1,176 @@
+"""Values of a module's own types, and the keys through which commands use them."""
+
+from __future__ import annotations
+
+import logging
+from abc import ABC, abstractmethod
+from typing import ClassVar, Generic, Self, TypeVar
+
+from ..datatypes.module import Box, ModuleType
+from ..datatypes.payload import dump_value, load_value
+from ..errors import WrongTypeError
+from ..networking.client import Client
+
+log = logging.getLogger("pyredis")
+
+
+class Value(ABC):
+    """The base class of a module's value types. Register a subclass with `Module.value_type`."""
+
+    __slots__ = ()
+
+    _type: ClassVar[ModuleType]
+
+    @abstractmethod
+    def to_bytes(self) -> bytes:
+        """Serialize the value for snapshots, replicas and DUMP. Equal values should give equal bytes."""
+
+    @classmethod
+    @abstractmethod
+    def from_bytes(cls, data: bytes) -> Self:
+        """Reverse `to_bytes`. Any exception rejects the data.
+
+        RESTORE passes a client's bytes to this method, so validate them, and never use `pickle`.
+        """
+
+    def copy(self) -> Self:
+        """Return a value that shares nothing mutable with this one. By default, this serializes it."""
+        return self.from_bytes(self.to_bytes())
+
+    def size_bytes(self) -> int:
+        """Estimate the value's memory, for MEMORY USAGE and eviction. By default, this serializes it."""
+        return len(self.to_bytes())
+
+
+V = TypeVar("V", bound=Value)
+
+
+class Key(Generic[V]):
+    """A key argument that the command reads. It is valid until the command returns.
+
+    `Key[Counter]` holds a value of the module's type `Counter`. A bare `Key` may hold anything, and is for
+    `Context.call`.
+
+    Attributes:
+        name: The key's name.
+    """
+
+    __slots__ = ("_box", "_client", "name")
+
+    def __init__(self, box: type[Box] | None, client: Client, name: bytes) -> None:
+        self._box = box
+        self._client = client
+        self.name = name
+
+    def get(self) -> V | None:
+        """Return a copy of the value, or None if the key does not exist. An in-place command gets the value itself.
+
+        Raises:
+            WrongTypeError: If the key holds another type.
+        """
+        stored = self._client.db.lookup_read(self.name)
+        return self._unbox(stored)
+
+    def _unbox(self, stored: object) -> V | None:
+        if self._box is None:
+            raise TypeError("This key has no value type: annotate it as Key[MyValue], or use Context.call")
+        if stored is None:
+            return None
+        if not isinstance(stored, self._box):
+            raise WrongTypeError
+        value: V = stored.value.copy()
+        return value
+
+
+class WritableKey(Key[V]):
+    """A key argument that the command may change. It makes the command a write."""
+
+    __slots__ = ()
+
+    def get(self) -> V | None:
+        """Like `Key.get`. Pass the value to `set` after changing it."""
+        return self._unbox(self._client.db.lookup_write(self.name))
+
+    def set(self, value: V) -> None:
+        """Store a value in place of any other, and keep the key's TTL."""
+        if self._box is None or type(value)._type.box is not self._box:
+            raise TypeError(f"This key is not annotated as WritableKey[{type(value).__name__}]")
+        self._client.db.lookup_write(self.name)  # Deletes an expired value with its TTL.
+        store_and_replicate(self._client, self.name, self._box(value))
+
+    def delete(self) -> bool:
+        """Delete the key, and return whether it existed."""
+        database = self._client.db
+        if database.lookup_write(self.name) is None:
+            return False
+        database.notify(self.name, None)
+        database.drop(self.name)
+        self._replicate_deletion()
+        return True
+
+    def _replicate_deletion(self) -> None:
+        replicate(self._client, [b"DEL", self.name])
+
+
+class InPlaceKey(Key[V]):
+    """The `Key` of an in-place command."""
+
+    __slots__ = ()
+
+    def get(self) -> V | None:
+        stored = self._client.db.lookup_read(self.name)
+        return stored.value if type(stored) is self._box else self._unbox(stored)
+
+
+class InPlaceWritableKey(WritableKey[V]):
+    """The `WritableKey` of an in-place command, which is itself replicated in place of its changes."""
+
+    __slots__ = ()
+
+    def get(self) -> V | None:
+        stored = self._client.db.lookup_write(self.name)
+        return stored.value if type(stored) is self._box else self._unbox(stored)
+
+    def set(self, value: V) -> None:
+        database = self._client.db
+        stored = database.get_raw(self.name)
+        if type(stored) is self._box and stored.value is value:
+            database.mark_modified(self.name)
+            return
+        if self._box is None or type(value)._type.box is not self._box:
+            raise TypeError(f"This key is not annotated as WritableKey[{type(value).__name__}]")
+        database.lookup_write(self.name)  # Deletes an expired value with its TTL.
+        database.put(self.name, self._box(value))
+
+    def _replicate_deletion(self) -> None:
+        return None
+
+
+def replicate(client: Client, args: list[bytes]) -> None:
+    """Journal one effect of the running command."""
+    if not client.silent:
+        client.server.journal.append(client.db.index, args)
+
+
+def store_and_replicate(client: Client, name: bytes, box: Box) -> None:
+    """Journal a value as RESTORE, and store exactly what a replica will decode from that."""
+    payload = dump_value(box)
+    database = client.db
+    database.put(name, load_value(payload, client.server.config, verify_checksum=False))
+    replicate(client, [b"RESTORE", name, b"%d" % (database.expiry_ms(name) or 0), payload, b"REPLACE", b"ABSTTL"])
+
+
+def resynchronize(client: Client, name: bytes) -> None:
+    """Journal the present state of a key that a failed in-place command may have left half changed."""
+    database = client.db
+    stored = database.lookup_write(name)
+    if stored is None:
+        replicate(client, [b"DEL", name])
+    elif isinstance(stored, Box):
+        try:
+            store_and_replicate(client, name, stored)
+        except Exception:
+            # Keeping it would make every later snapshot fail, or be impossible to load.
+            log.critical("Deleting a value that its module has damaged and can no longer serialize", exc_info=True)
+            database.drop(name)
+            replicate(client, [b"DEL", name])

@@ -1,0 +1,209 @@
+"""Module commands are atomic, respect the caller's permissions, and leave replicas identical."""
+
+from __future__ import annotations
+
+import logging
+from random import Random
+
+import pytest
+from pyredis_cluster.node.dispatch.replay import Replayer, ReplayError
+from pyredis_cluster.node.keyspace.digest import dataset_digest
+from pyredis_cluster.node.networking.client import CLIENT_PRIMARY
+
+from tests.node.modules.conftest import SAMPLE
+from tests.support.node import Node, served, wait
+
+FAULTS = ("", "", "crash", "exit", "unencodable", "reject")
+
+
+def replay(source: Node, target: Node) -> None:
+    """Apply the journal as a replica does, except that any failed command fails the test."""
+    client = target.connect()
+    client.flags |= CLIENT_PRIMARY
+    commands, source.recorder.commands = source.recorder.commands, []
+    Replayer(target.server, client, lambda reply, name: pytest.fail(f"{name}: {reply!r}")).apply(commands)
+
+
+def random_request(rng: Random) -> list[str]:
+    key, other = rng.choices(["a", "b", "{w}atched:1", "{w}atched:crash"], k=2)
+    calls = [
+        "INCR $",
+        "DEL $",
+        "TALLY.RANDOM $",
+        "PEXPIRE $ 50",
+        f"RENAME $ {other}",
+        "SPOP s",
+        "SADD s 1 2 3",
+        "crash",
+    ]
+    return rng.choice(
+        [
+            ["TALLY.ADD", key, "2", rng.choice([*FAULTS, "damage"]), rng.choice(FAULTS)],
+            # An in-place command must not raise CommandError between a change and `set`.
+            ["TALLY.ADD-IN-PLACE", key, "3", rng.choice([*FAULTS[:-1], "damage"]), rng.choice(FAULTS)],
+            ["TALLY.RANDOM", key],
+            ["TALLY.GET", key],
+            ["TALLY.DEL", key],
+            ["SAMPLE.WRITE", key, *rng.choices(calls, k=3)],
+            ["SAMPLE.READ", key, *rng.choices(calls, k=2)],
+            ["PEXPIRE", key, "50"],
+            ["SET", key, "1"],
+        ]
+    )
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_replica_stays_identical_whatever_a_command_does(node: Node, seed: int) -> None:
+    rng, replica = Random(seed), Node(SAMPLE)
+    logging.disable()
+    try:
+        for _ in range(700):
+            requests = [random_request(rng) for _ in range(rng.choice([1, 1, 3]))]
+            if rng.random() < 0.2:
+                requests = [["EVAL", "return redis.pcall(unpack(ARGV))", "0", *each] for each in requests]
+            for args in [["MULTI"], *requests, ["EXEC"]] if len(requests) > 1 else requests:
+                node.ask(*args)
+            node.advance(rng.randrange(20))
+            replay(node, replica)
+            assert dataset_digest(replica.server.keyspace) == dataset_digest(node.server.keyspace), requests
+            expiries = [
+                {key: each.client.db.expiry_ms(key) for key in each.client.db.expires} for each in (node, replica)
+            ]
+            assert expiries[0] == expiries[1]
+    finally:
+        logging.disable(logging.NOTSET)
+
+
+def test_effects_form_one_transaction(node: Node) -> None:
+    assert node.ask("SAMPLE.WRITE", "k", "INCR $", "GET $", "INCR $") == [1, b"1", 2]
+    assert node.recorder.commands == [[b"MULTI"], [b"INCR", b"k"], [b"INCR", b"k"], [b"EXEC"]]
+
+
+def test_in_place_command_is_replicated_as_sent(node: Node) -> None:
+    assert node.ask("TALLY.ADD-IN-PLACE", "k", 2) == 2
+    assert node.propagated() == [[b"TALLY.ADD-IN-PLACE", b"k", b"2"]]
+
+
+@pytest.mark.parametrize("command", ["TALLY.ADD", "TALLY.ADD-IN-PLACE"])
+def test_exception_is_logged_and_its_message_is_not_sent(
+    node: Node, command: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert node.error(command, "k", 1, "crash") == f"ERR '{command.lower()}' raised RuntimeError, see the server's log"
+    assert "RuntimeError: secret" in caplog.text
+    assert "sample.py" in caplog.text
+    assert node.error(command, "k", 1, "reject") == "NOPE rejected"
+    assert f"cmdstat_{command.lower()}:calls=2".encode() in node.ask("INFO", "commandstats")
+
+
+def test_value_changes_only_when_it_is_set(node: Node) -> None:
+    node.ask("TALLY.INCR", "k", 5)
+    node.ask("EXPIRE", "k", 100)
+    node.error("TALLY.ADD", "k", 1, "crash")
+    assert [node.ask("TALLY.GET", "k") for _ in range(2)] == [5, 5]
+    assert (node.ask("TALLY.INCR", "k"), node.ask("TTL", "k"), node.ask("TYPE", "k")) == (6, 100, b"Tally")
+
+
+@pytest.mark.parametrize("command", ["TALLY.ADD", "TALLY.ADD-IN-PLACE"])
+def test_write_fails_watch_and_emits_its_event(node: Node, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    events: list[bytes] = []
+    recorder = type("Recorder", (), {"publish": lambda self, channel, message: events.append(message)})
+    monkeypatch.setattr(node.server.keyspace_events, "_pubsub", recorder())
+    node.ask("CONFIG", "SET", "notify-keyspace-events", "Kd")
+    for _ in range(2):
+        node.ask("WATCH", "k")
+        node.ask(command, "k", 1, client=node.connect())
+        assert [node.ask("MULTI"), node.ask("EXEC")] == [b"OK", None]
+    assert events == [command.lower().encode()] * 2
+
+
+@pytest.mark.parametrize(
+    ("request_", "error"),
+    [
+        (["SAMPLE.READ", "k", "SET $ 1"], "ERR 'sample.read' is read-only, so it cannot call 'set'"),
+        (["SAMPLE.READ", "k", "TALLY.INCR $"], "ERR 'sample.read' is read-only"),
+        (["SAMPLE.WRITE", "k", "MULTI"], "ERR A module cannot call 'multi'"),
+        (["SAMPLE.WRITE", "k", "EVAL 1 0"], "ERR A module cannot call 'eval'"),
+        (["SAMPLE.WRITE", "k", "GET"], "ERR wrong number of arguments for 'get'"),
+        (["SAMPLE.WRITE", "k", "NOTHING"], "ERR unknown command"),
+        (["SAMPLE.WRITE", "k", "INCRBY $ x"], "ERR value is not an integer"),
+        (["SAMPLE.RECURSE"], "ERR Calls between module commands are nested too deeply"),
+        (["EVAL_RO", "return redis.call('TALLY.INCR', 'k')", "0"], "ERR Write commands are not allowed"),
+    ],
+)
+def test_rejected_call_changes_nothing(node: Node, request_: list[str], error: str) -> None:
+    assert node.error(*request_).startswith(error)
+    assert node.ask("DBSIZE") == 0
+
+
+def test_call_does_not_block_and_wakes_others_afterwards(node: Node) -> None:
+    blocked = wait(node, "BLPOP", "k", "0")
+    assert node.ask("SAMPLE.WRITE", "k", "BLPOP $ 0", "RPUSH $ a b", "LPOP $") == [None, 2, b"a"]
+    assert served(blocked) == [b"k", b"b"]
+
+
+@pytest.mark.parametrize(
+    ("rules", "request_"),
+    [
+        ("~* +@all -incr", ["SAMPLE.WRITE", "k", "INCR $"]),
+        ("~k +@all", ["SAMPLE.WRITE", "k", "INCR other"]),
+        ("~k +@all", ["SAMPLE.WRITE", "k", "TALLY.INCR other"]),
+        ("~k +@all", ["EVAL", "return redis.call('SAMPLE.READ', 'k', 'GET other')", "0"]),
+        ("%R~* +@all", ["TALLY.INCR", "k"]),
+        ("%W~* +@all", ["TALLY.INCR", "k"]),
+        ("~* +@all -@write", ["TALLY.INCR", "k"]),
+        ("~* +@all -@sample", ["TALLY.GET", "k"]),
+        ("~* +@all -sample.info", ["SAMPLE.INFO", "TOUCH", "k"]),
+        ("~* +@all -@sample", ["SAMPLE.INFO", "TOUCH", "k"]),
+    ],
+)
+def test_caller_needs_permission(node: Node, rules: str, request_: list[str]) -> None:
+    node.ask("ACL", "SETUSER", "user", "on", "nopass", *rules.split())
+    node.ask("AUTH", "user", "")
+    assert node.error(*request_).startswith("NOPERM")
+    assert len(node.client.db) == 0
+
+
+def test_only_freeing_and_reading_commands_run_above_maxmemory(node: Node) -> None:
+    node.ask("TALLY.INCR", "k")
+    node.ask("CONFIG", "SET", "maxmemory", 1)
+    node.server.allocated.enable(lambda: 0)
+    node.server.eviction.review()
+    assert node.error("TALLY.INCR", "k").startswith("OOM")
+    assert (node.ask("TALLY.GET", "k"), node.ask("TALLY.DEL", "k")) == (1, 1)
+
+
+def test_replay_stops_at_a_command_of_a_missing_module(node: Node) -> None:
+    node.ask("TALLY.ADD-IN-PLACE", "k", 1)
+    with pytest.raises(ReplayError, match=r"no loaded module has the command 'TALLY\.ADD-IN-PLACE'"):
+        replay(node, Node())
+
+
+def events(node: Node) -> list[str]:
+    return [each.decode() for each in node.ask("LRANGE", "{w}events", 0, -1)]
+
+
+def test_listener_runs_after_the_transaction_with_all_permissions(node: Node) -> None:
+    node.ask("ACL", "SETUSER", "default", "-rpush")
+    for args in (["MULTI"], ["SET", "{w}atched:1", 1], ["LLEN", "{w}events"], ["DEL", "{w}atched:1"], ["SET", "k", 1]):
+        node.ask(*args)
+    assert node.ask("EXEC") == [b"OK", 0, 1, b"OK"]
+    node.ask("TALLY.INCR", "{w}atched:crash")
+    node.ask("LPUSH", "{w}atched:list", 1)
+    assert events(node) == ["set {w}atched:1", "del {w}atched:1", "tally.incr {w}atched:crash"]
+
+
+def test_listener_sees_expiry(node: Node) -> None:
+    node.ask("SET", "{w}atched:1", 1, "PX", 1)
+    node.advance(2)
+    node.reclaim()
+    node.server.blocking.on_time_slice()
+    assert events(node) == ["set {w}atched:1", "expired {w}atched:1"]
+
+
+def test_listener_waits_for_the_end_of_a_pause(node: Node) -> None:
+    for args in (["MULTI"], ["SET", "{w}atched:1", 1], ["CLIENT", "PAUSE", 1000, "WRITE"], ["EXEC"]):
+        node.ask(*args)
+    assert events(node) == []
+    node.ask("CLIENT", "UNPAUSE")
+    node.server.blocking.on_time_slice()
+    assert events(node) == ["set {w}atched:1"]
