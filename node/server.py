@@ -188,13 +188,15 @@ class Server:
         contribute, defragmenter = self.info.contribute, self.reclaimer.defragmenter
         contribute("clients", self.tracking.clients_fields)
         contribute("memory", lambda: {"active_defrag_running": defragmenter.cpu_percent})
-        contribute("stats", lambda: {"slowlog_len": len(self.observation.slow), **self.users.log.counts})
+        contribute("stats", self.observation.stats_fields)
+        contribute("stats", lambda: {**self.users.log.counts})
         contribute("stats", self.pubsub.info_fields)
         contribute("stats", self.tracking.stats_fields)
         contribute("stats", defragmenter.stats_fields)
         contribute("stats", self.eviction.stats_fields)
         contribute("stats", lambda: {"evicted_clients": self.client_eviction.evicted})
         contribute("modules", self.modules.info_fields)
+        contribute("hotkeys", self.observation.hot_keys_fields)
         contribute("cluster", self.observation.cluster_fields)
 
     def _connect_hooks(self) -> None:

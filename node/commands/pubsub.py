@@ -6,7 +6,7 @@ from ..arguments.glob import matcher
 from ..arguments.numbers import parse_integer
 from ..dispatch.command import command, keys
 from ..dispatch.docs import container_help
-from ..errors import CommandError, as_text
+from ..errors import CommandError, as_text, subcommand_error
 from ..networking.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
 from ..pubsub.channels import Topic
 from ..resp.reply import ZERO, array, bulk, bulk_array, integer
@@ -32,7 +32,7 @@ def _unsubscribe(client: Client, args: list[bytes], topic: Topic) -> bytes:
     return client.pubsub.unsubscribe(client, topic, args[1:] or None)
 
 
-@command("subscribe", arity=-2, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
+@command("subscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", since="2.0.0", group=GROUP)
 def subscribe(client: Client, args: list[bytes]) -> bytes:
     """SUBSCRIBE channel [channel ...] -> a confirmation for each channel
 
@@ -52,7 +52,7 @@ def unsubscribe(client: Client, args: list[bytes]) -> bytes:
     return _unsubscribe(client, args, client.pubsub.channels)
 
 
-@command("psubscribe", arity=-2, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
+@command("psubscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", since="2.0.0", group=GROUP)
 def psubscribe(client: Client, args: list[bytes]) -> bytes:
     """PSUBSCRIBE pattern [pattern ...] -> a confirmation for each pattern
 
@@ -72,7 +72,7 @@ def punsubscribe(client: Client, args: list[bytes]) -> bytes:
     return _unsubscribe(client, args, client.pubsub.patterns)
 
 
-@command("ssubscribe", arity=-2, flags=SUBSCRIBER, keys=CHANNELS, since="7.0.0", group=GROUP)
+@command("ssubscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", keys=CHANNELS, since="7.0.0", group=GROUP)
 def ssubscribe(client: Client, args: list[bytes]) -> bytes:
     """SSUBSCRIBE shardchannel [shardchannel ...] -> a confirmation for each channel
 
@@ -129,6 +129,8 @@ def spublish(client: Client, args: list[bytes]) -> bytes:
 
 
 def _active_channels(args: list[bytes], topic: Topic) -> bytes:
+    if len(args) > 3:
+        raise subcommand_error(args)
     names = [*topic.subscribers]
     return bulk_array([*filter(matcher(args[2]), names)] if len(args) > 2 else names)
 

@@ -28,6 +28,8 @@ PORT_MAX = 65535
 NOTIFY_ALL = "g$lshzxetd"
 """The classes of keyspace events that A stands for."""
 _NOTIFY_CLASSES = f"A{NOTIFY_ALL}nKEm"
+_UNSUPPORTED_NOTIFY_CLASSES = "ocSTIV"
+"""Redis's `overwritten` and `type_changed` events, and its four channels for subkey notifications."""
 _SIGNED = re.compile(r"\s*[+-]?[0-9]+")
 _BUFFER_CLASSES = {"normal": "normal", "slave": "replica", "replica": "replica", "pubsub": "pubsub"}
 
@@ -146,8 +148,10 @@ class NotifyEvents(Directive):
         if len(args) != 1:
             raise ConfigError("wrong number of arguments")
         classes = set(args[0])
-        if not classes <= set(_NOTIFY_CLASSES):
-            raise ConfigError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+        if not classes <= set(_NOTIFY_CLASSES + _UNSUPPORTED_NOTIFY_CLASSES):
+            raise ConfigError("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.")
+        if unsupported := "".join(letter for letter in _UNSUPPORTED_NOTIFY_CLASSES if letter in classes):
+            raise ConfigError(f"The event classes '{unsupported}' are not supported. Remove them.")
         if "A" in classes or set(NOTIFY_ALL) <= classes:
             classes = classes.difference(NOTIFY_ALL) | {"A"}
         return "".join(letter for letter in _NOTIFY_CLASSES if letter in classes)

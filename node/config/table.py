@@ -1,6 +1,6 @@
 """The table of redis.conf directives, with the kind, default, range and flags of each.
 
-Names and defaults are those of Redis 7.2, except for EXTENSIONS, cluster-node-timeout (2 s instead of 15),
+Names and defaults are those of Redis 8.8, except for EXTENSIONS, cluster-node-timeout (2 s instead of 15),
 activedefrag (on with the C extension) and active-defrag-ignore-bytes (4 MB instead of 100).
 
 A directive that is not implemented is flagged IGNORED or REJECTED. `tests/style/test_directives.py` checks that some
@@ -47,8 +47,8 @@ PROTECTED_ACTION = ("no", "yes", "local")
 SIGNAL_ACTIONS = ("default", "save", "nosave", "now", "force", "failover")
 LOG_LEVELS = ("debug", "verbose", "notice", "warning", "nothing")
 EVICTION_POLICIES = (
-    *("volatile-lru", "volatile-lfu", "volatile-lrm", "volatile-random", "volatile-ttl"),
-    *("allkeys-lru", "allkeys-lfu", "allkeys-lrm", "allkeys-random", "noeviction"),
+    *("volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "volatile-lrm"),
+    *("allkeys-lru", "allkeys-lfu", "allkeys-random", "allkeys-lrm", "noeviction"),
 )
 _TITLE_FIELDS = ("title", "listen-addr", "server-mode", "port", "tls-port", "unixsocket", "config-file")
 
@@ -111,8 +111,7 @@ GENERAL: tuple[Directive, ...] = (
     Bool("syslog-enabled", False, IMMUTABLE, check=_check_needs_linux),
     String("syslog-ident", "redis", IMMUTABLE, nullable=False),
     Enum("syslog-facility", "local0", ("user", *(f"local{n}" for n in range(8))), IMMUTABLE),
-    # From Redis 7.4 and Valkey. Hidden for the same reason as EXTENSIONS.
-    Bool("hide-user-data-from-log", False, HIDDEN),
+    Bool("hide-user-data-from-log", False),
     Bool("crash-log-enabled", True),
     Bool("crash-memcheck-enabled", True, IGNORED),
     Bool("use-exit-on-panic", False, HIDDEN | IGNORED),
@@ -131,11 +130,11 @@ GENERAL: tuple[Directive, ...] = (
     WordSet("shutdown-on-sigint", (), SIGNAL_ACTIONS, MULTI_ARG, check=_check_signal_actions),
     WordSet("shutdown-on-sigterm", (), SIGNAL_ACTIONS, MULTI_ARG, check=_check_signal_actions),
     Int("io-threads", 1, 1, 128, IMMUTABLE | IGNORED),
-    Bool("io-threads-do-reads", False, IMMUTABLE | IGNORED),
-    String("server_cpulist", "", IMMUTABLE | ALIAS_HIDDEN, alias="server-cpulist", check=_check_cpu_list),
-    String("bgsave_cpulist", "", IMMUTABLE | ALIAS_HIDDEN, alias="bgsave-cpulist", check=_check_cpu_list),
-    String("bio_cpulist", "", IMMUTABLE | IGNORED | ALIAS_HIDDEN, alias="bio-cpulist"),
-    String("aof_rewrite_cpulist", "", IMMUTABLE | IGNORED | ALIAS_HIDDEN, alias="aof-rewrite-cpulist"),
+    Bool("io-threads-do-reads", False, IMMUTABLE | HIDDEN | IGNORED),
+    String("server_cpulist", "", IMMUTABLE, alias="server-cpulist", check=_check_cpu_list),
+    String("bgsave_cpulist", "", IMMUTABLE, alias="bgsave-cpulist", check=_check_cpu_list),
+    String("bio_cpulist", "", IMMUTABLE | IGNORED, alias="bio-cpulist"),
+    String("aof_rewrite_cpulist", "", IMMUTABLE | IGNORED, alias="aof-rewrite-cpulist"),
     Enum("oom-score-adj", "no", ("no", "yes", "absolute"), synonyms={"relative": "yes"}, check=_check_needs_linux),
     Enum("enable-protected-configs", "no", PROTECTED_ACTION, IMMUTABLE),
     Enum("enable-debug-command", "no", PROTECTED_ACTION, IMMUTABLE),
@@ -162,8 +161,7 @@ TLS: tuple[Directive, ...] = (
     Bool("tls-cluster", False),
     Bool("tls-replication", False),
     Enum("tls-auth-clients", "yes", ("no", "yes", "optional")),
-    # From Valkey. Hidden for the same reason as EXTENSIONS.
-    Enum("tls-auth-clients-user", "off", ("CN", "URI", "off"), HIDDEN),
+    Enum("tls-auth-clients-user", "off", ("CN", "URI", "off")),
     Bool("tls-prefer-server-ciphers", False),
     Bool("tls-session-caching", True),
     # Python's ssl module cannot change these OpenSSL defaults.
@@ -184,7 +182,7 @@ SECURITY: tuple[Directive, ...] = (
 MEMORY: tuple[Directive, ...] = (
     Memory("maxmemory", 0, 0, ULONG_MAX),
     Enum("maxmemory-policy", "noeviction", EVICTION_POLICIES),
-    Int("maxmemory-samples", 5, 1, INT_MAX),
+    Int("maxmemory-samples", 5, 1, 64),
     Int("maxmemory-eviction-tenacity", 10, 0, 100),
     Int("lfu-log-factor", 10, 0, INT_MAX),
     Int("lfu-decay-time", 1, 0, INT_MAX),
@@ -326,9 +324,8 @@ ENCODINGS: tuple[Directive, ...] = (
     Memory("hll-sparse-max-bytes", 3000, 0, LONG_MAX),
     Memory("stream-node-max-bytes", 4096, 0, LONG_MAX),
     Int("stream-node-max-entries", 100, 0, LONG_MAX),
-    # From Redis 8.6. Hidden for the same reason as EXTENSIONS.
-    Int("stream-idmp-duration", 100, 1, 86_400, HIDDEN),
-    Int("stream-idmp-maxsize", 100, 1, 10_000, HIDDEN),
+    Int("stream-idmp-duration", 100, 1, 86_400),
+    Int("stream-idmp-maxsize", 100, 1, 10_000),
     # The stock redis.conf of Redis 8.8 sets these. There is no array type to tune.
     Int("array-slice-size", 4096, 0, INT_MAX, HIDDEN | REJECTED),
     Int("array-sparse-kmax", 10, 0, INT_MAX, HIDDEN | REJECTED),
@@ -337,44 +334,45 @@ ENCODINGS: tuple[Directive, ...] = (
 OBSERVABILITY: tuple[Directive, ...] = (
     Int("slowlog-log-slower-than", 10000, -1, LONG_MAX, ALIAS_HIDDEN, alias="commandlog-execution-slower-than"),
     Int("slowlog-max-len", 128, 0, LONG_MAX, ALIAS_HIDDEN, alias="commandlog-slow-execution-max-len"),
+    Int("slowlog-entry-max-argc", 32, 2, INT_MAX),
+    Memory("slowlog-entry-max-string-len", 128, 1, LONG_MAX),
+    Bool("cluster-slot-stats-enabled", False),
     # From Valkey. Hidden for the same reason as EXTENSIONS.
     Int("commandlog-request-larger-than", 1 << 20, -1, LONG_MAX, HIDDEN),
     Int("commandlog-large-request-max-len", 128, 0, LONG_MAX, HIDDEN),
     Int("commandlog-reply-larger-than", 1 << 20, -1, LONG_MAX, HIDDEN),
     Int("commandlog-large-reply-max-len", 128, 0, LONG_MAX, HIDDEN),
-    Bool("cluster-slot-stats-enabled", False, HIDDEN),
     Int("metrics-port", 0, 0, PORT_MAX, IMMUTABLE | HIDDEN),
     Int("latency-monitor-threshold", 0, 0, LONG_MAX),
     Bool("latency-tracking", True),
     Int("busy-reply-threshold", 5000, 0, LONG_MAX, alias="lua-time-limit"),
 )
 NEWER: tuple[Directive, ...] = (
-    # The remaining directives of the stock files of Redis 8.8 and Valkey 9.1, with their defaults there. Hidden for the
-    # same reason as EXTENSIONS. These tune mechanisms that this server implements differently:
+    # The remaining directives of the stock files of Redis 8.8 and Valkey 9.1, with their defaults there. Valkey's are
+    # hidden for the same reason as EXTENSIONS. These tune mechanisms that this server implements differently:
     Int("active-defrag-cycle-us", 500, 0, INT_MAX, HIDDEN | IGNORED),
-    Int("cluster-compatibility-sample-ratio", 0, 0, 100, HIDDEN | IGNORED),
+    Int("cluster-compatibility-sample-ratio", 0, 0, 100, IGNORED),
     Int("cluster-slot-migration-log-max-len", 1000, 0, LONG_MAX, HIDDEN | IGNORED),
-    Memory("cluster-slot-migration-handoff-max-lag-bytes", 1 << 20, 0, LONG_MAX, HIDDEN | IGNORED),
+    Memory("cluster-slot-migration-handoff-max-lag-bytes", 1 << 20, 0, LONG_MAX, IGNORED),
     Enum("cluster-config-save-behavior", "sync", ("sync", "best-effort"), HIDDEN | IGNORED),
-    Int("max-new-connections-per-cycle", 10, 1, INT_MAX, HIDDEN | IGNORED),
-    Int("max-new-tls-connections-per-cycle", 1, 1, INT_MAX, HIDDEN | IGNORED),
-    Int("lookahead", 16, 1, INT_MAX, HIDDEN | IGNORED),
+    Int("max-new-connections-per-cycle", 10, 1, INT_MAX, IGNORED),
+    Int("max-new-tls-connections-per-cycle", 1, 1, INT_MAX, IGNORED),
+    Int("lookahead", 16, 1, INT_MAX, IGNORED),
     Int("prefetch-batch-max-size", 16, 0, INT_MAX, HIDDEN | IGNORED),
     Bool("extended-redis-compatibility", False, HIDDEN | IGNORED),
     Int("rdma-rx-size", 1 << 20, 0, INT_MAX, HIDDEN | IGNORED),
     Int("rdma-completion-vector", -1, -1, INT_MAX, HIDDEN | IGNORED),
     String("rdma-bind", "", HIDDEN | IGNORED),
     # Clients or operators would depend on these:
-    Int("cluster-slot-migration-write-pause-timeout", 10_000, 0, LONG_MAX, HIDDEN | REJECTED),
+    Int("cluster-slot-migration-write-pause-timeout", 10_000, 0, LONG_MAX, REJECTED),
     String("slot-migration-max-failover-repl-bytes", "0", HIDDEN | REJECTED),
     Int("cluster-manual-failover-timeout", 5000, 1, LONG_MAX, HIDDEN | REJECTED),
     Int("cluster-blacklist-ttl", 60, 0, LONG_MAX, HIDDEN | REJECTED),
-    Memory("replica-full-sync-buffer-limit", 0, 0, LONG_MAX, HIDDEN | REJECTED),
-    Int("slowlog-entry-max-argc", 32, 0, INT_MAX, HIDDEN | REJECTED),
-    Memory("slowlog-entry-max-string-len", 128, 0, LONG_MAX, HIDDEN | REJECTED),
+    Memory("replica-full-sync-buffer-limit", 0, 0, LONG_MAX, REJECTED),
     Enum("log-format", "legacy", ("legacy", "logfmt", "json"), HIDDEN | REJECTED),
     Enum("log-timestamp-format", "legacy", ("legacy", "iso8601", "milliseconds"), HIDDEN | REJECTED),
-    *(Bool(name, False, HIDDEN | REJECTED) for name in ("mptcp", "repl-mptcp", "key-memory-histograms")),
+    Bool("key-memory-histograms", False, REJECTED),
+    *(Bool(name, False, HIDDEN | REJECTED) for name in ("mptcp", "repl-mptcp")),
     Int("rdma-port", 0, 0, PORT_MAX, HIDDEN | REJECTED),
     *(String(f"cluster-announce-client-{name}", "", HIDDEN | REJECTED) for name in ("ipv4", "ipv6")),
     *(Int(f"cluster-announce-client-{name}", 0, 0, PORT_MAX, HIDDEN | REJECTED) for name in ("port", "tls-port")),
@@ -382,7 +380,7 @@ NEWER: tuple[Directive, ...] = (
     String("unixsocketgroup", "", HIDDEN | REJECTED),
     String("hash-seed", "", HIDDEN | REJECTED),
     Bool("import-mode", False, HIDDEN | REJECTED),
-    Memory("aof-load-corrupt-tail-max-size", 0, 0, LONG_MAX, HIDDEN | REJECTED),
+    Memory("aof-load-corrupt-tail-max-size", 0, 0, LONG_MAX, REJECTED),
 )
 
 DIRECTIVES: tuple[Directive, ...] = (

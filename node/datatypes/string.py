@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from ..arguments.numbers import INT64_MAX_CHARS, integer_or_none
 from ..encodings import rdb
 from . import rewrite
-from .base import Commands, Encoded, Limits, Loaded, ValueType, register
+from .base import Commands, Encoded, Limits, Loaded, ValueType, encoding, register
 from .digest import mix
 
-EMBEDDED_STRING_MAX_BYTES = 44
-"""Redis: OBJ_ENCODING_EMBSTR_SIZE_LIMIT."""
+EMBEDDED_MAX_BYTES = 41
+"""Redis reports a string as `embstr` if the key and the value together are no longer than this."""
 
 SHARED_COUNT = 10_000
 SHARED_INTEGERS = tuple(b"%d" % number for number in range(SHARED_COUNT))
@@ -18,12 +20,11 @@ SHARED_INTEGERS = tuple(b"%d" % number for number in range(SHARED_COUNT))
 SHARED_MAX_DIGITS = len(b"%d" % (SHARED_COUNT - 1))
 SHARED_STRINGS = {number: number for number in SHARED_INTEGERS}
 
-_SHARED_REFCOUNT = (1 << 31) - 1
 
-
-def refcount(value: object) -> int:
-    """Return the reply to OBJECT REFCOUNT."""
-    return _SHARED_REFCOUNT if type(value) is bytes and value in SHARED_STRINGS else 1
+def encoding_under(key: bytes, value: Any) -> bytes:
+    """Return the encoding of a value of any type that is stored under `key`."""
+    name = encoding(value)
+    return b"raw" if name == b"embstr" and len(key) + len(value) > EMBEDDED_MAX_BYTES else name
 
 
 @register
@@ -36,7 +37,7 @@ class StringType(ValueType[bytes | bytearray]):
     object_type = 0
 
     def encoding(self, value: bytes | bytearray) -> bytes:
-        if type(value) is bytearray or len(value) > EMBEDDED_STRING_MAX_BYTES:
+        if type(value) is bytearray or len(value) > EMBEDDED_MAX_BYTES:
             return b"raw"
         return b"int" if len(value) <= INT64_MAX_CHARS and integer_or_none(value) is not None else b"embstr"
 

@@ -11,7 +11,7 @@ _REDIS_CATEGORIES = """keyspace read write set sortedset list hash string bitmap
     fast slow blocking dangerous connection transaction scripting"""
 
 _CATEGORY_OF_GROUP = {
-    **{name: name for name in ("bitmap", "hyperloglog", "geo", "pubsub", "connection", "scripting")},
+    **{name: name for name in ("bitmap", "hyperloglog", "geo", "connection", "scripting")},
     "generic": "keyspace",
     "transactions": "transaction",
 }

@@ -568,7 +568,7 @@ def _unknown_command(args: list[bytes]) -> CommandError:
             break
         shown += f"'{arg[: 128 - len(shown)].decode('utf-8', 'backslashreplace')}' "
     name = args[0][:128].decode("utf-8", "backslashreplace")
-    return CommandError(f"unknown command '{name}', with args beginning with: {shown}")
+    return CommandError(f"unknown command '{name}'" + (f", with args beginning with: {shown}" if shown else ""))
 
 
 def _container(name: str, sub: Command) -> Command:

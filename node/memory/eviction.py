@@ -131,11 +131,6 @@ class Eviction:
         assert self.accesses is not None
         return self.accesses
 
-    @property
-    def shares_integers(self) -> bool:
-        """Whether OBJECT REFCOUNT may report shared integers, which Redis avoids under LRU and LFU policies."""
-        return not self._server.config.maxmemory or self._policy.metric is None
-
     def cron(self) -> None:
         if self.accesses is not None:
             self.accesses.tracks_reads = not self._server.persistence.shares_memory

@@ -171,6 +171,7 @@ def info_line(client: Client, running: list[bytes] | None = None) -> bytes:
         "psub": len(pubsub.patterns.names_of(client)),
         "ssub": len(pubsub.shard_channels.names_of(client)),
         "multi": -1 if queue is None else len(queue),
+        "watch": 0 if client.watch is None else len(client.watch.keys),
         "qbuf": query_bytes(client) + received_bytes,
         "qbuf-free": 0,
         "argv-mem": argument_bytes,
@@ -180,6 +181,8 @@ def info_line(client: Client, running: list[bytes] | None = None) -> bytes:
         "obl": 0,
         "oll": 1 if unsent_bytes else 0,
         "omem": unsent_bytes,
+        "omem-shared": 0,
+        "omem-unshared": unsent_bytes,
         "tot-mem": memory_bytes(client) + argument_bytes,
         "events": events,
         "cmd": command.full_name if command is not None else "NULL",
@@ -188,6 +191,7 @@ def info_line(client: Client, running: list[bytes] | None = None) -> bytes:
         "resp": client.resp.version,
         "lib-name": client.lib_name.decode("ascii"),
         "lib-ver": client.lib_version.decode("ascii"),
+        "io-thread": 0,
     }
     line = " ".join(f"{name}={value}" for name, value in fields.items())
     return line.encode("utf-8", "surrogateescape")

@@ -52,8 +52,16 @@ def _count_id_args(args: list[bytes], first: int) -> int:
     return stop - first
 
 
-def _one_of(*ids: bytes, negate: bool = False, message: str = "client-id should be greater than 0") -> Predicate:
-    wanted = frozenset(parse_integer_between(arg, 1, INT64_MAX, message) for arg in ids)
+def _parse_positive_id(arg: bytes) -> int:
+    return parse_integer_between(arg, 1, INT64_MAX, "client-id should be greater than 0")
+
+
+def _parse_any_id(arg: bytes) -> int:
+    return parse_integer(arg, "Invalid client ID")
+
+
+def _one_of(*ids: bytes, negate: bool = False, parse: Callable[[bytes], int] = _parse_positive_id) -> Predicate:
+    wanted = frozenset(map(parse, ids))
     return lambda _, other: (other.id in wanted) is not negate
 
 
@@ -116,7 +124,7 @@ def visible_clients(caller: Client) -> list[Client]:
 class ClientFilters(Options):
     """The filters of CLIENT LIST. Each attribute is a predicate, or None if the filter was not given."""
 
-    id: Predicate | None = option("ID", partial(_one_of, message="Invalid client ID"), None, takes=_count_id_args)
+    id: Predicate | None = option("ID", partial(_one_of, parse=_parse_any_id), None, takes=_count_id_args)
     not_id: Predicate | None = option("NOT-ID", partial(_one_of, negate=True), None, takes=_count_id_args)
     type: Predicate | None = option("TYPE", _equals(client_type, parse_client_type), None)
     not_type: Predicate | None = option("NOT-TYPE", _equals(client_type, parse_client_type, negate=True), None)

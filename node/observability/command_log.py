@@ -8,7 +8,7 @@ from itertools import islice
 
 ARGUMENTS_MAX = 32
 ARGUMENT_MAX_BYTES = 128
-"""Limits for one entry (Redis: SLOWLOG_ENTRY_MAX_ARGC, SLOWLOG_ENTRY_MAX_STRING)."""
+"""The default limits of one entry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +23,20 @@ class Entry:
     client_name: bytes
 
 
+@dataclass(slots=True)
+class SlowTotals:
+    """The number and the durations of the calls that entered the slow log."""
+
+    count: int = 0
+    sum_us: int = 0
+    max_us: int = 0
+
+    def add(self, took_us: int) -> None:
+        self.count += 1
+        self.sum_us += took_us
+        self.max_us = max(self.max_us, took_us)
+
+
 class CommandLog:
     """The newest `entries_max` entries of one log."""
 
@@ -30,15 +44,19 @@ class CommandLog:
         self._entries: deque[Entry] = deque()
         self._next_id = 0
         self.entries_max = 0
+        self._entry_limits = ARGUMENTS_MAX, ARGUMENT_MAX_BYTES
 
     def add(self, time_s: int, value: int, args: list[bytes], peer: bytes, name: bytes) -> None:
         """Add an entry, dropping the oldest if the log is full. `peer` and `name` identify the client. O(1)."""
-        self._entries.appendleft(Entry(self._next_id, time_s, value, truncate_args(args), peer, name))
+        self._entries.appendleft(
+            Entry(self._next_id, time_s, value, truncate_args(args, *self._entry_limits), peer, name)
+        )
         self._next_id += 1
         self._trim()
 
-    def limit(self, entries_max: int) -> None:
-        """Set the maximum length and drop any excess entries."""
+    def limit(self, entries_max: int, arguments_max: int, argument_max_bytes: int) -> None:
+        """Set the maximum length and the limits of new entries, and drop any excess entries."""
+        self._entry_limits = arguments_max, argument_max_bytes
         self.entries_max = entries_max
         self._trim()
 
@@ -58,13 +76,15 @@ class CommandLog:
         return len(self._entries)
 
 
-def truncate_args(args: list[bytes]) -> list[bytes]:
-    """Limit the number and length of the arguments, noting how much was omitted. O(1)."""
-    kept = args if len(args) <= ARGUMENTS_MAX else args[: ARGUMENTS_MAX - 1]
+def truncate_args(
+    args: list[bytes], arguments_max: int = ARGUMENTS_MAX, argument_max_bytes: int = ARGUMENT_MAX_BYTES
+) -> list[bytes]:
+    """Limit the number and length of the arguments, noting how much was omitted."""
+    kept = args if len(args) <= arguments_max else args[: arguments_max - 1]
     truncated = [
         arg
-        if len(arg) <= ARGUMENT_MAX_BYTES
-        else b"%b... (%d more bytes)" % (arg[:ARGUMENT_MAX_BYTES], len(arg) - ARGUMENT_MAX_BYTES)
+        if len(arg) <= argument_max_bytes
+        else b"%b... (%d more bytes)" % (arg[:argument_max_bytes], len(arg) - argument_max_bytes)
         for arg in kept
     ]
     if len(kept) < len(args):

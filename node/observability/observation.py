@@ -6,6 +6,8 @@ calls this module only when one is exceeded. Registering an observer with `watch
 
 from __future__ import annotations
 
+from collections import defaultdict
+
 from ..clock import Clock
 from ..config.config import Config
 from ..dispatch.command import CHECK_ANY, Command
@@ -14,7 +16,7 @@ from ..dispatch.histogram import UNTRACKED
 from ..errors import CommandError
 from ..networking.client import CLIENT_SCRIPT, Client
 from ..networking.traffic import request_bytes
-from .command_log import CommandLog
+from .command_log import CommandLog, SlowTotals
 from .hot_keys import HotKeys
 from .latency import LatencyMonitor
 from .monitors import Monitors
@@ -52,6 +54,7 @@ class Observation:
         self._clock = clock
         self._dispatcher = dispatcher
         self.slow = CommandLog()
+        self.slow_totals: defaultdict[Command, SlowTotals] = defaultdict(SlowTotals)
         self.large_requests = CommandLog()
         self.large_replies = CommandLog()
         self.latency = LatencyMonitor(config, clock)
@@ -64,6 +67,7 @@ class Observation:
         for name in (
             *("slowlog-log-slower-than", "latency-monitor-threshold", "commandlog-reply-larger-than"),
             *("slowlog-max-len", "commandlog-large-request-max-len", "commandlog-large-reply-max-len"),
+            *("slowlog-entry-max-argc", "slowlog-entry-max-string-len"),
         ):
             config.on_change(name, self._set_limits)
         config.on_change("commandlog-request-larger-than", self._watch_requests)
@@ -84,9 +88,10 @@ class Observation:
         )
         reply_max_bytes = config.commandlog_reply_larger_than
         dispatcher.reply_max_bytes = reply_max_bytes if reply_max_bytes >= 0 else UNLIMITED
-        self.slow.limit(config.slowlog_max_len)
-        self.large_requests.limit(config.commandlog_large_request_max_len)
-        self.large_replies.limit(config.commandlog_large_reply_max_len)
+        entry_limits = config.slowlog_entry_max_argc, config.slowlog_entry_max_string_len
+        self.slow.limit(config.slowlog_max_len, *entry_limits)
+        self.large_requests.limit(config.commandlog_large_request_max_len, *entry_limits)
+        self.large_replies.limit(config.commandlog_large_reply_max_len, *entry_limits)
 
     def _watch_requests(self) -> None:
         self.unwatch(self._request_sizes)
@@ -111,7 +116,8 @@ class Observation:
         config = self._config
         self.latency.add("fast-command" if "fast" in command.flags else "command", took_ns)
         took_us = took_ns // 1000
-        if 0 <= config.slowlog_log_slower_than <= took_us:
+        if 0 <= config.slowlog_log_slower_than <= took_us and "skip_slowlog" not in command.flags:
+            self.slow_totals[command].add(took_us)
             self._log(self.slow, client, command, args, took_us)
         if 0 <= config.commandlog_reply_larger_than <= reply_bytes:
             self._log(self.large_replies, client, command, args, reply_bytes)
@@ -136,6 +142,20 @@ class Observation:
             caller = client.origin
             now_s = self._clock.uncached_us() // 1_000_000
             log.add(now_s, value, redacted(command, args), caller.peer, caller.name)
+
+    def stats_fields(self) -> dict[str, object]:
+        """Return the slow log's fields of INFO stats."""
+        totals = self.slow_totals.values()
+        return {
+            "slowlog_commands_count": sum(each.count for each in totals),
+            "slowlog_commands_time_ms_max": f"{max((each.max_us for each in totals), default=0) / 1000:.2f}",
+            "slowlog_commands_time_ms_sum": f"{sum(each.sum_us for each in totals) / 1000:.2f}",
+            "slowlog_len": len(self.slow),
+        }
+
+    def hot_keys_fields(self) -> dict[str, object]:
+        """Return INFO hotkeys, which is empty without a HOTKEYS session."""
+        return {} if self.hot_keys is None else {"hotkeys-tracking-active": int(self.hot_keys.active)}
 
     def cluster_fields(self) -> dict[str, object]:
         """Return the INFO field for the slots with the most CPU time, in microseconds: `866=1200,12=7`."""

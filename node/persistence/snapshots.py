@@ -64,7 +64,7 @@ class Persistence:
         self._child_count = 0
         self.saves = 0
         self.last_save_ms = server.clock.now_ms
-        self.last_save_ok = True
+        self.consecutive_failures = 0
         self.last_duration_seconds = -1
         self.last_cow_bytes = 0
         self.last_fork_us = 0
@@ -161,7 +161,7 @@ class Persistence:
     def _record_success(self, dirty: int) -> None:
         self._saved_dirty = dirty
         self.last_save_ms = self.server.clock.now_ms
-        self.last_save_ok = True
+        self.consecutive_failures = 0
         self._update_admission_check()
 
     def bgsave(self, on_end: EndCallback = lambda ok: None) -> None:
@@ -297,7 +297,7 @@ class Persistence:
             self._record_failure()
 
     def _record_failure(self) -> None:
-        self.last_save_ok = False
+        self.consecutive_failures += 1
         self._update_admission_check()
 
     def kill_child(self) -> None:
@@ -310,7 +310,7 @@ class Persistence:
     def _update_admission_check(self) -> None:
         """Reject writes if the last save failed and the configuration requires it; otherwise accept them."""
         config = self.server.config
-        if config.stop_writes_on_bgsave_error and config.save and not self.last_save_ok:
+        if config.stop_writes_on_bgsave_error and config.save and self.consecutive_failures:
             self.server.dispatcher.add_admission_check("misconf", CHECK_ANY, _DISK_ERROR_RANK, self._reject_write)
         else:
             self.server.dispatcher.remove_admission_check("misconf")
@@ -374,7 +374,7 @@ class Persistence:
         if self.child is not None:
             return
         now_ms = self.server.clock.now_ms
-        may_try = self.last_save_ok or now_ms - self._last_try_ms > BGSAVE_RETRY_DELAY_MS
+        may_try = not self.consecutive_failures or now_ms - self._last_try_ms > BGSAVE_RETRY_DELAY_MS
         if not may_try:
             return
         for seconds, changes in self.server.config.save:
@@ -406,10 +406,11 @@ class Persistence:
             "rdb_changes_since_last_save": self.changes,
             "rdb_bgsave_in_progress": int(is_saving),
             "rdb_last_save_time": self.last_save_ms // 1000,
-            "rdb_last_bgsave_status": "ok" if self.last_save_ok else "err",
+            "rdb_last_bgsave_status": "err" if self.consecutive_failures else "ok",
             "rdb_last_bgsave_time_sec": self.last_duration_seconds,
             "rdb_current_bgsave_time_sec": running_seconds,
             "rdb_saves": self.saves,
+            "rdb_saves_consecutive_failures": self.consecutive_failures,
             "rdb_last_cow_size": self.last_cow_bytes,
             "rdb_last_load_keys_expired": self.server.loader.keys_expired,
             "rdb_last_load_keys_loaded": self.server.loader.keys_loaded,

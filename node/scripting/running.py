@@ -168,7 +168,7 @@ class ScriptRunner:
         Raises:
             CommandError: If the script cannot start.
         """
-        keys = _number_of_keys(args, is_eval)
+        keys = number_of_keys(args, is_eval)
         if flags is not None:
             self._check_flags(flags, read_only)
         client, journal, keyspace = self._client, self._server.journal, self._server.keyspace
@@ -470,7 +470,8 @@ def _parse_request(request: bytes) -> list[bytes]:
     return found
 
 
-def _number_of_keys(args: list[bytes], is_eval: bool) -> int:
+def number_of_keys(args: list[bytes], is_eval: bool) -> int:
+    """Parse the numkeys of EVAL or FCALL."""
     keys = parse_integer(args[2], None if is_eval else "Bad number of keys provided")
     if keys > len(args) - 3:
         raise CommandError("Number of keys can't be greater than number of args")

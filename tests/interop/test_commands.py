@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from tests.support.processes import Processes
 
-pytestmark = pytest.mark.requires("redis-server")
+pytestmark = pytest.mark.requires("redis-8")
 
 Words = tuple[str | bytes, ...]
 
@@ -149,7 +149,7 @@ AFTERWARDS: list[Words] = [
 @pytest.fixture(scope="module")
 def links(module_processes: Processes) -> Iterator[tuple[Connection, Connection]]:
     """Connect to a node and to redis-server."""
-    ours, theirs = module_processes.node(), module_processes.redis()
+    ours, theirs = module_processes.node(), module_processes.redis_8()
     with Connection("127.0.0.1", ours.port) as one, Connection("127.0.0.1", theirs.port) as other:
         yield one, other
 

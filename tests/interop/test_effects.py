@@ -10,7 +10,7 @@ from pyredis_cluster.node.dispatch.command import discover
 
 from .effects import KEYS, Case, Effect, effects
 
-pytestmark = pytest.mark.requires("redis-server")
+pytestmark = pytest.mark.requires("redis-8")
 
 COMMANDS = {
     # {s} expands to a string key, a missing key, an expired key and a key of another type.
@@ -213,7 +213,7 @@ OPTIONS = {"enable_debug_command": "yes", "repl_diskless_sync_delay": "0", "repl
 @pytest.fixture(scope="module")
 def both(module_processes: Any) -> tuple[dict[Case, Effect], dict[Case, Effect]]:
     """Record the effects of every case on a node and on redis-server."""
-    ours, theirs = module_processes.node(**OPTIONS), module_processes.redis(**OPTIONS)
+    ours, theirs = module_processes.node(**OPTIONS), module_processes.redis_8(**OPTIONS)
     return effects(ours.port, CASES), effects(theirs.port, CASES)
 
 

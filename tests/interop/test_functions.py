@@ -14,7 +14,7 @@ from tests.support.processes import wait_until
 if TYPE_CHECKING:
     from tests.support.processes import Processes, ServerProcess
 
-pytestmark = pytest.mark.requires("redis-server")
+pytestmark = pytest.mark.requires("redis-8")
 
 CODE = "#!lua name=greetings\nredis.register_function('greet', function(keys) return 'hello ' .. keys[1] end)"
 ORDERS = [("node", "redis"), ("redis", "node")]
@@ -58,7 +58,7 @@ def test_function_restore_accepts_dump_payload(processes: Processes, source: str
 
 @pytest.mark.requires("redis-cli")
 def test_redis_cli_functions_rdb_fetches_functions_without_keys(processes: Processes, tmp_path: Path) -> None:
-    node, redis = processes.node(), processes.redis()
+    node, redis = processes.node(), processes.redis_8()
     node.call("SET", "k", "v")
     node.call("FUNCTION", "LOAD", CODE)
     command = ["redis-cli", "-p", str(node.port), "--functions-rdb", str(tmp_path / "functions.rdb")]

@@ -68,6 +68,6 @@ def _call(client: Connection, words: list[bytes]) -> None:
 
 
 def test_monitor_and_slowlog_match_redis_server(processes: Processes) -> None:
-    ours, theirs = played(processes.node()), played(processes.redis())
+    ours, theirs = played(processes.node()), played(processes.redis_8())
     assert ours[0] == theirs[0]
     assert ours[1] == theirs[1]

@@ -77,7 +77,7 @@ def _measures(client: Client, slots: int) -> dict[bytes, Measure]:
     "cluster|slot-stats",
     arity=-4,
     flags="loading stale",
-    since="8.0.0",
+    since="8.2.0",
     group="cluster",
     tips=("nondeterministic_output", "request_policy:all_shards"),
 )

@@ -70,12 +70,12 @@ def _kill(caller: Client, chosen: list[Client]) -> int:
 
 @command("client|kill", arity=-3, flags=ADMIN, since="2.4.0", group=GROUP)
 def client_kill(client: Client, args: list[bytes]) -> bytes:
-    """CLIENT KILL <ip:port | filter value [filter value ...]> -> OK | integer
+    """CLIENT KILL [ip:port] [ID client-id] [TYPE <NORMAL | MASTER | SLAVE | REPLICA | PUBSUB>] [USER username] [ADDR ip:port] [LADDR ip:port] [SKIPME <YES | NO>] [MAXAGE maxage] -> OK | integer
 
     Closes the connection at an address, or all connections that match the filters of CLIENT LIST. SKIPME defaults to
     YES.
     Complexity: O(N) where N is the number of connections
-    """
+    """  # noqa: E501
     if len(args) == 3:
         if not _kill(client, [other for other in visible_clients(client) if other.peer == args[2]]):
             raise CommandError("No such client")

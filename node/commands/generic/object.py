@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...datatypes.base import encoding
-from ...datatypes.string import refcount
+from ...datatypes.string import encoding_under
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import CommandError
 from ...keyspace.accesses import AccessMetric
 from ...networking.client import Client
-from ...resp.reply import bulk, integer
+from ...resp.reply import ONE, bulk, integer
 
 
 def _lookup(client: Client, args: list[bytes]) -> Any:
@@ -45,7 +44,7 @@ def object_encoding(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     value = _lookup(client, args)
-    return client.resp.null if value is None else bulk(encoding(value))
+    return client.resp.null if value is None else bulk(encoding_under(args[2], value))
 
 
 @command(
@@ -61,14 +60,10 @@ def object_encoding(client: Client, args: list[bytes]) -> bytes:
 def object_refcount(client: Client, args: list[bytes]) -> bytes:
     """OBJECT REFCOUNT key -> integer | null
 
-    Returns the reference count of a value: 2147483647 for a shared small integer, otherwise 1. Integers are not
-    reported as shared while an LRU or LFU policy is active.
+    Returns the reference count of a value, which is always 1.
     Complexity: O(1)
     """
-    value = _lookup(client, args)
-    if value is None:
-        return client.resp.null
-    return integer(refcount(value) if client.server.eviction.shares_integers else 1)
+    return client.resp.null if _lookup(client, args) is None else ONE
 
 
 @command(

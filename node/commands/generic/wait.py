@@ -26,7 +26,7 @@ def _wait(client: Client, args: list[bytes], is_done: Callable[[], bool], reply:
     return NO_REPLY
 
 
-@command("wait", arity=3, flags="", since="3.0.0", group="generic",
+@command("wait", arity=3, flags="blocking", categories="connection", since="3.0.0", group="generic",
          tips=("request_policy:all_shards", "response_policy:agg_min"))  # fmt: skip
 def wait(client: Client, args: list[bytes]) -> bytes:
     """WAIT numreplicas timeout -> integer
@@ -50,7 +50,7 @@ def wait(client: Client, args: list[bytes]) -> bytes:
     return _wait(client, args, lambda: count() >= num_replicas, lambda: integer(count()))
 
 
-@command("waitaof", arity=4, flags="", since="7.2.0", group="generic",
+@command("waitaof", arity=4, flags="blocking", categories="connection", since="7.2.0", group="generic",
          tips=("request_policy:all_shards", "response_policy:agg_min"))  # fmt: skip
 def wait_aof(client: Client, args: list[bytes]) -> bytes:
     """WAITAOF numlocal numreplicas timeout -> [number of local fsyncs, number of replicas that fsynced]

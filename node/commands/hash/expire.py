@@ -6,7 +6,7 @@ writes that involve no TTL as HSET or HDEL, which Redis 7 also understands.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import ClassVar
 
 from ...arguments.numbers import INT_MAX, integer_or_none, parse_integer
@@ -49,12 +49,21 @@ def parse_fields(args: list[bytes], first: int) -> list[bytes]:
     return fields
 
 
-def fields_option(count_error: str, arguments_each: int = 1) -> Sequence[bytes]:
-    """Declare a `FIELDS numfields ...` option. `count_error` is the message for an invalid numfields."""
+def fields_option(
+    count_error: str, missing_error: str, *, arguments_min: int, arguments_each: int = 1
+) -> Sequence[bytes]:
+    """Declare a `FIELDS numfields ...` option.
+
+    Args:
+        count_error: The message for an invalid numfields.
+        missing_error: The message if too few arguments follow FIELDS.
+        arguments_min: The number of arguments that must follow FIELDS before numfields is read.
+        arguments_each: The number of arguments per field.
+    """
 
     def takes(args: list[bytes], first: int) -> int:
-        if first + 1 >= len(args):
-            raise CommandError("FIELDS requires at least numfields and one field argument")
+        if first + arguments_min > len(args):
+            raise CommandError(missing_error)
         count = integer_or_none(args[first])
         if count is None or not 0 < count <= INT_MAX:
             raise CommandError(count_error)
@@ -75,7 +84,11 @@ def _option_error(word: bytes) -> CommandError:
 class _ExpireOptions(Conditions):
     """The options of the HEXPIRE family."""
 
-    fields: Sequence[bytes] = fields_option("Parameter `numFields` should be greater than 0")
+    fields: Sequence[bytes] = fields_option(
+        "Parameter `numFields` should be greater than 0",
+        "FIELDS requires at least numfields and one field argument",
+        arguments_min=2,
+    )
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
@@ -103,8 +116,12 @@ def field_expiry_ms(client: Client, when: int, unit_ms: int, *, relative: bool) 
     when_ms = when * unit_ms + (client.server.clock.now_ms if relative else 0)
     if when_ms > TIME_MAX_MS:
         assert client.command is not None
-        raise CommandError(f"invalid expire time in '{client.command.full_name}' command")
+        raise _time_too_large(client.command.full_name)
     return when_ms
+
+
+def _time_too_large(name: str) -> CommandError:
+    return CommandError(f"invalid expire time in '{name}' command")
 
 
 def has_passed(client: Client, when_ms: int) -> bool:
@@ -301,8 +318,17 @@ def hpersist(client: Client, args: list[bytes]) -> bytes:
 # HGETEX, HGETDEL and HSETEX
 
 
-def _time_parser(unit_ms: int, relative: bool) -> Callable[[bytes], _Time]:
-    return lambda arg: (parse_time(arg), unit_ms, relative)
+def _time_option(name: str, word: str) -> _Time | None:
+    """Declare EX, PX, EXAT or PXAT for the command `name`."""
+    unit_ms, relative = 1000 if word.startswith("EX") else 1, not word.endswith("AT")
+
+    def parse(arg: bytes) -> _Time:
+        when = parse_time(arg)
+        if when * unit_ms > TIME_MAX_MS:
+            raise _time_too_large(name)
+        return when, unit_ms, relative
+
+    return option(word, parse, None, group="time", once=True)
 
 
 class _TimeOptions(Options):
@@ -310,10 +336,10 @@ class _TimeOptions(Options):
 
     alternative: ClassVar[str]
 
-    ex: _Time | None = option("EX", _time_parser(1000, True), None, group="time", once=True)
-    px: _Time | None = option("PX", _time_parser(1, True), None, group="time", once=True)
-    exat: _Time | None = option("EXAT", _time_parser(1000, False), None, group="time", once=True)
-    pxat: _Time | None = option("PXAT", _time_parser(1, False), None, group="time", once=True)
+    ex: _Time | None
+    px: _Time | None
+    exat: _Time | None
+    pxat: _Time | None
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
@@ -335,16 +361,22 @@ class _TimeOptions(Options):
 
 class _GetOptions(_TimeOptions):
     alternative = "PERSIST"
+    ex, px, exat, pxat = (_time_option("hgetex", word) for word in ("EX", "PX", "EXAT", "PXAT"))
     persist: bool = flag("PERSIST", group="time", once=True)
-    fields: Sequence[bytes] = fields_option("invalid number of fields")
+    fields: Sequence[bytes] = fields_option(
+        "invalid number of fields", "wrong number of arguments for 'hgetex' command", arguments_min=1
+    )
 
 
 class _SetOptions(_TimeOptions):
     alternative = "KEEPTTL"
+    ex, px, exat, pxat = (_time_option("hsetex", word) for word in ("EX", "PX", "EXAT", "PXAT"))
     keep_ttl: bool = flag("KEEPTTL", group="time", once=True)
     present: bool | None = choice({"FNX": False, "FXX": True}, None, group="condition", once=True)
     """True if all fields must exist, False if none may."""
-    fields: Sequence[bytes] = fields_option("invalid number of fields", 2)
+    fields: Sequence[bytes] = fields_option(
+        "invalid number of fields", "wrong number of arguments for 'hsetex' command", arguments_min=1, arguments_each=2
+    )
     """Alternating fields and values."""
 
 

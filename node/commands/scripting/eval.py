@@ -7,8 +7,10 @@ from ...dispatch.docs import container_help
 from ...errors import CommandError
 from ...networking.client import Client
 from ...resp.reply import OK, ONE, ZERO, array, bulk
+from ...scripting.running import number_of_keys
 
 GROUP = "scripting"
+SHA1_CHARS = 40
 FLAGS = "noscript stale skip_monitor no_mandatory_keys"
 KEYS = numkeys("RW access update", 2)
 READ_ONLY_KEYS = numkeys("RO access", 2)
@@ -22,13 +24,22 @@ def _effective_flags(client: Client, command: Command, args: list[bytes]) -> Com
 
 def _eval(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
     scripting = client.server.scripting
-    script = scripting.scripts.by_source(args[1])
+    try:
+        script = scripting.scripts.by_source(args[1])
+    except CommandError:
+        number_of_keys(args, is_eval=True)  # Redis reports an invalid numkeys first.
+        raise
     return scripting.evals.run(client, args, script.function, script.sha1, script.flags, read_only, True)
 
 
 def _evalsha(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
     scripting = client.server.scripting
-    script = scripting.scripts.by_sha1(args[1])
+    try:
+        script = scripting.scripts.by_sha1(args[1])
+    except CommandError:
+        if len(args[1]) == SHA1_CHARS:
+            number_of_keys(args, is_eval=True)
+        raise
     return scripting.evals.run(client, args, script.function, script.sha1, script.flags, read_only, True)
 
 

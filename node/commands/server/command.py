@@ -111,10 +111,9 @@ def _resolve(client: Client, args: list[bytes]) -> Command:
         raise CommandError("The command has no key arguments")
     if not found.takes(len(args)):
         raise CommandError("Invalid number of arguments specified for command")
-    for spec in found.key_specs:
-        if spec.keynum is not None and spec.keyword is None and not spec.positions(args):
-            has_none = args[spec.index + spec.keynum[0]] == b"0"
-            if not has_none or "no_mandatory_keys" not in found.flags:
+    if "no_mandatory_keys" not in found.flags:
+        for spec in found.key_specs:
+            if spec.keynum is not None and spec.keyword is None and not spec.positions(args):
                 raise CommandError("Invalid arguments specified for command")
     return found
 

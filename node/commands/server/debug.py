@@ -20,6 +20,7 @@ from ...config.kinds import parse_memory
 from ...config.rewrite import rewrite
 from ...datatypes.base import encoding
 from ...datatypes.payload import dump_value
+from ...datatypes.string import encoding_under
 from ...dispatch.command import command
 from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
 from ...keyspace.accesses import AccessMetric
@@ -123,7 +124,7 @@ def _object(client: Client, args: list[bytes]) -> bytes:
     value = client.db.get_raw(args[2])
     if value is None:
         raise NoSuchKeyError
-    name = encoding(value).decode()
+    name = encoding_under(args[2], value).decode()
     length = len(dump_value(value)) - DUMP_OVERHEAD_BYTES
     accesses = client.server.eviction.access_metadata()
     if accesses.metric is AccessMetric.FREQUENCY:

@@ -17,6 +17,7 @@ from ...observability.heavy_hitters import HeavyHitters
 from ...observability.hot_keys import HotKeys, Plan
 from ...resp.reply import OK, array, bulk, integer
 
+SPECIAL_REQUEST = "request_policy:special"
 FLAGS = "admin noscript"
 GROUP = "server"
 METRICS = (b"CPU", b"NET")
@@ -71,7 +72,7 @@ def _parse_metrics(args: list[bytes]) -> list[bytes]:
     return words
 
 
-@command("hotkeys|start", arity=-2, flags=FLAGS, since="8.6.0", group=GROUP)
+@command("hotkeys|start", arity=-2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
 def hotkeys_start(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]] -> OK
 
@@ -104,7 +105,7 @@ def hotkeys_start(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("hotkeys|stop", arity=2, flags=FLAGS, since="8.6.0", group=GROUP)
+@command("hotkeys|stop", arity=2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
 def hotkeys_stop(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS STOP -> OK | null
 
@@ -114,7 +115,7 @@ def hotkeys_stop(client: Client, args: list[bytes]) -> bytes:
     return OK if client.server.observation.stop_hot_keys() else client.resp.null
 
 
-@command("hotkeys|reset", arity=2, flags=FLAGS, since="8.6.0", group=GROUP)
+@command("hotkeys|reset", arity=2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
 def hotkeys_reset(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS RESET -> OK
 
@@ -144,7 +145,14 @@ def _top_keys(found: HeavyHitters, session: HotKeys, unit: int) -> bytes:
     return array([part for key, weight in top for part in (bulk(key), integer(weight))])
 
 
-@command("hotkeys|get", arity=2, flags=FLAGS, since="8.6.0", group=GROUP)
+@command(
+    "hotkeys|get",
+    arity=2,
+    flags=FLAGS,
+    since="8.6.0",
+    group=GROUP,
+    tips=("nondeterministic_output", SPECIAL_REQUEST, "response_policy:special"),
+)
 def hotkeys_get(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS GET -> array with a map | null
 
@@ -177,7 +185,7 @@ def hotkeys_get(client: Client, args: list[bytes]) -> bytes:
     return array([client.resp.map([part for name, value in fields.items() for part in (bulk(name.encode()), value)])])
 
 
-@command("hotkeys|help", arity=2, flags="loading stale", since="8.6.0", group=GROUP)
+@command("hotkeys|help", arity=2, flags="loading stale", since="8.6.1", group=GROUP)
 def hotkeys_help(client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS HELP -> array
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...arguments.numbers import parse_integer_between
+from ...arguments.numbers import parse_integer, parse_integer_between
 from ...dispatch.command import command
 from ...networking.client import Client
 from ...version import REDIS_VERSION, VERSION
@@ -34,7 +34,11 @@ def lolwut(client: Client, args: list[bytes]) -> bytes:
     Displays computer art and the server's version.
     Complexity: O(N) where N is the number of characters
     """
-    sizes = args[3:] if len(args) > 1 and args[1].upper() == b"VERSION" else args[1:]
+    sizes = args[1:]
+    if sizes and sizes[0].upper() == b"VERSION":
+        if len(sizes) > 1:
+            parse_integer(sizes[1])
+        sizes = sizes[2:]
     text = draw(_size(WIDTH_MAX, 61, sizes), _size(HEIGHT_MAX, 24, sizes[1:]))
     versions = f"Redis ver. {REDIS_VERSION} (pyredis-cluster {VERSION})"
     return client.resp.verbatim(f"{text}\n\n{versions}\n".encode())

@@ -76,7 +76,15 @@ def bgrewriteaof(client: Client, args: list[bytes]) -> bytes:
     return simple(b"Background append only file rewriting started")
 
 
-@command("lastsave", arity=1, flags="loading stale fast", categories="admin dangerous", since="1.0.0", group="server")
+@command(
+    "lastsave",
+    arity=1,
+    flags="loading stale fast",
+    categories="admin dangerous",
+    since="1.0.0",
+    group="server",
+    tips=("nondeterministic_output",),
+)
 def lastsave(client: Client, args: list[bytes]) -> bytes:
     """LASTSAVE -> integer
 

@@ -40,9 +40,7 @@ def _replicaof(client: Client, args: list[bytes]) -> bytes:
         return OK
     if client.flags & CLIENT_REPLICA:
         raise CommandError("Command is not valid when client is a replica.")
-    port = parse_integer(args[2])
-    if not 0 <= port <= _PORT_MAX:
-        raise CommandError("Invalid master port")
+    port = parse_integer_between(args[2], 0, _PORT_MAX, "Invalid master port")
     host = args[1].decode("utf-8", "surrogateescape")
     link = replication.link
     if link is not None and (link.host, link.port) == (host, port):

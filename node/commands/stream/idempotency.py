@@ -140,7 +140,7 @@ def xcfgset(client: Client, args: list[bytes]) -> bytes:
     arity=5,
     flags="write denyoom fast",
     keys=key("RW update"),
-    since="8.8.0",
+    since="8.6.2",
     group="stream",
     event="",
     categories="stream",

@@ -100,12 +100,14 @@ def _full_group(client: Client, stream: Stream, name: bytes, count: int) -> byte
 
 
 def _producers_fields(client: Client, producers: Producers | None) -> list[bytes]:
-    """Encode Redis 8.6's idempotence fields. They are omitted, as in Redis 7, if the stream has no producers."""
+    """Encode the idempotence fields. A stream without producers shows the limits that its first one would get."""
     if producers is None:
-        return []
-    producers.expire(client.server.clock.now_ms)
-    counts = [len(producers), producers.count(), producers.added, producers.duplicates]
-    values = [producers.duration_seconds, producers.entries_max, *counts]
+        config = client.server.config
+        values = [config.stream_idmp_duration, config.stream_idmp_maxsize, 0, 0, 0, 0]
+    else:
+        producers.expire(client.server.clock.now_ms)
+        counts = [len(producers), producers.count(), producers.added, producers.duplicates]
+        values = [producers.duration_seconds, producers.entries_max, *counts]
     return [part for name, value in zip(_PRODUCERS_FIELDS, values, strict=True) for part in (name, integer(value))]
 
 

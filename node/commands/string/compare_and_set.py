@@ -5,12 +5,13 @@ Only the effect is propagated, never the condition.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from xxhash import xxh3_64_hexdigest
 
 from ...arguments.options import Options, option
-from ...dispatch.command import command, key
+from ...dispatch.command import KeySpec, command, key
 from ...errors import CommandError, WrongTypeError
 from ...networking.client import Client
 from ...resp.reply import ONE, ZERO, bulk
@@ -54,6 +55,11 @@ class Comparison(Options):
         return (digest_of(value) == wanted.lower()) is (self.ifdeq is not None)
 
 
+def has_comparison_word(words: Sequence[bytes]) -> bool:
+    """Return whether one of the words is the keyword of a `Comparison`."""
+    return any(word.upper() in (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE") for word in words)
+
+
 def digest_of(value: bytes | bytearray) -> bytes:
     """Return the 64-bit XXH3 hash of a value in hexadecimal. O(n)."""
     return xxh3_64_hexdigest(value).encode()
@@ -76,7 +82,19 @@ def _delete(client: Client, name: bytes) -> bytes:
     return ONE
 
 
-@command("delex", arity=-2, flags="write fast", keys=key("RW delete"), since="8.4.0", group="string", event="del")
+def _delex_key_flags(args: Sequence[bytes]) -> str:
+    return "RW delete" if has_comparison_word(args[2:]) else "RM delete"
+
+
+@command(
+    "delex",
+    arity=-2,
+    flags="write fast",
+    keys=(KeySpec("RW delete variable_flags", flags_of=_delex_key_flags),),
+    since="8.4.0",
+    group="string",
+    event="del",
+)
 def delex(client: Client, args: list[bytes]) -> bytes:
     """DELEX key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest] -> 1 | 0
 
@@ -86,19 +104,17 @@ def delex(client: Client, args: list[bytes]) -> bytes:
     if len(args) not in (2, 4):
         assert client.command is not None
         raise client.command.arity_error()
+    if len(args) == 2:
+        return ZERO if client.db.lookup_write(args[1]) is None else _delete(client, args[1])
+    value = client.db.lookup_read(args[1])
+    if value is None:
+        return ZERO
+    if type(value) is not bytes and type(value) is not bytearray:
+        raise CommandError("Key should be of string type if conditions are specified")
     comparison, stopped = Comparison.leading(args, 2)
     if stopped < len(args):
         raise CommandError("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
-    value = client.db.lookup_read(args[1]) if comparison.has_comparison else client.db.lookup_write(args[1])
-    if value is None:
-        return ZERO
-    if comparison.has_comparison:
-        try:
-            if not comparison.is_met_by(value):
-                return ZERO
-        except WrongTypeError:
-            raise CommandError("Key should be of string type if conditions are specified") from None
-    return _delete(client, args[1])
+    return _delete(client, args[1]) if comparison.is_met_by(value) else ZERO
 
 
 @command("delifeq", arity=3, flags="write fast", keys=key("RM delete"), since="9.0.0", group="string", event="del")

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from fractions import Fraction
+from functools import partial
 from math import inf
 
 from ...arguments.long_double import BITS_MAX, format_long_double, from_ratio, parse_long_double
@@ -79,23 +80,36 @@ _LONG_DOUBLES = _Arithmetic(
 )
 
 
+def _parse_increment(arithmetic: _Arithmetic, arg: bytes) -> Number:
+    delta = arithmetic.read(arg, f"Increment is {arithmetic.invalid}")
+    if isinstance(delta, float):
+        raise CommandError("BYFLOAT increment cannot be Infinity")
+    return delta
+
+
 class _IncrexOptions(TimeOptions):
+    """The options of INCREX. Unlike those of SET, none may be repeated."""
+
+    ex: bytes | None = option("EX", bytes, None, group="time", once=True)
+    px: bytes | None = option("PX", bytes, None, group="time", once=True)
+    exat: bytes | None = option("EXAT", bytes, None, group="time", once=True)
+    pxat: bytes | None = option("PXAT", bytes, None, group="time", once=True)
     nx: bool = flag("NX", group="condition")
     xx: bool = flag("XX", group="condition")
-    by_integer: bytes = option("BYINT", bytes, b"1", group="increment")
-    by_float: bytes | None = option("BYFLOAT", bytes, None, group="increment")
+    by_integer: Number = option("BYINT", partial(_parse_increment, _INTEGERS), 1, group="increment", once=True)
+    by_float: Number | None = option(
+        "BYFLOAT", partial(_parse_increment, _LONG_DOUBLES), None, group="increment", once=True
+    )
     lower: bytes | None = option("LBOUND", bytes, None, once=True)
     upper: bytes | None = option("UBOUND", bytes, None, once=True)
-    saturate: bool = flag("SATURATE")
-    persist: bool = flag("PERSIST", group="time")
-    enx: bool = flag("ENX")
+    saturate: bool = flag("SATURATE", once=True)
+    persist: bool = flag("PERSIST", group="time", once=True)
+    enx: bool = flag("ENX", once=True)
 
     def change(self, arithmetic: _Arithmetic) -> tuple[Number, Number, Number]:
         """Parse and validate (increment, lower bound, upper bound)."""
         invalid = arithmetic.invalid
-        delta = arithmetic.read(self.by_integer if self.by_float is None else self.by_float, f"Increment is {invalid}")
-        if isinstance(delta, float):
-            raise CommandError("BYFLOAT increment cannot be Infinity")
+        delta = self.by_integer if self.by_float is None else self.by_float
         low = arithmetic.lowest if self.lower is None else arithmetic.read(self.lower, f"LBOUND is {invalid}")
         high = arithmetic.highest if self.upper is None else arithmetic.read(self.upper, f"UBOUND is {invalid}")
         if low > high:

@@ -16,7 +16,7 @@ from ...networking.client import Client
 from ...resp.reply import ONE, ZERO
 from ..generic.expire import TimeOptions, expire_at, expiry_ms
 from .basic import get, set_expiring
-from .compare_and_set import Comparison
+from .compare_and_set import Comparison, has_comparison_word
 
 _TTL_KEYWORDS = {
     **dict.fromkeys((b"EX", b"ex"), (1000, True)),
@@ -42,7 +42,9 @@ class _GetexOptions(TimeOptions):
 
 
 def _key_flags(args: Sequence[bytes]) -> str:
-    return "RW access update" if b"GET" in map(bytes.upper, args[3:]) else "OW update"
+    if b"GET" in map(bytes.upper, args[3:]):
+        return "RW access update"
+    return "RW update" if has_comparison_word(args[3:]) else "OW update"
 
 
 @command(

@@ -10,9 +10,10 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from ...dispatch.histogram import percentiles_us
+from .key_sizes import key_sizes_fields
 from .rate import Rate
 from .replication import replication_fields, replication_loading, replication_memory, replication_stats
-from .sections import clients_fields, cpu_fields, memory_fields, server_fields, stats_fields
+from .sections import clients_fields, cpu_fields, memory_fields, server_fields, stats_fields, threads_fields
 
 if TYPE_CHECKING:
     from ...server import Server
@@ -20,14 +21,12 @@ if TYPE_CHECKING:
 Fields = dict[str, object]
 Provider = Callable[[], Fields]
 
-DEFAULT_SECTIONS = (
-    *("server", "clients", "memory", "persistence", "stats", "replication", "cpu", "modules", "errorstats"),
-    *("cluster", "keyspace"),
-)
 ALL_SECTIONS = (
-    *("server", "clients", "memory", "persistence", "stats", "replication", "cpu", "modules", "commandstats"),
-    *("errorstats", "latencystats", "cluster", "keyspace"),
+    *("server", "clients", "memory", "persistence", "threads", "stats", "replication", "cpu", "hotkeys", "modules"),
+    *("commandstats", "errorstats", "latencystats", "cluster", "keyspace", "keysizes"),
 )
+DEFAULT_SECTIONS = tuple(name for name in ALL_SECTIONS if name not in ("commandstats", "latencystats", "keysizes"))
+"""Redis includes keysizes. Here it is computed on demand, which would slow down every plain INFO."""
 _ALIASES = {"module_list": "modules"}
 _UNSAFE = str.maketrans("#:\n\r", "____")
 
@@ -54,7 +53,7 @@ class Info:
         self.output_rate = Rate()
         self.cycles_rate = Rate()
         self.busy_rate = Rate()
-        self.peak_bytes = 0
+        self.peak_bytes = self.peak_time_ms = 0
         self.on_reset: list[Callable[[], None]] = []
         """Called by CONFIG RESETSTAT, after the counters that are reset here."""
         self._sections: dict[str, list[Provider]] = {name: [] for name in ALL_SECTIONS}
@@ -68,12 +67,14 @@ class Info:
         self.contribute("memory", lambda: server.garbage_collector.info())
         self.contribute("replication", lambda: replication_fields(server))
         self.contribute("persistence", lambda: replication_loading(server))
+        self.contribute("threads", lambda: threads_fields(server))
         self.contribute("cpu", cpu_fields)
         self.contribute("commandstats", self._commandstats)
         self.contribute("errorstats", self._errorstats)
         self.contribute("latencystats", self._latencystats)
         self.contribute("cluster", lambda: {"cluster_enabled": int(server.config.cluster_enabled)})
         self.contribute("keyspace", self._keyspace)
+        self.contribute("keysizes", lambda: key_sizes_fields(server.keyspace))
 
     def contribute(self, section: str, provider: Provider) -> None:
         """Add a provider to a section. Its fields replace earlier ones of the same name, or are appended."""
@@ -108,6 +109,7 @@ class Info:
         dispatcher.errors.clear()
         for command in dispatcher.table.original.values():
             command.calls = command.nanoseconds = command.rejected = command.failed = 0
+        server.observation.slow_totals.clear()
         server.reactor.cycles = server.reactor.busy_ns = 0
         primary = server.replication.primary
         primary.full_syncs = dict.fromkeys(primary.full_syncs, 0)
@@ -133,7 +135,8 @@ class Info:
     def update_peak(self) -> int:
         """Measure the used memory, update the peak and return the measurement."""
         used = self._server.allocated.measure()
-        self.peak_bytes = max(self.peak_bytes, used)
+        if used > self.peak_bytes:
+            self.peak_bytes, self.peak_time_ms = used, self._server.clock.now_ms
         return used
 
     def _commandstats(self) -> Fields:
@@ -142,10 +145,16 @@ class Info:
             if command.calls or command.rejected or command.failed:
                 microseconds = command.nanoseconds // 1000
                 mean = command.nanoseconds / 1000 / command.calls if command.calls else 0.0
-                fields[f"cmdstat_{command.full_name.translate(_UNSAFE)}"] = (
+                text = (
                     f"calls={command.calls},usec={microseconds},usec_per_call={mean:.2f},"
                     f"rejected_calls={command.rejected},failed_calls={command.failed}"
                 )
+                if (slow := self._server.observation.slow_totals.get(command)) is not None:
+                    text += (
+                        f",slowlog_count={slow.count},slowlog_time_ms_sum={slow.sum_us / 1000:.2f},"
+                        f"slowlog_time_ms_max={slow.max_us / 1000:.2f}"
+                    )
+                fields[f"cmdstat_{command.full_name.translate(_UNSAFE)}"] = text
         return fields
 
     def _latencystats(self) -> Fields:

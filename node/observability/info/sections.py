@@ -88,7 +88,10 @@ def clients_fields(server: Server) -> Fields:
         "client_recent_max_input_buffer": max(map(query_bytes, clients), default=0),
         "client_recent_max_output_buffer": max(unsent_bytes, default=0),
         "blocked_clients": len(blocked),
+        "pubsub_clients": sum(client_type(client) == "pubsub" for client in clients),
+        "watching_clients": sum(client.watch is not None and bool(client.watch.keys) for client in clients),
         "clients_in_timeout_table": sum(client.blocked.deadline_ms is not None for client in blocked if client.blocked),
+        "total_watched_keys": sum(len(database.watched) for database in server.keyspace.databases),
         "total_blocking_keys": sum(len(database.blocked) for database in server.keyspace.databases),
         "total_blocking_keys_on_nokey": server.blocking.keys_watched_for_deletion,
         "paused_reason": pauses.reason,
@@ -160,6 +163,7 @@ def memory_fields(server: Server) -> Fields:
         "used_memory_rss_human": human_bytes(resident),
         "used_memory_peak": peak,
         "used_memory_peak_human": human_bytes(peak),
+        "used_memory_peak_time": server.info.peak_time_ms // 1000,
         "used_memory_peak_perc": f"{used * 100 / peak:.2f}%",
         "used_memory_overhead": overhead["overhead.total"],
         "used_memory_startup": 0,
@@ -168,6 +172,7 @@ def memory_fields(server: Server) -> Fields:
         "allocator_allocated": used,
         "allocator_active": active,
         "allocator_resident": allocator_resident,
+        "allocator_muzzy": 0,
         "total_system_memory": system_memory_bytes(),
         "total_system_memory_human": human_bytes(system_memory_bytes()),
         "container_memory_limit": container_limit_bytes(),
@@ -186,10 +191,12 @@ def memory_fields(server: Server) -> Fields:
         "mem_not_counted_for_evict": server.eviction.not_counted_bytes(),
         "mem_replication_backlog": 0,
         "mem_total_replication_buffers": 0,
+        "mem_replica_full_sync_buffer": 0,
         "mem_clients_slaves": overhead["clients.slaves"],
         "mem_clients_normal": overhead["clients.normal"],
         "mem_cluster_links": 0,
         "mem_aof_buffer": overhead["aof.buffer"],
+        "mem_overhead_db_hashtable_rehashing": 0,
         "mem_allocator": "pyredis" if server.allocated.is_current else "python",
         "lazyfree_pending_objects": server.reclaimer.lazy_free.pending,
         "lazyfreed_objects": server.reclaimer.lazy_free.freed,
@@ -198,7 +205,11 @@ def memory_fields(server: Server) -> Fields:
 
 _SYNC_PLACEHOLDERS = ("sync_full", "sync_partial_ok", "sync_partial_err")
 """Listed to keep Redis's field order. `replication_stats` supplies the values."""
-_ALWAYS_ZERO_STATS = ("slave_expires_tracked_keys", "unexpected_error_replies")
+_ALWAYS_ZERO_STATS = (
+    *("slave_expires_tracked_keys", "unexpected_error_replies", "reply_buffer_shrinks", "reply_buffer_expands"),
+    *("io_threaded_reads_processed", "io_threaded_writes_processed"),
+    *("io_threaded_total_prefetch_batches", "io_threaded_total_prefetch_entries"),
+)
 
 
 def stats_fields(server: Server) -> Fields:
@@ -251,6 +262,11 @@ def _event_loop_fields(server: Server) -> Fields:
         if cycles_per_second
         else 0,
     }
+
+
+def threads_fields(server: Server) -> Fields:
+    """Return INFO threads. One thread serves all clients."""
+    return {"io_thread_0": f"clients={len(server.clients)},reads={server.stats.reads_processed}"}
 
 
 def cpu_fields() -> Fields:

@@ -1,6 +1,6 @@
 -- The cjson library, with the same results, limits and errors as in Redis (lua-cjson 2.1.0).
 
-local string, null, raise, codecs = ...
+local string, null, raise, codecs, protect, raw_metatable = ...
 local byte, char, find, format, gsub, lower, match, sub =
     string.byte, string.char, string.find, string.format, string.gsub, string.lower, string.match, string.sub
 local concat, floor, next, pairs, rawget, select, setmetatable, tonumber, type =
@@ -9,9 +9,11 @@ local concat, floor, next, pairs, rawget, select, setmetatable, tonumber, type =
 local INFINITY = 1 / 0
 local DEFAULTS = {
     encode_max_depth = 1000, decode_max_depth = 1000, encode_number_precision = 14, encode_keep_buffer = true,
-    encode_invalid_numbers = false, decode_invalid_numbers = true,
+    encode_invalid_numbers = false, decode_invalid_numbers = true, decode_array_with_array_mt = false,
     sparse_convert = false, sparse_ratio = 2, sparse_safe = 10,
 }
+
+local ARRAY_METATABLE = protect({__is_cjson_array = true})
 
 local function fail(...) raise(format(...)) end
 
@@ -39,6 +41,8 @@ end
 
 -- Return the length of an array, including holes, or nil if the table must be encoded as an object.
 local function array_length(config, table)
+    local metatable = raw_metatable(table)
+    if metatable and metatable.__is_cjson_array then return #table end
     local last, count = 0, 0
     for key in next, table do
         if type(key) ~= "number" or key < 1 or key >= 2 ^ 31 or floor(key) ~= key then return nil end
@@ -63,7 +67,7 @@ local function encode_table(config, parts, size, table, depth)
             parts[size] = at == 1 and "[" or ","
             size = encode(config, parts, size, rawget(table, at), depth)
         end
-        parts[size + 1] = "]"
+        parts[size + 1] = length == 0 and "[]" or "]"
         return size + 1
     end
     local separator = "{"
@@ -231,6 +235,7 @@ end
 local function decode_array(config, text, position, depth)
     descend(config, depth, position)
     local array, count = {}, 0
+    if config.decode_array_with_array_mt then setmetatable(array, ARRAY_METATABLE) end
     position = skip_space(text, position)
     if byte(text, position) == 93 then return array, position + 1 end
     while true do
@@ -264,7 +269,8 @@ end
 local function switch(value, name)
     if value == "on" or value == true then return true end
     if value == "off" or value == false then return false end
-    fail("bad argument #1 to '%s' (invalid option '%s')", name, type(value) == "string" and value or type(value))
+    local shown = (type(value) == "string" or type(value) == "number") and value or type(value)
+    fail("bad argument #1 to '%s' (invalid option '%s')", name, shown)
 end
 
 local function check_integer(value, position, name, minimum, maximum)
@@ -339,6 +345,7 @@ local function new()
             return value == "null" and value or switch(value, name)
         end),
         decode_invalid_numbers = setting("decode_invalid_numbers", switch),
+        decode_array_with_array_mt = setting("decode_array_with_array_mt", switch),
         encode_sparse_array = function(convert, ratio, safe)
             local name = "encode_sparse_array"
             if convert ~= nil then config.sparse_convert = switch(convert, name) end

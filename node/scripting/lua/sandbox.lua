@@ -375,7 +375,7 @@ local null = newproxy(false)
 -- The C extension replaces these with fast paths, which return nil for input that they leave to Lua.
 local function decline() end
 local codecs = {encode_json = decline, decode_json = decline, pack = decline, unpack = decline}
-local json = modules.json(string, null, raise, codecs)
+local json = modules.json(string, null, raise, codecs, protect, debug.getmetatable)
 base.cjson = protect(json.library)
 base.cmsgpack = protect(modules.msgpack(string, host, raise, codecs))
 base.struct = protect(modules.struct(host, raise))

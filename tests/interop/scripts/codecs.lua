@@ -210,3 +210,16 @@ return bit.tobit('7')
 return bit.tobit('x')
 return bit.tobit()
 return bit.band()
+return tostring(cjson.decode_array_with_array_mt())
+return cjson.decode_array_with_array_mt(1)
+local json = cjson.new(); json.decode_array_with_array_mt(true); return json.encode(json.decode('[[],{},[1,[]],{"a":[]}]'))
+local json = cjson.new(); json.decode_array_with_array_mt(true); return cjson.encode(json.decode('[[],{},[1,[]],{"a":[]}]'))
+local json = cjson.new(); json.decode_array_with_array_mt(true); return getmetatable(json.decode('[]')).__is_cjson_array
+local json = cjson.new(); json.decode_array_with_array_mt(true); getmetatable(json.decode('[]')).x = 1
+local json = cjson.new(); json.decode_array_with_array_mt(true); local t = json.decode('[1]'); t.x = 1; return cjson.encode(t)
+local json = cjson.new(); json.decode_array_with_array_mt(true); return cjson.encode(setmetatable(json.decode('[]'), nil))
+cjson.decode_array_with_array_mt(true); local t = cjson.decode('{"a":[]}'); cjson.decode_array_with_array_mt(false); return {cjson.encode(t), cjson.encode(cjson.decode('[]'))}
+return cjson.encode(setmetatable({a = 1}, {__is_cjson_array = true}))
+return cjson.encode(setmetatable({a = 1}, {__is_cjson_array = false}))
+return cjson.encode(setmetatable({}, {__is_cjson_array = 1, __metatable = 1}))
+return cjson.encode(setmetatable({}, setmetatable({}, {__index = {__is_cjson_array = true}})))

@@ -125,7 +125,7 @@ def test_writes_before_demotion_in_transaction_are_journalled(node: Node) -> Non
 def test_rejected_command_counts_as_subcommand_error_not_as_processed(node: Node) -> None:
     before = node.server.dispatcher.commands_processed
     assert node.error("CONFIG", "GET").startswith("ERR wrong number of arguments for 'config|get'")
-    assert node.error("NOSUCH") == "ERR unknown command 'NOSUCH', with args beginning with: "
+    assert node.error("NOSUCH") == "ERR unknown command 'NOSUCH'"
     assert node.server.dispatcher.commands_processed == before
     config = node.server.dispatcher.table.get(b"config")
     assert (config.rejected, config.subcommands[b"get"].rejected) == (0, 1)

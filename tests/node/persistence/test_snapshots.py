@@ -130,7 +130,7 @@ def test_cancelled_bgsave_keeps_the_old_file_and_is_not_a_failure(node: Any, dir
     assert node.server.persistence.info()["rdb_bgsave_in_progress"] == 1
     node.server.persistence.kill_child()
     wait(node)
-    assert node.server.persistence.last_save_ok
+    assert node.server.persistence.consecutive_failures == 0
     assert os.listdir(directory) == ["dump.rdb"]
     reloaded(node)
     assert node.ask("GET", "a") == b"1"
@@ -144,7 +144,7 @@ def test_unexpected_child_death_is_a_failure(node: Any) -> None:
     os.kill(node.server.persistence.child.pid, signal.SIGKILL)
     wait(node)
     assert ended == [False]
-    assert not node.server.persistence.last_save_ok
+    assert node.server.persistence.consecutive_failures == 1
 
 
 def test_parent_detects_child_exit_through_the_pipe(node: Any) -> None:
@@ -291,7 +291,7 @@ def test_flushall_kills_the_child_and_empties_the_file(node: Any) -> None:
     node.ask("BGSAVE")
     node.ask("FLUSHALL")
     wait(node)
-    assert node.server.persistence.last_save_ok
+    assert node.server.persistence.consecutive_failures == 0
     reloaded(node)
     assert node.ask("DBSIZE") == 0
 

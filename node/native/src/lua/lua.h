@@ -22,6 +22,7 @@ typedef int (*lua_CFunction)(lua_State *);
     X(void, close, (lua_State *)) \
     X(void, createtable, (lua_State *, int items, int fields)) \
     X(int, gc, (lua_State *, int what, int data)) \
+    X(int, getmetatable, (lua_State *, int)) \
     X(int, gettop, (lua_State *)) \
     X(void, insert, (lua_State *, int)) \
     X(int, next, (lua_State *, int)) \

@@ -45,6 +45,9 @@ static bool put_number(Document *to, double number) {
 static bool put_value(lua_State *L, Document *to, int depth);
 
 static bool put_table(lua_State *L, Document *to, int depth) {
+    if (lua.getmetatable(L, -1)) { /* It may mark the table as an array. */
+        return false;
+    }
     int length = native_lua_sequence_length(L);
     if (depth == DOCUMENT_DEPTH_MAX || !native_put_text(to, length > 0 ? "[" : "{", 1)) {
         return false;

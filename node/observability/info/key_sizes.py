@@ -1,0 +1,72 @@
+"""INFO keysizes: for each database and type, how many values have a length between each two powers of two.
+
+Redis updates these histograms on every write. Here they are computed when asked for, so that commands pay nothing.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from random import Random
+
+from ...datatypes.base import type_of
+from ...keyspace.database import Database, Value
+from ...keyspace.keyspace import Keyspace
+from ...values.packed import Packed, has_field_ttls, length_of, unpacked
+from ...values.table import sample_keys
+
+KEYS_EXAMINED_MAX = 2000
+"""The histograms of a database with more keys are extrapolated from a sample of this size."""
+
+_HISTOGRAM_OF_TYPE = {
+    b"string": "strings_sizes",
+    b"list": "lists_items",
+    b"set": "sets_items",
+    b"zset": "zsets_items",
+    b"hash": "hashes_items",
+}
+_UNITS = ("", "K", "M", "G", "T")
+
+
+def key_sizes_fields(keyspace: Keyspace) -> dict[str, object]:
+    """Return INFO keysizes. O(slots + KEYS_EXAMINED_MAX) for each database that has keys."""
+    return {
+        f"db{database.index}_distrib_{name}": text
+        for database in keyspace.databases
+        if len(database)
+        for name, text in _histograms(database, keyspace.rng)
+    }
+
+
+def _histograms(database: Database, rng: Random) -> Iterator[tuple[str, str]]:
+    values = _sample_values(database, rng)
+    counts: dict[bytes, Counter[int]] = {name: Counter() for name in _HISTOGRAM_OF_TYPE}
+    for value in values:
+        if (histogram := counts.get(type_of(value).name)) is not None:
+            histogram[_length(value).bit_length()] += 1
+    scale = len(database) / len(values)
+    for name, histogram in counts.items():
+        if histogram:
+            bins = (f"{_label(bits)}={round(count * scale)}" for bits, count in sorted(histogram.items()))
+            yield _HISTOGRAM_OF_TYPE[name], ",".join(bins)
+    if len(values) < len(database):
+        yield "sampled_keys", str(len(values))
+
+
+def _sample_values(database: Database, rng: Random) -> list[Value]:
+    """Return all values, or at most `KEYS_EXAMINED_MAX` to which each slot contributes in proportion to its size."""
+    slots = [*filter(None, database.slots)]
+    if len(database) <= KEYS_EXAMINED_MAX:
+        return [value for keys in slots for _, value in keys.items()]
+    draws = Counter(rng.choices(range(len(slots)), [*map(len, slots)], k=KEYS_EXAMINED_MAX))
+    return [slots[at].get(key) for at, count in draws.items() for key in sample_keys(slots[at], count, rng)]
+
+
+def _length(value: Value) -> int:
+    return length_of(value) if type(value) is Packed and not has_field_ttls(value) else len(unpacked(value))
+
+
+def _label(bits: int) -> str:
+    """Return the lowest length that has `bits` bits, as in `0`, `512` or `2K`."""
+    unit, exponent = divmod(bits - 1, 10)
+    return f"{1 << exponent}{_UNITS[unit]}" if bits else "0"
