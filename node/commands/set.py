@@ -26,8 +26,7 @@ POP_BATCH_MEMBERS = 1024
 """SPOP with a count is propagated as SREMs of no more members than this."""
 
 _UNORDERED_TIPS = ("nondeterministic_output_order",)
-_STORE_KEYS = key("RW update") + keys("RO access", 2)
-_OVERWRITING_STORE_KEYS = key("OW update") + keys("RO access", 2)
+_STORE_KEYS = key("OW update") + keys("RO access", 2)
 
 
 def find_set(client: Client, name: bytes) -> Set | None:
@@ -501,7 +500,7 @@ def sunion(client: Client, args: list[bytes]) -> bytes:
     "sunionstore",
     arity=-3,
     flags="write denyoom",
-    keys=_OVERWRITING_STORE_KEYS,
+    keys=_STORE_KEYS,
     since="1.0.0",
     group="set",
     categories="set",
@@ -538,7 +537,7 @@ def sdiff(client: Client, args: list[bytes]) -> bytes:
     "sdiffstore",
     arity=-3,
     flags="write denyoom",
-    keys=_OVERWRITING_STORE_KEYS,
+    keys=_STORE_KEYS,
     since="1.0.0",
     group="set",
     categories="set",

@@ -201,7 +201,8 @@ CLIENT KILL ID 0 | CLIENT KILL ID | COMMAND GETKEYSANDFLAGS GET k | WATCH k | EX
 def counts(link: Connection) -> dict[str, str]:
     """Run `COUNTED` and return INFO's command and error counters, without timings."""
     commands = [text.split() for text in COUNTED.strip().replace("\n", " | ").split(" | ")]
-    link.pipeline([("CONFIG", "RESETSTAT"), *commands])
+    for command in [("CONFIG", "RESETSTAT"), *commands]:  # In a pipeline, Redis 8.8 omits the reply to a failed AUTH.
+        link.pipeline([command])
     # Send each INFO separately: consecutive identical commands are counted only after the whole batch has run.
     lines = b"".join(link.pipeline([("INFO", name)])[0] for name in ("commandstats", "errorstats", "stats")).decode()
     found = dict(re.sub(r"usec(_per_call)?=[^,]*,", "", line).split(":", 1) for line in lines.split() if ":" in line)

@@ -166,12 +166,18 @@ NOT_HERE = {
 OTHER_STREAM = frozenset(("DELEX", "INCREX", "MSETEX", "XACKDEL", "XADD", "XCFGSET", "XDELEX", "XNACK", "XTRIM"))
 """Commands that Redis 8 propagates by name, but a node rewrites so that Redis 7 replicas can apply them."""
 
-CONSUMER_AT_ONCE = "since Redis 7.2 a consumer comes to be even if it gets no entry"
+STREAM_OF_REDIS_7 = frozenset(("HINCRBYFLOAT", "XREADGROUP"))
+"""Commands that a node propagates as Redis 7 does."""
+
+NEW_CONSUMER = "Redis does not replicate the new consumer"
 EXPIRED_CAME_BACK = "to who watched the key when it had expired, it has changed now"
 WITHOUT_CONDITION = "replicas get the write without the condition, which was met here"
 DELIBERATE = {
     "XREADGROUP GROUP group alice STREAMS x 0": "Redis does not replicate the new delivery counts",
-    "XREADGROUP GROUP group bob STREAMS x 0": "Redis does not replicate the new consumer",
+    "XREADGROUP GROUP group bob STREAMS x 0": NEW_CONSUMER,
+    "XCLAIM x group bob 100000 1-1": NEW_CONSUMER,
+    "XCLAIM x group bob 0 9-1 LASTID 3-1": NEW_CONSUMER,
+    "XAUTOCLAIM x group bob 100000 0": NEW_CONSUMER,
     "SET none v NX": WITHOUT_CONDITION,
     "SET expired v NX": WITHOUT_CONDITION,
     "SET s v XX": WITHOUT_CONDITION,
@@ -182,9 +188,6 @@ DELIBERATE = {
     "HSETEX none FNX EX 100 FIELDS 2 f 2 none 3": WITHOUT_CONDITION,
     "HSETEX expired FNX EX 100 FIELDS 2 f 2 none 3": WITHOUT_CONDITION,
     "PEXPIRE volatile 100000 LT": WITHOUT_CONDITION,
-    "XCLAIM x group bob 100000 1-1": CONSUMER_AT_ONCE,
-    "XCLAIM x group bob 0 9-1 LASTID 3-1": CONSUMER_AT_ONCE,
-    "XAUTOCLAIM x group bob 100000 0": CONSUMER_AT_ONCE,
     f"RESTORE expired 0 '{PAYLOAD}' REPLACE": EXPIRED_CAME_BACK,
     f"RESTORE expired 100000 '{PAYLOAD}' REPLACE": EXPIRED_CAME_BACK,
     f"RESTORE-ASKING expired 0 '{PAYLOAD}' REPLACE": EXPIRED_CAME_BACK,
@@ -231,22 +234,21 @@ def test_every_write_command_has_a_case() -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_write_effects_match_redis_server(name: str, both: tuple[dict[Case, Effect], dict[Case, Effect]]) -> None:
-    assert_same(name, *both)
+    assert_same(name, *both, compares_stream=name not in STREAM_OF_REDIS_7)
 
 
 @pytest.mark.parametrize("name", NAMES_8)
 def test_write_effects_match_redis_8(name: str, both_8: tuple[dict[Case, Effect], dict[Case, Effect]]) -> None:
-    ours, theirs = both_8
-    if name in OTHER_STREAM:
-        ours, theirs = ({case: _without_stream(effect) for case, effect in each.items()} for each in both_8)
-    assert_same(name, ours, theirs)
+    assert_same(name, *both_8, compares_stream=name not in OTHER_STREAM)
 
 
 def _without_stream(effect: Effect) -> Effect:
     return replace(effect, stream=(), events=(*sorted(effect.events),))
 
 
-def assert_same(name: str, ours: dict[Case, Effect], theirs: dict[Case, Effect]) -> None:
+def assert_same(name: str, ours: dict[Case, Effect], theirs: dict[Case, Effect], *, compares_stream: bool) -> None:
+    if not compares_stream:
+        ours, theirs = ({case: _without_stream(effect) for case, effect in each.items()} for each in (ours, theirs))
     differing = [
         f"{case}\n  ours   {ours[case]}\n  theirs {theirs[case]}"
         for case in ours

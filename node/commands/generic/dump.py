@@ -111,7 +111,7 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
     now_ms = client.server.clock.now_ms
     when_ms = ttl_ms if options.absolute else min(ttl_ms + now_ms, INT64_MAX)
     if when_ms <= now_ms and database.keyspace.expiry_policy is ExpiryPolicy.DELETE:
-        if options.replace and database.get_raw(name) is not None:
+        if options.replace and database.lookup_write(name) is not None:
             database.drop(name)
             client.propagate_as([b"UNLINK" if client.server.config.lazyfree_lazy_server_del else b"DEL", name])
         return OK

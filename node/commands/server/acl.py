@@ -58,7 +58,7 @@ def acl_deluser(client: Client, args: list[bytes]) -> bytes:
 
 
 def _selector_fields(selector: Selector) -> list[bytes]:
-    """Encode a selector for ACL GETUSER. Redis 7.2 has no `databases` field, so it only appears if restricted."""
+    """Encode a selector for ACL GETUSER. Redis has no `databases` field, so it only appears if restricted."""
     fields = {b"commands": selector.commands_text, b"keys": selector.keys_text, b"channels": selector.channels_text}
     if selector.databases is not None:
         fields[b"databases"] = selector.databases_text

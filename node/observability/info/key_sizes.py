@@ -13,10 +13,11 @@ from ...datatypes.base import type_of
 from ...keyspace.database import Database, Value
 from ...keyspace.keyspace import Keyspace
 from ...values.packed import Packed, has_field_ttls, length_of, unpacked
-from ...values.table import sample_keys
+from ...values.table import random_key
 
-KEYS_EXAMINED_MAX = 2000
-"""The histograms of a database with more keys are extrapolated from a sample of this size."""
+EXACT_MAX_KEYS = 2000
+SAMPLES = 500
+"""The histograms of a database with more than `EXACT_MAX_KEYS` are extrapolated from this many random keys."""
 
 _HISTOGRAM_OF_TYPE = {
     b"string": "strings_sizes",
@@ -29,7 +30,7 @@ _UNITS = ("", "K", "M", "G", "T")
 
 
 def key_sizes_fields(keyspace: Keyspace) -> dict[str, object]:
-    """Return INFO keysizes. O(slots + KEYS_EXAMINED_MAX) for each database that has keys."""
+    """Return INFO keysizes. O(slots + EXACT_MAX_KEYS) for each database that has keys."""
     return {
         f"db{database.index}_distrib_{name}": text
         for database in keyspace.databases
@@ -54,12 +55,11 @@ def _histograms(database: Database, rng: Random) -> Iterator[tuple[str, str]]:
 
 
 def _sample_values(database: Database, rng: Random) -> list[Value]:
-    """Return all values, or at most `KEYS_EXAMINED_MAX` to which each slot contributes in proportion to its size."""
+    """Return all values, or those of `SAMPLES` uniformly random keys."""
     slots = [*filter(None, database.slots)]
-    if len(database) <= KEYS_EXAMINED_MAX:
+    if len(database) <= EXACT_MAX_KEYS:
         return [value for keys in slots for _, value in keys.items()]
-    draws = Counter(rng.choices(range(len(slots)), [*map(len, slots)], k=KEYS_EXAMINED_MAX))
-    return [slots[at].get(key) for at, count in draws.items() for key in sample_keys(slots[at], count, rng)]
+    return [keys.get(random_key(keys, rng)) for keys in rng.choices(slots, [*map(len, slots)], k=SAMPLES)]
 
 
 def _length(value: Value) -> int:

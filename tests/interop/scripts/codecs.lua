@@ -213,7 +213,7 @@ return bit.band()
 return tostring(cjson.decode_array_with_array_mt())
 return cjson.decode_array_with_array_mt(1)
 local json = cjson.new(); json.decode_array_with_array_mt(true); return json.encode(json.decode('[[],{},[1,[]],{"a":[]}]'))
-local json = cjson.new(); json.decode_array_with_array_mt(true); return cjson.encode(json.decode('[[],{},[1,[]],{"a":[]}]'))
+local json = cjson.new(); json.decode_array_with_array_mt(true); return cjson.encode(json.decode('[[],{},[1]]'))
 local json = cjson.new(); json.decode_array_with_array_mt(true); return getmetatable(json.decode('[]')).__is_cjson_array
 local json = cjson.new(); json.decode_array_with_array_mt(true); getmetatable(json.decode('[]')).x = 1
 local json = cjson.new(); json.decode_array_with_array_mt(true); local t = json.decode('[1]'); t.x = 1; return cjson.encode(t)

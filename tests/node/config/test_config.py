@@ -144,7 +144,7 @@ def test_unknown_directive_is_rejected_by_name_and_line(tmp_path: Path) -> None:
             "Invalid client class specified in buffer limit configuration.",
         ),
         ("shutdown-on-sigterm save nosave", "shutdown options SAVE and NOSAVE can't be used simultaneously"),
-        ("notify-keyspace-events Q", "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
+        ("notify-keyspace-events Q", "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'."),
     ],
 )
 def test_bad_value_is_rejected_with_redis_error(tmp_path: Path, line: str, reason: str) -> None:

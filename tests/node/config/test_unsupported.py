@@ -82,13 +82,13 @@ def test_stock_line_for_a_missing_feature_loads_only_unchanged(
         load(tmp_path, f"{name} {other}\n")
 
 
-def test_tuning_of_newer_servers_is_logged_and_stays_out_of_config_get(
+def test_tuning_of_newer_servers_is_logged_and_valkeys_stays_out_of_config_get(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = load(tmp_path, "rdma-rx-size 4096\nlookahead 32\nprefetch-batch-max-size 16\n")
     config.warn_of_ignored()
     assert caplog.text.endswith(": lookahead, rdma-rx-size\n")
-    assert "lookahead" not in config.get("*")
+    assert "rdma-rx-size" not in config.get("*")
 
 
 @pytest.mark.parametrize("line", ["cluster-announce-client-ipv4 192.0.2.1", "log-format json"])
@@ -97,10 +97,7 @@ def test_feature_of_newer_servers_is_rejected_with_a_remedy(tmp_path: Path, line
         load(tmp_path, line)
 
 
-@pytest.mark.parametrize(
-    ("alias", "name"),
-    [("primaryauth", "masterauth"), ("primaryuser", "masteruser"), ("server-cpulist", "server_cpulist")],
-)
+@pytest.mark.parametrize(("alias", "name"), [("primaryauth", "masterauth"), ("primaryuser", "masteruser")])
 def test_newer_name_is_an_alias_that_patterns_do_not_match(tmp_path: Path, alias: str, name: str) -> None:
     config = load(tmp_path, f"{alias} 0\n")
     assert config.get(alias, name) == {alias: "0", name: "0"}

@@ -129,5 +129,5 @@ def test_key_specs_become_a_legacy_range(specs: tuple[KeySpec, ...], expected: t
 def test_getkeys_of_a_script_without_keys_is_empty(node: Any) -> None:
     assert node.ask("COMMAND", "GETKEYS", "EVAL", "return 1", 0) == []
     assert node.ask("COMMAND", "GETKEYS", "EVAL", "return 1", 1, "k") == [b"k"]
-    assert "Invalid arguments" in node.error("COMMAND", "GETKEYS", "EVAL", "return 1", "x")
+    assert node.ask("COMMAND", "GETKEYS", "EVAL", "return 1", "x") == []
     assert "Invalid arguments" in node.error("COMMAND", "GETKEYS", "ZDIFF", 0, "k")

@@ -54,8 +54,9 @@ def test_event_classes_are_normalized_as_in_redis(node: Any, given: str, shown: 
 
 def test_unknown_event_class_is_rejected(node: Any) -> None:
     assert node.error("CONFIG", "SET", "notify-keyspace-events", "KEq").endswith(
-        "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
+        "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'."
     )
+    assert "'oS' are not supported" in node.error("CONFIG", "SET", "notify-keyspace-events", "KESo")
 
 
 def test_keyspace_listeners_are_installed_only_when_needed(node: Any) -> None:

@@ -101,7 +101,7 @@ def test_options_may_follow_the_fields(node: Node) -> None:
         ("HSETEX h FIELDS 2 a 1", "ERR wrong number of arguments"),
         ("HEXPIRE h 1 FIELDS 1 a b", "ERR unknown argument: b"),
         ("HEXPIRE h 1 FIELDS 1 a FIELDS 1 b", "ERR FIELDS keyword specified multiple times"),
-        ("HGETEX h EX 10 FIELDS", "ERR FIELDS requires at least numfields and one field argument"),
+        ("HGETEX h EX 10 FIELDS", "ERR wrong number of arguments for 'hgetex' command"),
         ("HTTL s FIELDS 1 a", "WRONGTYPE Operation against a key holding the wrong kind of value"),
     ],
 )

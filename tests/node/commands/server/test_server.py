@@ -20,8 +20,8 @@ def sections(node: Any, *names: str) -> list[str]:
 
 
 DEFAULT = [
-    *("Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "CPU", "Modules", "Errorstats"),
-    *("Cluster", "Keyspace"),
+    *("Server", "Clients", "Memory", "Persistence", "Threads", "Stats", "Replication", "CPU", "Hotkeys", "Modules"),
+    *("Errorstats", "Cluster", "Keyspace"),
 ]
 
 
@@ -33,8 +33,8 @@ def test_info_without_arguments_shows_the_default_sections(node: Any) -> None:
 def test_info_shows_the_sections_asked_for(node: Any) -> None:
     assert sections(node, "MEMORY", "cpu", "memory") == ["Memory", "CPU"]
     assert sections(node, "nothing") == []
-    assert sections(node, "commandstats", "default") == [*DEFAULT[:8], "Commandstats", *DEFAULT[8:]]
-    assert set(sections(node, "all")) == {*DEFAULT, "Commandstats", "Latencystats"}
+    assert sections(node, "commandstats", "default") == [*DEFAULT[:10], "Commandstats", *DEFAULT[10:]]
+    assert set(sections(node, "all")) == {*DEFAULT, "Commandstats", "Latencystats", "Keysizes"}
     assert sections(node, "everything") == sections(node, "all")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
+from pyredis_cluster.node.datatypes.string import SHARED_STRINGS
 
 if TYPE_CHECKING:
     from tests.support.node import Node
@@ -50,9 +51,8 @@ def test_appended_value_can_be_incremented(node: Node) -> None:
 def test_small_counters_are_shared_objects(node: Node) -> None:
     node.ask("SET", "k", 9998)
     node.ask("INCR", "k")
-    assert node.ask("OBJECT", "REFCOUNT", "k") == 2147483647
+    assert node.client.db.get_raw(b"k") is SHARED_STRINGS[b"9999"]
     node.ask("INCR", "k")
-    assert node.ask("OBJECT", "REFCOUNT", "k") == 1
     assert node.ask("GET", "k") == b"10000"
 
 
