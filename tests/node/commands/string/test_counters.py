@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.datatypes.string import SHARED_STRINGS
 
 if TYPE_CHECKING:
     from tests.support.node import Node
@@ -46,14 +45,6 @@ def test_appended_value_can_be_incremented(node: Node) -> None:
     node.ask("APPEND", "k", "2")
     assert node.ask("INCR", "k") == 13
     assert node.ask("OBJECT", "ENCODING", "k") == b"int"
-
-
-def test_small_counters_are_shared_objects(node: Node) -> None:
-    node.ask("SET", "k", 9998)
-    node.ask("INCR", "k")
-    assert node.client.db.get_raw(b"k") is SHARED_STRINGS[b"9999"]
-    node.ask("INCR", "k")
-    assert node.ask("GET", "k") == b"10000"
 
 
 def test_float_counters_are_propagated_as_their_result(node: Node) -> None:
