@@ -78,7 +78,8 @@ def _option_error(word: bytes) -> CommandError:
     """Return the error for an unknown argument or a repeated FIELDS."""
     if word.upper() == b"FIELDS":
         return CommandError("FIELDS keyword specified multiple times")
-    return CommandError(f"unknown argument: {as_text(word)}")
+    shown = word.partition(b"\0")[0]  # Redis prints it as a C string.
+    return CommandError(f"unknown argument: {as_text(shown)}")
 
 
 class _ExpireOptions(Conditions):
