@@ -15,6 +15,7 @@ from pyredis_cluster.node.datatypes.base import DefaultLimits, type_of
 from pyredis_cluster.node.datatypes.payload import dump_value, load_value
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.scripting.functions import parse_shebang
+from pyredis_cluster.node.values.array import Array
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.packed import unpacked
@@ -182,6 +183,8 @@ def _contents(value: Any, now_ms: int) -> object:
         return {field for field in fields if field[2] is None or field[2] > now_ms}
     if isinstance(value, Hash):
         return {(name, data, None) for name, data in value.fields.items()}
+    if isinstance(value, Array):
+        return [*value.items()], value.cursor
     digest = type_of(value).digest(value, 0)
     if not isinstance(value, Stream):
         return digest

@@ -25,7 +25,7 @@ from .kinds import (
 BIND_ADDRESSES_MAX = 16
 UNSHARDED_DATABASES_MAX = 1024
 PORT_MAX = 65535
-NOTIFY_ALL = "g$lshzxetd"
+NOTIFY_ALL = "g$lshzxetda"
 """The classes of keyspace events that A stands for."""
 _NOTIFY_CLASSES = f"A{NOTIFY_ALL}nKEm"
 _UNSUPPORTED_NOTIFY_CLASSES = "ocSTIV"

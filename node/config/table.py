@@ -326,7 +326,7 @@ ENCODINGS: tuple[Directive, ...] = (
     Int("stream-node-max-entries", 100, 0, LONG_MAX),
     Int("stream-idmp-duration", 100, 1, 86_400),
     Int("stream-idmp-maxsize", 100, 1, 10_000),
-    # The stock redis.conf of Redis 8.8 sets these. There is no array type to tune.
+    # The stock redis.conf of Redis 8.8 sets these. Our arrays have no slices to tune.
     Int("array-slice-size", 4096, 0, INT_MAX, HIDDEN | REJECTED),
     Int("array-sparse-kmax", 10, 0, INT_MAX, HIDDEN | REJECTED),
     Int("array-sparse-kmin", 5, 0, INT_MAX, HIDDEN | REJECTED),

@@ -3,6 +3,6 @@
 `values` holds the data structures. This package describes how each is saved, loaded, measured, hashed and rewritten.
 """
 
-from . import hash, list, module, set, stream, string, zset
+from . import array, hash, list, module, set, stream, string, zset
 
-__all__ = ["hash", "list", "module", "set", "stream", "string", "zset"]
+__all__ = ["array", "hash", "list", "module", "set", "stream", "string", "zset"]

@@ -21,6 +21,8 @@ def dump_value(value: Any) -> bytes:
     """Return the DUMP payload of a value. O(n)."""
     rdb_type, chunks = encode_value(value)
     version = rdb.VERSION_WRITTEN if rdb_type < rdb.TYPE_FOREIGN_MIN else rdb.VERSION_WITH_FIELD_TTLS
+    if rdb_type == rdb.TYPE_ARRAY:
+        version = rdb.VERSION_WITH_ARRAYS
     return seal(b"%c%b" % (rdb_type, b"".join(chunks)), version)
 
 

@@ -7,8 +7,8 @@ from functools import cache
 from ..datatypes.base import VALUE_TYPES
 from .command import Command
 
-_REDIS_CATEGORIES = """keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin
-    fast slow blocking dangerous connection transaction scripting"""
+_REDIS_CATEGORIES = """keyspace read write set sortedset list hash string array bitmap hyperloglog geo stream pubsub
+    admin fast slow blocking dangerous connection transaction scripting"""
 
 _CATEGORY_OF_GROUP = {
     **{name: name for name in ("bitmap", "hyperloglog", "geo", "connection", "scripting")},

@@ -22,9 +22,11 @@ VERSION_MAX: Final = 14
 VERSION_VALKEY: Final = 80
 """Valkey 9's version, which can also be read."""
 VERSION_WRITTEN: Final = 10
-"""The version that we write: Redis 7.0's. Only streams that use newer features are written with newer type codes."""
+"""The version that we write: Redis 7.0's. Only arrays and streams with newer features have newer type codes."""
 VERSION_WITH_FIELD_TTLS: Final = 12
 """The version that we write if a hash has field TTLs: Redis 7.4's."""
+VERSION_WITH_ARRAYS: Final = 14
+"""The version of an array's DUMP payload: Redis 8.8's."""
 VERSION_WITH_CHECKSUM: Final = 5
 
 TYPE_STRING: Final = 0
@@ -54,6 +56,7 @@ TYPE_HASH_METADATA: Final = 24
 TYPE_HASH_LISTPACK_EX: Final = 25
 TYPE_STREAM_LISTPACKS_4: Final = 26
 TYPE_STREAM_LISTPACKS_5: Final = 27
+TYPE_ARRAY: Final = 28
 TYPE_VALKEY_HASH_2: Final = 256 + 22
 """Valkey's type 22."""
 TYPE_FOREIGN_MIN: Final = 22

@@ -16,6 +16,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag
 from ..datatypes.string import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..errors import WrongTypeError
 from ..native.binding import overridden_in_c
+from ..values.array import Array
 from ..values.expiring_hash import ExpiringHash
 from ..values.expiry_index import AnyExpiryIndex, ExpiryIndex, SmallExpiryIndex
 from ..values.hash import Hash
@@ -241,7 +242,7 @@ class Database(PackedValues):
                 self.large_slots[slot] = None
         elif type(before) is not bytes and before is not value:
             self.subexpires.discard(key)
-            if type(before) in COLLECTIONS and self.keyspace.free_later is not None:
+            if (type(before) in COLLECTIONS or type(before) is Array) and self.keyspace.free_later is not None:
                 self.keyspace.free_later(before, 0)
         self.keyspace.dirty += 1
         if self.accesses is not None:

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.requires("redis-8")
 
 COMMANDS = {
     # {s} expands to a string key, a missing key, an expired key and a key of another type.
-    # {l}, {h}, {e}, {z} and {x} do the same for lists, hashes, sets, sorted sets and streams.
+    # {l}, {h}, {e}, {z}, {x} and {a} do the same for lists, hashes, sets, sorted sets, streams and arrays.
     "string": """
         SET {s} 10 | SET {s} v | SET {s} v NX | SET {s} v XX | SET {s} v GET | SET {s} v EX 100
         SET {s} v PXAT 4000000000000 | SET {s} v XX GET EX 100 | SET volatile v KEEPTTL | SET volatile v
@@ -116,6 +116,12 @@ COMMANDS = {
     """,
 }
 COMMANDS_8 = {
+    "array": """
+        ARSET {a} 0 x | ARSET {a} 1 x y z | ARSET {a} -1 x | ARMSET {a} 0 a 9 b 9 c | ARMSET {a} 0 a x b
+        ARINSERT {a} x y | ARRING {a} 2 x y z | ARRING {a} 9 x | ARRING {a} 0 x | ARSEEK {a} 0 | ARSEEK {a} 3
+        ARDEL {a} 0 | ARDEL {a} 7 | ARDEL {a} 0 1 2 2 | ARDEL {a} 0 x | ARDELRANGE {a} 1 0 | ARDELRANGE {a} 7 9
+        ARDELRANGE {a} 0 0 1 99 | COPY {a} other | RENAME {a} other | DEL {a}
+    """,
     "string": """
         SET {s} v PXAT 1 | SET {s} v GET PXAT 1 | SET {s} v XX EXAT 1 | SET {s} v IFEQ 10
         SET s v IFEQ 11 | SET {s} v IFNE 10
@@ -150,7 +156,7 @@ COMMANDS_8 = {
 }
 """Cases that Redis 7.0 cannot run: newer commands and options, and hashes with field TTLs."""
 
-TIMED = ("HSET timed f 1 g 2", "HPEXPIREAT timed 3900000000000 FIELDS 1 f")
+DATA_8 = ("HSET timed f 1 g 2", "HPEXPIREAT timed 3900000000000 FIELDS 1 f", "ARINSERT array a b c")
 
 PAYLOAD = r"\x00\xc0\x0a\x0a\x00n\x9fWE\x0e\xaec\xbb"
 """redis-server 7.0's DUMP of the string 10."""
@@ -200,10 +206,10 @@ def cases(commands: dict[str, str]) -> list[Case]:
     found = []
     for template in " | ".join(" | ".join(text.strip().splitlines()) for text in commands.values()).split("|"):
         command = template.strip().replace("PAYLOAD", f"'{PAYLOAD}'")
-        own = next((letter for letter in "slhezx" if f"{{{letter}}}" in command), None)
-        for name in (own, "none", "expired", "l" if own == "s" else "s") if own else ("",):
+        own = next((letter for letter in "slhezxa" if f"{{{letter}}}" in command), None)
+        for name in ("array" if own == "a" else own, "none", "expired", "l" if own == "s" else "s") if own else ("",):
             filled = command.replace(f"{{{own}}}", str(name))
-            watched = sorted({*KEYS, "timed"}.intersection(filled.split()[1:])) or ["s"]
+            watched = sorted({*KEYS, "timed", "array"}.intersection(filled.split()[1:])) or ["s"]
             found += [Case(filled, key) for key in watched]
     return list(dict.fromkeys(found))
 
@@ -224,7 +230,7 @@ def both(module_processes: Any) -> tuple[dict[Case, Effect], dict[Case, Effect]]
 def both_8(module_processes: Any) -> tuple[dict[Case, Effect], dict[Case, Effect]]:
     """Record the effects of the Redis 8 cases on a node and on Redis 8."""
     ours, theirs = module_processes.node(**OPTIONS), module_processes.redis_8(**OPTIONS)
-    return effects(ours.port, CASES_8, TIMED), effects(theirs.port, CASES_8, TIMED)
+    return effects(ours.port, CASES_8, DATA_8), effects(theirs.port, CASES_8, DATA_8)
 
 
 def test_every_write_command_has_a_case() -> None:

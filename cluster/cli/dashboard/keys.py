@@ -29,6 +29,7 @@ _PREVIEWS = {
     "hash": b"HSCAN 0 COUNT 100",
     "set": b"SSCAN 0 COUNT 100",
     "zset": b"ZRANGE 0 99 WITHSCORES",
+    "array": b"ARSCAN 0 18446744073709551614 LIMIT 100",
     "stream": b"XRANGE - + COUNT 100",
 }
 # CONFIG GET and ACL are left out, because they reveal passwords and their hashes.

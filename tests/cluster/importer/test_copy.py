@@ -61,6 +61,10 @@ def test_import_preserves_all_types_ttls_groups_and_functions(
 ) -> None:
     source = getattr(processes, server)(**SOURCE_OPTIONS)
     fill_with_everything(source)
+    has_array = server == "redis_8"
+    if has_array:
+        source.call("ARINSERT", "array", *(f"{number * 2654435761:x}" for number in range(LARGE)))
+        source.call("ARDEL", "array", 7)
     name = url(source)
     if method == "file":
         source.call("SAVE")
@@ -76,8 +80,9 @@ def test_import_preserves_all_types_ttls_groups_and_functions(
     assert all(node.call("FCALL", "f", 0) == 1 for node in target.nodes)
     for query in (("XPENDING", "stream", "group"), ("HPEXPIRETIME", "timed", "FIELDS", 1, "0-0")):
         assert target.primary_for(query[1], 0).call(*query) == source.call(*query)
+    assert not has_array or target.primary_for("array", 0).call("ARNEXT", "array") == LARGE
     if method in ("psync", "file"):
-        assert command("diff", target, name) == "309 keys compared, 0 differences"
+        assert command("diff", target, name) == f"{309 + has_array} keys compared, 0 differences"
 
 
 def test_diff_reports_each_kind_of_difference(source: ServerProcess, target: LocalCluster) -> None:
@@ -109,7 +114,7 @@ def test_diff_reports_each_kind_of_difference(source: ServerProcess, target: Loc
 @pytest.mark.parametrize(
     ("writes", "options", "reason"),
     [
-        (["ARSET array 0 x"], [], "unknown type"),
+        (["VADD vectors VALUES 1 1 x"], [], "unsupported module type"),
         (["SELECT 12", "SET a 1"], [], "database 12"),
         (["SELECT 1", "SET a 1"], ["--map-db", "0:1"], "Add `--map-db 1:N`"),
         ([f"SETRANGE {{a}}{number} 1000000 x" for number in range(50)], [], "its maxmemory leaves"),

@@ -10,7 +10,7 @@ from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.testing import LocalCluster
 
 from tests.interop.effects import DATA, KEYS, words
-from tests.interop.test_effects import CASES, CASES_8, TIMED
+from tests.interop.test_effects import CASES, CASES_8, DATA_8
 from tests.support.processes import Processes, ServerProcess, wait_until
 
 from .support import LIBRARY, SOURCE_OPTIONS, Importer, command, contents, is_importing, ports_of, url, writing
@@ -44,7 +44,7 @@ def test_every_write_command_is_replayed(
     source = getattr(processes, server)(**SOURCE_OPTIONS)
     importer = follow(start_import, source, target)
     names = {name.encode() for name in (*KEYS, "timed")}
-    setup = [words(line) for line in (*DATA, *TIMED) if not line.startswith("DEBUG")]
+    setup = [words(line) for line in (*DATA, *DATA_8) if not line.startswith("DEBUG")]
     left_out = ("FLUSH", "SWAPDB", "SORT")  # The next test has them.
     lines = {case.command for case in (*CASES, *CASES_8) if not case.command.startswith(left_out)}
     with Connection("127.0.0.1", source.port) as link:
@@ -93,7 +93,7 @@ def test_commands_that_span_slots_or_databases(
         ("RENAME a b", "`RENAME a b`, whose keys are in different slots"),
         pytest.param("SORT {t}l BY w* STORE {t}m", "in different slots", marks=pytest.mark.long),
         pytest.param("MOVE a 5", "in different slots", marks=pytest.mark.long),
-        pytest.param("ARSET array 0 x", "`ARSET array`, which this cluster does not support", marks=pytest.mark.long),
+        pytest.param("VADD v VALUES 1 1 x", "`VADD v`, which this cluster does not support", marks=pytest.mark.long),
     ],
 )
 def test_a_write_that_cannot_be_applied_stops_the_import(

@@ -27,6 +27,7 @@ GROW: dict[bytes, str] = {
     b"zset": "ZADD key {n} element-{n}",
     b"hash": "HSET key field-{n} element-{n}",
     b"stream": "XADD key * field element-{n}",
+    b"array": "ARINSERT key element-{n}",
     b"counter": "COUNTER.ADD key",
 }
 """For each type, a command that creates or changes a value. A new type needs an entry here."""

@@ -42,7 +42,7 @@ def heard(node: Any) -> Events:
         ("KEA", "AKE"),
         ("gKE", "gKE"),
         ("mEnKx$", "$xnKEm"),
-        ("Kg$lshzxetd", "AK"),
+        ("Kg$lshzxetda", "AK"),
         ("KEAnm", "AKEm"),
         ("AgK", "AK"),
     ],

@@ -48,6 +48,7 @@ SEEDS = {
     "hash": ["HSET {} x 1 y 2"],
     "set": ["SADD {} 1 x y"],
     "sorted-set": ["ZADD {} 1 x 2 y"],
+    "array": ["ARINSERT {} 1 2 x"],
     "geo": ["GEOADD {} 1 1 x 2 2 y"],
     "hyperloglog": ["PFADD {} x"],
     "stream": [

@@ -96,7 +96,7 @@ def _split(line: str) -> list[bytes]:
 
 def _read_data(admin: Connection) -> dict[tuple[int, bytes], object]:
     readers = {b"string": "GET", b"list": "LRANGE 0 -1", b"hash": "HGETALL", b"set": "SORT_RO ALPHA"}
-    readers |= {b"zset": "ZRANGE 0 -1 WITHSCORES", b"stream": "XRANGE - +"}
+    readers |= {b"zset": "ZRANGE 0 -1 WITHSCORES", b"stream": "XRANGE - +", b"array": "ARSCAN 0 1000000"}
     data: dict[tuple[int, bytes], object] = {}
     admin.call("HELLO", 3)  # Hashes become dicts, whose order is ignored.
     for database in range(3):

@@ -1,0 +1,108 @@
+"""AROP. As in Redis, it computes with long doubles and skips elements that are not numbers."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterable, Iterator
+from decimal import Context, Decimal
+from fractions import Fraction
+from functools import reduce
+from math import inf
+from typing import Final
+
+from ...arguments import long_double
+from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none
+from ...datatypes.array import inline_double_or_none
+from ...dispatch.command import command, key
+from ...errors import CommandError, NotFloatError
+from ...networking.client import Client
+from ...resp.reply import bulk, integer
+from ._common import parse_index, read_array
+
+_Number = int | Fraction | float
+"""The exact value of a long double. It is a float only if it is infinite, NaN or negative zero."""
+
+_DIGITS: Final = 17
+
+
+def _numbers(elements: Iterable[bytes]) -> Iterator[_Number]:
+    return (number for number in map(_number_or_none, elements) if number is not None)
+
+
+def _number_or_none(element: bytes) -> _Number | None:
+    if (whole := integer_or_none(element)) is not None:
+        return whole
+    if double := inline_double_or_none(element):
+        return Fraction(double)
+    try:
+        parsed = long_double.parse_long_double(element)
+    except NotFloatError:
+        return None
+    is_negative = element.startswith(b"-")
+    if parsed is None:
+        return -inf if is_negative else inf
+    return _exact(parsed) or (-0.0 if is_negative else 0)
+
+
+def _exact(number: long_double.LongDouble) -> int | Fraction:
+    mantissa, exponent = number
+    return mantissa << exponent if exponent >= 0 else Fraction(mantissa, 1 << -exponent)
+
+
+def _add(first: _Number, second: _Number) -> _Number:
+    if isinstance(first, float):
+        return first + second if isinstance(second, float) else first or second
+    if isinstance(second, float):
+        return second or first
+    total = first + second
+    rounded = long_double.from_ratio(total.numerator, total.denominator)
+    if long_double.overflows(rounded):
+        return inf if total > 0 else -inf
+    return _exact(rounded)
+
+
+def _format(number: _Number) -> bytes:
+    """Format a number as %.17Lg does."""
+    if isinstance(number, float):
+        return b"%g" % number
+    context = Context(prec=_DIGITS)
+    rounded = context.divide(Decimal(number.numerator), Decimal(number.denominator)).normalize(context)
+    exponent = rounded.adjusted()
+    if -4 <= exponent < _DIGITS:
+        return f"{rounded:f}".encode()
+    return f"{rounded.scaleb(-exponent, context):f}e{exponent:+03d}".encode()
+
+
+_ARITHMETIC: Final[dict[bytes, Callable[[_Number, _Number], _Number]]] = {b"SUM": _add, b"MIN": min, b"MAX": max}
+_BITWISE: Final = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor}
+
+
+@command("arop", arity=-5, flags="readonly", keys=key("RO access"), since="8.8.0", group="array")
+def arop(client: Client, args: list[bytes]) -> bytes:
+    """AROP key start end <SUM | MIN | MAX | AND | OR | XOR | MATCH value | USED> -> the result, or null
+
+    Aggregates the numbers in a range of an array, or counts its elements.
+    Complexity: O(log N + M) for M elements in the range
+    """
+    start, end, operation = parse_index(args[2]), parse_index(args[3]), args[4].upper()
+    if operation == b"MATCH":
+        if len(args) != 6:
+            raise CommandError("MATCH requires a value argument")
+    elif operation not in (*_ARITHMETIC, *_BITWISE, b"USED"):
+        raise CommandError("unknown operation")
+    elif len(args) != 5:
+        assert client.command is not None
+        raise client.command.arity_error()
+    value = read_array(client, args[1])
+    elements = (element for _, element in (value.items(start, end) if value else ()))
+    if operation == b"USED":
+        return integer(sum(1 for _ in elements))
+    if operation == b"MATCH":
+        return integer(operator.countOf(elements, args[5]))
+    numbers = _numbers(elements)
+    if operation in _BITWISE:
+        integers = (int(number) for number in numbers if INT64_MIN - 1 < number <= INT64_MAX)
+        bits = next(integers, None)
+        return client.resp.null if bits is None else integer(reduce(_BITWISE[operation], integers, bits))
+    first = next(numbers, None)
+    return client.resp.null if first is None else bulk(_format(reduce(_ARITHMETIC[operation], numbers, first)))

@@ -1,0 +1,84 @@
+"""ARGREP."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final
+
+from ...arguments.glob import Matcher, matcher
+from ...arguments.regex import PATTERN_MAX_BYTES, Budget, Regex
+from ...dispatch.command import command, key
+from ...errors import CommandError, SyntaxError_
+from ...networking.client import Client
+from ...resp.reply import EMPTY_ARRAY, array
+from ._common import index_reply, items_reply, parse_index, parse_limit, read_array
+
+PREDICATES_MAX: Final = 250
+
+
+@dataclass
+class _Query:
+    predicates: list[tuple[bytes, bytes]] = field(default_factory=list)
+    needs_all: bool = False
+    limit: int | None = None
+    with_values: bool = False
+    nocase: bool = False
+
+
+def _parse_query(args: list[bytes]) -> _Query:
+    query = _Query()
+    remaining = iter(args)
+    for word in map(bytes.upper, remaining):
+        if word in (b"AND", b"OR"):
+            query.needs_all = word == b"AND"
+        elif word == b"WITHVALUES":
+            query.with_values = True
+        elif word == b"NOCASE":
+            query.nocase = True
+        elif word not in (b"LIMIT", b"EXACT", b"MATCH", b"GLOB", b"RE") or (operand := next(remaining, None)) is None:
+            raise SyntaxError_
+        elif word == b"LIMIT":
+            query.limit = parse_limit(operand)
+        elif len(query.predicates) == PREDICATES_MAX:
+            raise CommandError(f"too many predicates, maximum is {PREDICATES_MAX}")
+        elif word == b"RE" and len(operand) > PATTERN_MAX_BYTES:
+            raise CommandError(f"regular expression is too long, maximum is {PATTERN_MAX_BYTES} bytes")
+        else:
+            query.predicates.append((word, operand))
+    if not query.predicates:
+        raise SyntaxError_
+    return query
+
+
+def _compile(kind: bytes, operand: bytes, nocase: bool, budget: Budget) -> Matcher:
+    if kind == b"RE":
+        return Regex(operand, budget, nocase=nocase).search
+    if kind == b"GLOB":
+        return matcher(operand, nocase)
+    fold = bytes.lower if nocase else bytes
+    wanted = fold(operand)
+    if kind == b"EXACT":
+        return lambda element: fold(element) == wanted
+    return lambda element: wanted in fold(element)
+
+
+@command("argrep", arity=-6, flags="readonly", keys=key("RO access"), since="8.8.0", group="array")
+def argrep(client: Client, args: list[bytes]) -> bytes:
+    """ARGREP key start end <EXACT string | MATCH string | GLOB pattern | RE pattern> [<EXACT string | MATCH string | GLOB pattern | RE pattern> ...] [AND | OR] [LIMIT limit] [WITHVALUES] [NOCASE] -> the matching indexes
+
+    Searches a range of an array with one or more predicates. The range may use - and + for the array's ends.
+    Complexity: O(M) for M bytes in the range, for each predicate
+    """  # noqa: E501
+    bounds = [0 if arg == b"-" else None if arg == b"+" else parse_index(arg) for arg in args[2:4]]
+    query, budget = _parse_query(args[4:]), Budget()
+    tests = [_compile(kind, operand, query.nocase, budget) for kind, operand in query.predicates]
+    value = read_array(client, args[1])
+    if value is None:
+        return EMPTY_ARRAY
+    combine = all if query.needs_all else any
+    items = value.items(*(value.length - 1 if bound is None else bound for bound in bounds))
+    found = islice((item for item in items if combine(test(item[1]) for test in tests)), query.limit)
+    if query.with_values:
+        return items_reply(client, found)
+    return array([index_reply(client, index) for index, _ in found])

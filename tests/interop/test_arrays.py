@@ -1,0 +1,137 @@
+"""Differential tests of arrays: generated commands, patterns and numbers, and the RDB encoding, against Redis 8.8."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from random import Random
+from typing import Any
+
+import pytest
+from pyredis_cluster.client.transport.connection import Connection
+
+from tests.support.processes import Processes
+
+pytestmark = pytest.mark.requires("redis-8")
+
+Links = tuple[Connection, Connection]
+Words = Sequence[Any]
+
+LAST = 2**64 - 2
+NUMBERS = "0 1 -7 12 05 +3 -0 -0.0 0.0 1.0 1.5 0.07 0.1 -2.75 1e3 1e-7 1e400 1e4932 0x1f inf -inf nan"
+ELEMENTS = [
+    *NUMBERS.split(),
+    *(2**61 - 1, 2**61, -(2**61), 2**63 - 1, 2**63, -(2**63), "9223372036854775807.5"),
+    *("", " 1", "a", "Ab", "seven77", "eight888", "long " * 20),
+]
+ODD_INDEXES = [4096, 2**23, 2**63 - 1, 2**63, LAST - 1, LAST, LAST + 1, LAST + 2, -1, "-0", "+2", " 3", "04", "x", ""]
+SYNTAX = """
+ARSET k i v | ARSET k i v v v v | ARMSET k i v i v | ARINSERT k v | ARINSERT k v v v | ARRING k n v | ARRING k n v v v
+ARSEEK k i | ARDEL k i | ARDEL k i i i | ARDELRANGE k i i | ARDELRANGE k i i i i | ARGET k i | ARMGET k i i
+ARGETRANGE k i i | ARSCAN k i i | ARSCAN k i i LIMIT n | ARLASTITEMS k n | ARLASTITEMS k n REV | ARCOUNT k | ARLEN k
+ARNEXT k | AROP k i i SUM | AROP k i i MIN | AROP k i i MAX | AROP k i i AND | AROP k i i OR | AROP k i i XOR
+AROP k i i USED | AROP k i i MATCH v | ARGREP k i + EXACT v NOCASE | ARGREP k + - MATCH v GLOB *a* WITHVALUES
+ARGREP k - i MATCH 1 AND RE ^.$ LIMIT n | TYPE k | OBJECT ENCODING k | COPY k k REPLACE
+"""
+ATOMS = r"""
+a a b b A 1 _ - . . ( ( ) ) (?: (?i) (?-i) (?i: [ab] [^a] [a-c] []a] [[:upper:]] [^[:lower:]1] [b-a] [[:no:]] [a-]
+[ ] \d \D \w \W \s \. \x31 \x{2e} \n \Qa.\E \1
+"""
+OPERATORS = "| | * * + ? {2} {1,2} {,1} {2,} {3,1} {300} "
+ASSERTIONS = r"^ $ \b \B \< \> "
+
+
+def generate_pattern(rng: Random) -> str:
+    """Avoid optional assertions such as `^?`, which Redis treats as required."""
+    tokens = ATOMS + 2 * rng.choice([OPERATORS, OPERATORS, ASSERTIONS])
+    return "".join(rng.choices(tokens.split(), k=rng.randrange(1, 6)))
+
+
+@pytest.fixture(scope="module")
+def ports(module_processes: Processes) -> tuple[int, int]:
+    options = {"enable_debug_command": "yes"}
+    return module_processes.node(**options).port, module_processes.redis_8(**options).port
+
+
+@pytest.fixture
+def links(ports: tuple[int, int]) -> Iterator[Links]:
+    with Connection("127.0.0.1", ports[0]) as ours, Connection("127.0.0.1", ports[1]) as theirs:
+        assert_same((ours, theirs), [("FLUSHALL",)])
+        yield ours, theirs
+
+
+def assert_same(links: Links, commands: list[Words]) -> None:
+    ours, theirs = (map(repr, link.pipeline(commands)) for link in links)
+    assert [each for each in zip(commands, ours, theirs, strict=True) if each[1] != each[2]][:5] == []
+
+
+def generate(rng: Random, count: int, odd_share: float) -> list[Words]:
+    """Return commands of which `odd_share` have an extreme or invalid index, and a few have a word more or less."""
+    pools: dict[str, Callable[[], object]] = {
+        "k": lambda: rng.choice(["a", "a", "a", "a", "b", "b", "string"]),
+        "i": lambda: rng.choice(ODD_INDEXES) if rng.random() < odd_share else rng.randrange(12),
+        "n": lambda: rng.choice([*range(-1, 12), 2**63 - 1, "x"]),
+        "v": lambda: rng.choice(ELEMENTS),
+    }
+    templates = SYNTAX.strip().replace("\n", "|").split("|")
+    commands: list[Words] = [("SET", "string", "x")]
+    for template in rng.choices(templates, k=count):
+        words = [pools[word]() if word in pools else word for word in template.split()]
+        is_spoiled = template.split()[0].startswith("AR") and rng.random() < 0.05
+        commands.append(rng.choice([words[:-1], [*words, "1"]]) if is_spoiled else words)
+    return commands
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_generated_commands_get_the_same_replies(links: Links, protocol: int) -> None:
+    for link in links:
+        link.call("HELLO", protocol)
+    for seed in range(40):
+        commands = generate(Random(seed * protocol), 200, seed % 2 * 0.2)
+        # Redis's digest takes time in proportion to the highest index.
+        digest = [] if seed % 2 else [("DEBUG", "DIGEST")]
+        assert_same(links, [("FLUSHALL",), *commands, ("ARSCAN", "a", 0, LAST), *digest])
+
+
+def test_ranges_that_span_many_blocks_match(links: Links) -> None:
+    rng = Random(1)
+    commands: list[Words] = []
+    for _ in range(15):
+        start, end = rng.sample(range(6000), 2)
+        commands.append(("ARMSET", "a", *rng.choices(range(6000), k=2000)))
+        commands += [(name, "a", start, end) for name in ("ARSCAN", "ARGETRANGE", "ARDELRANGE")]
+        commands += [("ARCOUNT", "a"), ("ARLEN", "a"), ("ARLASTITEMS", "a", 700), ("DEBUG", "DIGEST")]
+    assert_same(links, commands)
+
+
+def test_generated_regular_expressions_match_the_same_elements(links: Links) -> None:
+    rng = Random(2)
+    texts = ["".join(rng.choices("aaabbA1_-. \n", k=rng.randrange(6))) for _ in range(60)]
+    commands: list[Words] = [("ARSET", "a", 0, *texts)]
+    for _ in range(2000):
+        options = rng.choice([(), (), ("NOCASE",)])
+        commands.append(("ARGREP", "a", "-", "+", "RE", generate_pattern(rng), *options))
+    assert_same(links, commands)
+
+
+def test_info_and_command_table_match(links: Links) -> None:
+    shapes = [range(5), range(9), range(100), range(4097), [5 << 12], [0, 1 << 23], range(0, 9 << 23, 1 << 23), [LAST]]
+    commands: list[Words] = []
+    for name, indexes in enumerate(shapes):
+        commands += [("ARMSET", name, *(word for index in indexes for word in (index, "x"))), ("ARINFO", name, "FULL")]
+    names = sorted(links[1].call("ACL", "CAT", "array"))
+    assert sorted(links[0].call("ACL", "CAT", "array")) == names
+    assert_same(links, [*commands, ("ARINFO", "none"), ("ACL", "CAT"), *(("COMMAND", "INFO", name) for name in names)])
+
+
+@pytest.mark.parametrize("cursor", [0, 7, LAST + 1])
+def test_payloads_and_files_load_in_both_directions(links: Links, processes: Processes, cursor: int) -> None:
+    fill = [("ARSET", "a", 3, *ELEMENTS * 30), ("ARSET", "a", LAST, "x"), ("ARSEEK", "a", cursor)]
+    reads = [("ARSCAN", "a", 0, LAST), ("ARNEXT", "a")]
+    assert_same(links, [*fill, ("ARINSERT", "exact", 1, "short", "not short"), ("DUMP", "exact")])
+    expected = links[1].pipeline(reads)
+    for link, payload in zip(links, [link.call("DUMP", "a") for link in reversed(links)], strict=True):
+        assert link.pipeline([("RESTORE", "a", 0, payload, "REPLACE"), *reads])[1:] == expected
+    for link, start in zip(links, (processes.redis_8, processes.node), strict=True):
+        link.call("SAVE")
+        loaded = start(dir=link.call("CONFIG", "GET", "dir")[1].decode())
+        assert [loaded.call(*read) for read in reads] == expected
