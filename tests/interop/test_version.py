@@ -33,7 +33,7 @@ XADD x 1-1 f v | XINFO STREAM x | XINFO STREAM x FULL | GEOADD g 13.361389 38.11
 CONFIG SET maxmemory 1000 | SUBSCRIBE a | PSUBSCRIBE a | SSUBSCRIBE a | CONFIG SET maxmemory 0
 """
 
-OTHER_METADATA = re.compile(rb"cluster\|.*|module\|list")
+OTHER_METADATA = re.compile(rb"cluster\|.*")
 """CLUSTER's subcommands differ in the `loading` flag; see docs/compatibility.md."""
 
 

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections.abc import Callable
-from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
 from pyredis_cluster.node.datatypes.base import VALUE_TYPES, DefaultLimits, ValueType, register
+from pyredis_cluster.node.datatypes.payload import load_value, seal, unseal
 from pyredis_cluster.node.datatypes.rewrite import rewrite_key
 from pyredis_cluster.node.datatypes.string import StringType
-from pyredis_cluster.node.dispatch.command import discover
+from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
 
+from tests.node.modules.conftest import SAMPLE
 from tests.support.node import Node
 
 GROW: dict[bytes, str] = {
@@ -28,13 +28,21 @@ GROW: dict[bytes, str] = {
     b"hash": "HSET key field-{n} element-{n}",
     b"stream": "XADD key * field element-{n}",
     b"array": "ARINSERT key element-{n}",
-    b"counter": "COUNTER.ADD key",
+    b"Tally": "TALLY.INCR key",
 }
 """For each type, a command that creates or changes a value. A new type needs an entry here."""
 
+CREATE: dict[bytes, str] = {}
+"""A command that must come first, for the types whose command in `GROW` does not create a value."""
+
 SIZES = (1, 2000)
 
-discover()
+Node(SAMPLE)  # Registers the types of the modules.
+
+
+@pytest.fixture
+def node() -> Node:
+    return Node(SAMPLE)
 
 
 @pytest.fixture(params=VALUE_TYPES, ids=lambda each: each.name.decode())
@@ -54,6 +62,8 @@ def filled(node: Node, value_type: ValueType[Any], request: pytest.FixtureReques
 
 
 def grow(node: Node, value_type: ValueType[Any], number: int) -> None:
+    if value_type.name in CREATE and not node.client.db.exists(b"key"):
+        assert not isinstance(node.ask(*CREATE[value_type.name].split()), Exception)
     assert not isinstance(node.ask(*GROW[value_type.name].format(n=number).split()), Exception)
 
 
@@ -86,7 +96,7 @@ def through_journal(source: Node, target: Node) -> None:
 
 @pytest.mark.parametrize("transfer", [through_dump, through_snapshot, through_rewrite, through_journal])
 def test_transfer_preserves_the_value(filled: Node, transfer: Callable[[Node, Node], None]) -> None:
-    target = Node()
+    target = Node(SAMPLE)
     transfer(filled, target)
     assert describe(target) == describe(filled)
 
@@ -111,7 +121,9 @@ def test_generic_commands_know_the_type(filled: Node, value_type: ValueType[Any]
 
 
 def test_acl_category_covers_its_commands(node: Node, value_type: ValueType[Any]) -> None:
-    assert GROW[value_type.name].split()[0].lower().encode() in node.ask("ACL", "CAT", value_type.acl_category)
+    name = GROW[value_type.name].split()[0].lower().encode()
+    category = value_type.acl_category or node.server.dispatcher.table.original[name].categories[0]
+    assert name in node.ask("ACL", "CAT", category)
 
 
 def test_event_class_enables_its_events(
@@ -120,6 +132,7 @@ def test_event_class_enables_its_events(
     channels: list[bytes] = []
     recorder = type("Recorder", (), {"publish": lambda self, channel, message: channels.append(channel)})
     monkeypatch.setattr(node.server.keyspace_events, "_pubsub", recorder())
+    grow(node, value_type, 0)
     for letter in ("x", value_type.event_class):
         assert node.ask("CONFIG", "SET", "notify-keyspace-events", "K" + letter) == b"OK"
         grow(node, value_type, len(channels) + ord(letter))
@@ -136,11 +149,16 @@ def test_incomplete_or_conflicting_type_is_rejected() -> None:
         register(type("SameClasses", (StringType,), {"name": b"other"}))
 
 
-def test_toy_type_in_one_file_conforms() -> None:
-    """Run in another process, because types and commands cannot be unregistered."""
-    root = Path(__file__).parents[3]
-    plugin = ["-p", "tests.node.datatypes.counter_type"]
-    program = f"import sys, pytest; sys.path.append({str(root)!r}); sys.exit(pytest.main(sys.argv[1:]))"
-    command = [sys.executable, "-P", "-c", program, *plugin, "-p", "no:cacheprovider", __file__, "-k", "counter"]
-    result = subprocess.run(command, capture_output=True, text=True, cwd=root, check=False)
-    assert result.returncode == 0, result.stdout + result.stderr
+def test_corrupt_payload_is_rejected_or_usable(node: Node, value_type: ValueType[Any]) -> None:
+    for number in range(5):
+        grow(node, value_type, number)
+    body, rng = unseal(node.ask("DUMP", "key")), Random(0)
+    for length in rng.sample(range(len(body)), min(20, len(body))):
+        with pytest.raises(RdbFormatError):
+            load_value(seal(body[:length]), DefaultLimits())
+    for _ in range(100):
+        corrupt = bytearray(body)
+        corrupt[rng.randrange(len(body))] ^= 1 << rng.randrange(8)
+        requests = [("RESTORE", "key", 0, seal(bytes(corrupt)), "REPLACE"), ("DUMP", "key")]
+        for args in (*requests, GROW[value_type.name].format(n=9).split()):
+            assert "see the server's log" not in str(node.ask(*args))
