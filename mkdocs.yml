@@ -33,6 +33,9 @@ nav:
       - migrating-tests.md
       - client.md
       - recipes.md
+      - json.md
+      - probabilistic.md
+      - modules.md
       - gateway.md
       - sentinel.md
       - importing.md

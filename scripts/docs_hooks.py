@@ -11,11 +11,13 @@ from pathlib import Path
 import pyredis_cluster
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
-from pyredis_cluster import recipes, testing
+from pyredis_cluster import modules, recipes, testing
+from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import DIRECTIVES
 from pyredis_cluster.node.dispatch.categories import acl_categories
 from pyredis_cluster.node.dispatch.command import discover
+from pyredis_cluster.node.modules.loader import Modules
 
 ROOT = Path(__file__).resolve().parents[1]
 ROOT_PAGES = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md")
@@ -24,7 +26,7 @@ RELATIVE_LINK = re.compile(r"\[([^\]]+)\]\(([^)#:]+)(#[^)]*)?\)")
 
 def api_page() -> Iterator[str]:
     yield "# Python API"
-    for package in (pyredis_cluster, recipes, testing):
+    for package in (pyredis_cluster, recipes, testing, modules):
         for name in package.__all__:
             member = getattr(package, name)
             if hasattr(member, "__qualname__") and member.__module__.startswith("pyredis_cluster"):
@@ -53,7 +55,8 @@ def directives_page() -> Iterator[str]:
 
 def commands_page() -> Iterator[str]:
     yield "# Commands"
-    commands = [each for each in discover().each() if not each.subcommands]
+    Modules(Config(), table := discover())
+    commands = [each for each in table.each() if not each.subcommands]
     for group, members in groupby(sorted(commands, key=lambda each: each.group), key=lambda each: each.group):
         yield f"\n## {group.capitalize()}"
         for command in members:

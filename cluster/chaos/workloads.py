@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 import threading
 from abc import ABC, abstractmethod
@@ -173,6 +174,26 @@ class Queues(Appends):
         return None if reply is None else int(_raise_if_error(reply)[1])
 
 
+class Documents(Appends):
+    """JSON.ARRAPPEND and JSON.GET, which stand for the commands of modules."""
+
+    name = "json"
+
+    def _append(self, key: str) -> Request:
+        value = self._new_value()
+        commands = [("JSON.SET", key, "$", "[]", "NX"), ("JSON.ARRAPPEND", key, ".", value)]
+        return Request(
+            "list", key, "append", (value,), commands, lambda reply: _parse_integer(_raise_if_error(reply)[1])
+        )
+
+    def _read(self, key: str) -> Request:
+        return Request("list", key, READ, (), [("JSON.GET", key)], self._parse_read)
+
+    @staticmethod
+    def _parse_read(reply: Any) -> tuple[int, ...]:
+        return tuple(json.loads(_raise_if_error(reply) or "[]"))
+
+
 class Transfers(RotatingWorkload):
     """Transfers between three keys, in MULTI and in Lua."""
 
@@ -297,6 +318,15 @@ class RandomCommands:
         "stream": "XADD K * f M, XADD K MAXLEN ~ N * f M, XTRIM K MAXLEN N, XGROUP CREATE K g 0 MKSTREAM, "
         "XREADGROUP GROUP g M COUNT 2 STREAMS K >, XREADGROUP GROUP g M NOACK STREAMS K >, "
         "XAUTOCLAIM K g M 0 0 COUNT 2, XGROUP DELCONSUMER K g M, XGROUP SETID K g 0",
+        "array": "ARSET K N M M, ARMSET K T M N N, ARINSERT K M, ARRING K 8 M M, ARDEL K N, ARDELRANGE K N N, ARSEEK K N",
+        "json": 'JSON.SET K $ {"n":1,"a":[]} NX, JSON.NUMINCRBY K $..n 0.1, JSON.ARRAPPEND K $.a N {"n":0}, '
+        'JSON.ARRPOP K $.a, JSON.ARRTRIM K $.a 1 9, JSON.DEL K $.a[?(@>20)], JSON.MERGE K $ {"b":{"n":2}}, '
+        "JSON.MSET K $.m N L $.m N",
+        "bloom": "BF.ADD K T, BF.MADD K M N, BF.INSERT K CAPACITY 4 ITEMS M N",
+        "cuckoo": "CF.ADD K T, CF.DEL K M, CF.INSERT K CAPACITY 8 ITEMS M N",
+        "cms": "CMS.INITBYDIM K 16 2, CMS.INCRBY K M N, CMS.MERGE K 1 L",
+        "topk": "TOPK.RESERVE K 3 4 2 0.9, TOPK.ADD K M N, TOPK.INCRBY K M 3",
+        "tdigest": "TDIGEST.CREATE K COMPRESSION 10, TDIGEST.ADD K N T, TDIGEST.QUANTILE K 0.5, TDIGEST.MERGE K 1 L",
     }
     _GENERIC = ("PEXPIRE K T", "PERSIST K", "RENAME K L", "COPY K L REPLACE", "UNLINK K")
     _KEYS_PER_TYPE = 2
@@ -388,6 +418,7 @@ SMALL_KEY_WORKLOADS: dict[str, Callable[[Sequence[str]], Workload]] = {
     "register": Registers,
     "append": Appends,
     "queue": Queues,
+    "json": Documents,
     "bank": Transfers,
     "stream": StreamGroups,
     "random": RandomCommands,

@@ -57,6 +57,7 @@ _IRREVERSIBLE_COMMANDS = frozenset(
         *("failover", "cluster|addslots", "cluster|addslotsrange", "cluster|delslots", "cluster|delslotsrange"),
         *("cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet", "cluster|migrateslots"),
         *("cluster|replicate", "cluster|reset", "cluster|set-config-epoch", "cluster|setslot"),
+        *("module|load", "module|loadex", "module|unload"),
         "config|resetstat",  # It erases the statistics that reveal the others.
     )
 )

@@ -10,7 +10,7 @@ from types import FunctionType, ModuleType
 
 import pyredis_cluster
 import pytest
-from pyredis_cluster import recipes, testing
+from pyredis_cluster import modules, recipes, testing
 from pyredis_cluster.client.transport.options import ClientOptions, ClientSettings
 
 
@@ -24,7 +24,7 @@ def test_version_matches_the_installed_distribution() -> None:
     assert pyredis_cluster.__version__ == version("pyredis-cluster")
 
 
-@pytest.mark.parametrize("package", [pyredis_cluster, recipes, testing])
+@pytest.mark.parametrize("package", [pyredis_cluster, recipes, testing, modules])
 def test_public_classes_and_their_own_methods_have_docstrings(package: ModuleType) -> None:
     for cls in (getattr(package, name) for name in package.__all__ if name != "__version__"):
         assert cls.__doc__, cls

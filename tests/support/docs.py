@@ -36,6 +36,8 @@ class Runner(Enum):
     """tests/node/gateway/test_sentinel.py runs it."""
     IMPORT = auto()
     """tests/cluster/importer/test_docs.py runs it against Redis."""
+    MODULE = auto()
+    """tests/node/modules/test_tutorial.py loads the code into a node, and replays the sessions."""
     NONE = auto()
     """It is not an example, or has a reason not to run."""
 
@@ -63,6 +65,8 @@ class Block:
                 return Runner.RECIPES
             case "python", "docs/sentinel.md":
                 return Runner.SENTINEL
+            case "python" | "redis", "docs/modules.md":
+                return Runner.MODULE
             case "python", _:
                 return Runner.PYTEST if "def test_" in self.code else Runner.PROGRAM
             case "ini", "docs/testing.md":

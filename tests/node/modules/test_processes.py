@@ -1,0 +1,109 @@
+"""Modules in real nodes: through the gateway, across migrations and restarts, and where one is missing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.testing import LocalCluster, Node
+
+from tests.node.modules.conftest import SAMPLE
+from tests.node.modules.test_loading import write_module
+from tests.support.processes import Processes, wait_until
+
+WRITES = [("TALLY.ADD", "no loaded module has the value type Tally"), ("TALLY.ADD-IN-PLACE", "TALLY.ADD-IN-PLACE")]
+"""A command that is replicated as RESTORE, one that is replicated as sent, and how a node that lacks them fails."""
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(shards=2, settings={"loadmodule": SAMPLE, "enable-module-command": "yes"}) as started:
+        yield started
+
+
+@pytest.fixture
+def gateway(cluster: LocalCluster) -> Iterator[redis.Redis]:
+    with redis.Redis.from_url(cluster.gateway_url) as client:
+        yield client
+
+
+def test_values_follow_migrations_and_failovers(cluster: LocalCluster, gateway: redis.Redis) -> None:
+    def other_primary() -> Node:
+        return next(each for each in map(cluster.primary_for, "ab") if each is not cluster.primary_for("w"))
+
+    def move() -> None:
+        cluster.move_slot("w", other_primary())
+
+    def move_key_by_key() -> None:
+        with cluster.moving_slot("w", other_primary()):
+            pass
+
+    for count, change in enumerate([move, move_key_by_key, lambda: cluster.failover("w"), lambda: None], 1):
+        with gateway.pipeline(transaction=count % 2 == 0) as pipeline:
+            pipeline.execute_command("TALLY.INCR", "{w}atched:copied")
+            pipeline.execute_command("TALLY.ADD-IN-PLACE", "{w}in-place", 1)
+            pipeline.execute_command("SAMPLE.WRITE", "{w}called", "INCR $", "INCR {w}undeclared")
+            assert pipeline.execute() == [count, count, [count, count]]
+        assert gateway.llen("{w}events") == count
+        change()
+
+
+def test_call_cannot_reach_another_shard(cluster: LocalCluster, gateway: redis.Redis) -> None:
+    other = next(key for key in "bcdefgh" if cluster.primary_for(key) is not cluster.primary_for("a"))
+    with pytest.raises(redis.ResponseError, match="a key that this node does not serve"):
+        gateway.execute_command("SAMPLE.WRITE", "a", "INCR $", f"INCR {other}")
+    assert gateway.mget("a", other) == [b"1", None]
+
+
+def test_gateway_loads_a_module_on_all_nodes(cluster: LocalCluster, gateway: redis.Redis, tmp_path: Path) -> None:
+    gateway.module_load(write_module(tmp_path / "echo.py"))
+    assert [gateway.execute_command("ECHO.SAY", key) for key in "ab"] == [b"one", b"one"]
+    gateway.module_unload("echo")
+    assert all(node.call("COMMAND", "INFO", "echo.say") == [None] for node in cluster.nodes)
+
+
+@pytest.mark.parametrize(("command", "reason"), [*WRITES, ("", WRITES[0][1])])
+def test_node_does_not_start_on_data_of_a_missing_module(processes: Processes, command: str, reason: str) -> None:
+    node = processes.node(appendonly="yes" if command else "no", loadmodule=SAMPLE)
+    node.call(command or "TALLY.ADD", "key", 5)
+    node.call("SAVE")
+    node.stop()
+    arguments, node.arguments = node.arguments, node.arguments[:-2]
+    with pytest.raises(pytest.fail.Exception, match=reason):
+        node.start()
+        wait_until(lambda: not node.is_responding(), "the node exits")
+    node.arguments = arguments
+    node.start()
+    assert node.call("TALLY.GET", "key") == 5
+
+
+@pytest.mark.parametrize(("command", "reason"), WRITES)
+def test_replica_does_not_skip_data_of_a_missing_module(processes: Processes, command: str, reason: str) -> None:
+    primary = processes.node(loadmodule=SAMPLE, repl_diskless_sync_delay="0")
+    replica = processes.node(replicaof=f"127.0.0.1 {primary.port}", enable_module_command="yes")
+    primary.call("SET", "before", 1)
+    wait_until(lambda: replica.info("keyspace"), "the replica is in sync")
+    primary.call(command, "key", 5)
+    primary.call("SET", "after", 1)
+    wait_until(lambda: reason in replica.log(), "the replica logs the reason")
+    assert replica.call("KEYS", "*") == [b"before"]
+    replica.call("MODULE", "LOAD", SAMPLE)
+    wait_until(lambda: replica.call("GET", "after"), "the replica catches up")
+    assert replica.call("TALLY.GET", "key") == 5
+
+
+def test_slot_does_not_migrate_to_a_node_without_the_module() -> None:
+    with LocalCluster(shards=2, replicas=0, settings={"enable-module-command": "yes"}) as cluster:
+        source = cluster.primary_for("key")
+        (target,) = (each for each in cluster.nodes if each is not source)
+        source.call("MODULE", "LOAD", SAMPLE)
+        source.call("TALLY.INCR", "key")
+        with pytest.raises(OperatorError, match=WRITES[0][1]):
+            cluster.move_slot("key", target)
+        assert source.call("TALLY.GET", "key") == 1
+        target.call("MODULE", "LOAD", SAMPLE)
+        cluster.move_slot("key", target)
+        assert target.call("TALLY.GET", "key") == 1

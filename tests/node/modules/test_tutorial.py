@@ -1,0 +1,23 @@
+"""The module in docs/modules.md gives the documented replies."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.docs import Runner, blocks_for
+from tests.support.processes import Processes
+
+
+@pytest.mark.requires("redis-cli")
+def test_tutorial_gives_the_documented_replies(processes: Processes, tmp_path: Path) -> None:
+    blocks = blocks_for(Runner.MODULE)
+    (path := tmp_path / "ratings.py").write_text("\n".join(each.code for each in blocks if each.language == "python"))
+    node = processes.node(loadmodule=str(path))
+    lines = [line for each in blocks if each.language == "redis" for line in each.code.splitlines()]
+    commands = "".join(f"{line[2:]}\n" for line in lines if line.startswith(">"))
+    cli = ["redis-cli", "--no-raw", "-p", str(node.port)]
+    output = subprocess.run(cli, input=commands, capture_output=True, text=True, check=True).stdout
+    assert output.splitlines() == [line for line in lines if not line.startswith(">")]
