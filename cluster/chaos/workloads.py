@@ -318,7 +318,7 @@ class RandomCommands:
         "stream": "XADD K * f M, XADD K MAXLEN ~ N * f M, XTRIM K MAXLEN N, XGROUP CREATE K g 0 MKSTREAM, "
         "XREADGROUP GROUP g M COUNT 2 STREAMS K >, XREADGROUP GROUP g M NOACK STREAMS K >, "
         "XAUTOCLAIM K g M 0 0 COUNT 2, XGROUP DELCONSUMER K g M, XGROUP SETID K g 0",
-        "array": "ARSET K N M M, ARMSET K T M N N, ARINSERT K M, ARRING K 8 M M, ARDEL K N, ARDELRANGE K N N, ARSEEK K N",
+        "array": "ARSET K N M, ARMSET K T M N N, ARINSERT K M, ARRING K 8 M M, ARDEL K N, ARDELRANGE K N N, ARSEEK K N",
         "json": 'JSON.SET K $ {"n":1,"a":[]} NX, JSON.NUMINCRBY K $..n 0.1, JSON.ARRAPPEND K $.a N {"n":0}, '
         'JSON.ARRPOP K $.a, JSON.ARRTRIM K $.a 1 9, JSON.DEL K $.a[?(@>20)], JSON.MERGE K $ {"b":{"n":2}}, '
         "JSON.MSET K $.m N L $.m N",

@@ -26,22 +26,24 @@ def cluster() -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def gateway(cluster: LocalCluster) -> Iterator[redis.Redis]:
-    with redis.Redis.from_url(cluster.gateway_url) as client:
+    with redis.Redis.from_url(cluster.gateway_url.rpartition("/")[0] + "/0") as client:
         yield client
 
 
 def test_values_follow_migrations_and_failovers(cluster: LocalCluster, gateway: redis.Redis) -> None:
     def other_primary() -> Node:
-        return next(each for each in map(cluster.primary_for, "ab") if each is not cluster.primary_for("w"))
+        return next(
+            each for each in (cluster.primary_for(key, 0) for key in "ab") if each is not cluster.primary_for("w", 0)
+        )
 
     def move() -> None:
-        cluster.move_slot("w", other_primary())
+        cluster.move_slot("w", other_primary(), 0)
 
     def move_key_by_key() -> None:
-        with cluster.moving_slot("w", other_primary()):
+        with cluster.moving_slot("w", other_primary(), 0):
             pass
 
-    for count, change in enumerate([move, move_key_by_key, lambda: cluster.failover("w"), lambda: None], 1):
+    for count, change in enumerate([move, move_key_by_key, lambda: cluster.failover("w", 0), lambda: None], 1):
         with gateway.pipeline(transaction=count % 2 == 0) as pipeline:
             pipeline.execute_command("TALLY.INCR", "{w}atched:copied")
             pipeline.execute_command("TALLY.ADD-IN-PLACE", "{w}in-place", 1)
@@ -52,10 +54,10 @@ def test_values_follow_migrations_and_failovers(cluster: LocalCluster, gateway: 
 
 
 def test_call_cannot_reach_another_shard(cluster: LocalCluster, gateway: redis.Redis) -> None:
-    other = next(key for key in "bcdefgh" if cluster.primary_for(key) is not cluster.primary_for("a"))
+    assert cluster.primary_for("a", 0) is not cluster.primary_for("b", 0)
     with pytest.raises(redis.ResponseError, match="a key that this node does not serve"):
-        gateway.execute_command("SAMPLE.WRITE", "a", "INCR $", f"INCR {other}")
-    assert gateway.mget("a", other) == [b"1", None]
+        gateway.execute_command("SAMPLE.WRITE", "a", "INCR $", "INCR b")
+    assert gateway.mget("a", "b") == [b"1", None]
 
 
 def test_gateway_loads_a_module_on_all_nodes(cluster: LocalCluster, gateway: redis.Redis, tmp_path: Path) -> None:
