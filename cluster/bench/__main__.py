@@ -23,14 +23,18 @@ from .resources import (
     measure_memory,
     measure_mixed_memory,
     measure_redis_benchmark,
+    measure_side_by_side,
     measure_traffic,
     measure_workload,
 )
 from .servers import Programs, Samples, run_server
 from .sweep import CALL_BY_NAME
-from .workloads import DATA_SETS, PRODUCTION_WORKLOADS, WORKLOADS
+from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLOADS
 
-SECTIONS = ("workloads", "production", "latency", "commands", "redis-benchmark", "memory", "failover", "durability")
+SECTIONS = (
+    *("workloads", "production", "latency", "commands", "modules", "redis-benchmark"),
+    *("memory", "failover", "durability"),
+)
 SLOW_ROUNDS_MAX = 3
 """The limit for the sweep of all commands, and for failovers, which take Redis and Valkey about 20 seconds."""
 
@@ -103,6 +107,8 @@ def _run_sections(
     if "commands" in sections and (calls := {name: CALL_BY_NAME[name] for name in select(CALL_BY_NAME)}):
         pair = {name: programs[name] for name in (report.OURS, report.REDIS)}  # Valkey lacks some of the commands.
         yield report.render_commands(measure_commands(pair, calls, min(rounds, SLOW_ROUNDS_MAX)))
+    if "modules" in sections:
+        yield report.render_modules(measure_side_by_side(programs[report.OURS], MODULE_WORKLOADS, rounds))
     if "redis-benchmark" in sections:
         yield report.render_redis_benchmark(measure_redis_benchmark(programs, str(tools / "redis-benchmark"), rounds))
     if "memory" in sections:

@@ -22,7 +22,7 @@ from .resources import (
     CpuSamples,
 )
 from .servers import Samples
-from .workloads import CLIENTS, WORKLOADS
+from .workloads import CLIENTS, MODULE_BASELINES, MODULE_WORKLOADS, WORKLOADS
 
 OURS, REDIS, VALKEY = SERVERS = ("pyredis-cluster", "Redis", "Valkey")
 _TIMES = "\N{MULTIPLICATION SIGN}"
@@ -108,6 +108,23 @@ The geometric mean of all {len(rows)} is \
 **{geometric_mean(map(median, ratios.values())):.2f}{_TIMES}**.
 
 {_table(["", "Redis, µs", OURS], rows)}
+"""
+
+
+def render_modules(results: CpuSamples) -> str:
+    header = [""]
+    rows = {each.name: [f"{each.name}, {each.description}"] for each in MODULE_WORKLOADS}
+    for depth, samples in results.items():
+        header += [f"{'No pipelining' if depth == 1 else f'Pipelines of {depth}'}: µs", "Ratio"]
+        for name, row in rows.items():
+            pairs = zip(samples[name], samples[MODULE_BASELINES.get(name, name)], strict=True)
+            ratio = _spread([value / baseline for value, baseline in pairs], ".2f", _TIMES)
+            row += [f"{median(samples[name]):.1f}", ratio if name in MODULE_BASELINES else ""]
+    return f"""## CPU of the built-in modules
+
+These ratios compare a read with this server's own HGET, and a write with its HSET, in the same round.
+
+{_table(header, rows.values())}
 """
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
-from itertools import islice
+from itertools import islice, product
 from statistics import median, quantiles
 
 import hiredis
@@ -101,6 +101,21 @@ def measure_workload(programs: Programs, workload: Workload, rounds: int, *, pro
                 queues = _take_queues(operations, wanted)
                 work = partial(_send, queues, depth, access=APPLICATION_USER if production else DEFAULT_USER)
                 _time_round(servers, round_number, work, sum(map(len, queues)), results[depth])
+    return results
+
+
+def measure_side_by_side(program: Sequence[str], workloads: Sequence[Workload], rounds: int) -> CpuSamples:
+    """Send several workloads to one server in turns. The samples are named after the workloads."""
+    results: CpuSamples = defaultdict(lambda: defaultdict(list))
+    operations = {workload.name: workload.operations() for workload in workloads}
+    with _run_pinned({"": program}, {}) as servers:
+        for workload in workloads:
+            _load(servers[""], list(workload.preparation()))
+        for round_number in range(rounds):
+            for (depth, wanted), name in product(WORKLOAD_COMMANDS.items(), operations):
+                queues = _take_queues(operations[name], wanted)
+                work = partial(_send, queues, depth)
+                _time_round({name: servers[""]}, round_number, work, sum(map(len, queues)), results[depth])
     return results
 
 

@@ -23,6 +23,7 @@ FIXTURES = {
     "a": f"ZADD @ {repeat('0 m#', 20)}",
     "g": f"GEOADD @ {repeat('13.# 52.# m#', 10)}",
     "p": f"PFADD @ {repeat('m#', 20)}",
+    "r": f"ARSET @ 0 {repeat('#', 20)}",
     "x": f"XGROUP CREATE @ group 0 MKSTREAM;{repeat('XADD @ 1-#1 f v', 5, ';')};"
     "XREADGROUP GROUP group one COUNT 3 STREAMS @ >",
 }
@@ -74,6 +75,10 @@ XACK x: group 1-1; XACKDEL x: group IDS 1 1-1; XADD x: * f v; XAUTOCLAIM x: grou
 XCLAIM x: group two 0 1-1; XDEL x: 1-1; XDELEX x: IDS 1 1-1; XGROUP CREATECONSUMER x: group two; XINFO STREAM x:
 XLEN x:; XNACK x: group FAIL IDS 1 1-1; XPENDING x: group; XRANGE x: - +; XREAD STREAMS x: 0
 XREADGROUP GROUP group one COUNT 1 STREAMS x: >; XREVRANGE x: + -; XSETID x: 2-0; XTRIM x: MAXLEN 2
+
+ARCOUNT r:; ARDEL r: 9; ARDELRANGE r: 0 4; ARGET r: 9; ARGETRANGE r: 0 9; ARGREP r: 0 19 MATCH 9; ARINFO r:
+ARINSERT r: element; ARLASTITEMS r: 5; ARLEN r:; ARMGET r: 1 9; ARMSET r: 1 a 9 b; ARNEXT r:; AROP r: 0 19 SUM
+ARRING r: 20 element; ARSCAN r: 0 9; ARSEEK r: 9; ARSET r: 9 element
 """
 """The calls, separated by semicolons or line breaks. A key ends with a colon, to which its number is appended."""
 

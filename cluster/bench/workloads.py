@@ -391,3 +391,20 @@ DATA_SETS: dict[str, tuple[Callable[[int], str], int]] = {
     "Member of a large sorted set": (lambda n: f"ZADD large {_elements('{score} {element}', n)}", 10),
 }
 """For each memory measurement, the nth command that loads it and the number of items that one command adds."""
+
+_FIELD_VALUE = "v" * 40
+_FILL_HASH = f"HSET hash:$key {repeat(f'field# {_FIELD_VALUE}', 20)}"
+_FILL_DOCUMENT = "JSON.SET document:$key $$ {" + repeat(f'"field#":"{_FIELD_VALUE}"', 20, ",") + "}"
+
+MODULE_WORKLOADS = (
+    Workload("HGET", "one of 20 fields", "HGET hash:$key field$r20", _FILL_HASH, 2_000),
+    Workload("HSET", "one of 20 fields", f"HSET hash:$key field$r20 {_FIELD_VALUE}", keys=2_000),
+    Workload("JSON.GET", "one field of 1 KB", "JSON.GET document:$key $$.field$r20", _FILL_DOCUMENT, 2_000),
+    Workload("JSON.SET", "one field of 1 KB", f'JSON.SET document:$key $$.field$r20 "{_FIELD_VALUE}"', keys=2_000),
+    Workload(
+        "BF.ADD", "a new item, at 1% errors", "BF.ADD filter:$key item:$n", "BF.RESERVE filter:$key 0.01 1000", 2_000
+    ),
+)
+"""Commands of the built-in modules, and the hash commands that they are compared with."""
+
+MODULE_BASELINES = {"JSON.GET": "HGET", "JSON.SET": "HSET", "BF.ADD": "HSET"}

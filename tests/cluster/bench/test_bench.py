@@ -18,7 +18,7 @@ from pyredis_cluster.bench.chart import render_chart
 from pyredis_cluster.bench.failover import FAULTS, measure_failover
 from pyredis_cluster.bench.latency import send_at_rate
 from pyredis_cluster.bench.servers import run_server
-from pyredis_cluster.bench.workloads import CLIENTS, DATA_SETS, WORKLOADS, Command, Workload
+from pyredis_cluster.bench.workloads import CLIENTS, DATA_SETS, MODULE_WORKLOADS, WORKLOADS, Command, Workload
 from pyredis_cluster.client.protocol.resp import encode_commands, to_args
 from pyredis_cluster.errors import LaunchError, OperatorError
 from pyredis_cluster.node.dispatch.command import discover
@@ -75,6 +75,11 @@ def test_workload_is_measured(production: bool) -> None:
     results = resources.measure_workload(PROGRAMS, WORKLOADS["Lock"], rounds=2, production=production)
     assert [len(samples[report.OURS]) for samples in results.values()] == [2, 2]
     assert min(results[32][report.OURS]) > 0
+
+
+def test_modules_are_measured() -> None:
+    page = report.render_modules(resources.measure_side_by_side(NODE, MODULE_WORKLOADS, rounds=1))
+    assert all(f"| {each.name}, " in page for each in MODULE_WORKLOADS)
 
 
 def test_latency_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
