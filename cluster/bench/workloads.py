@@ -401,9 +401,7 @@ MODULE_WORKLOADS = (
     Workload("HSET", "one of 20 fields", f"HSET hash:$key field$r20 {_FIELD_VALUE}", keys=2_000),
     Workload("JSON.GET", "one field of 1 KB", "JSON.GET document:$key $$.field$r20", _FILL_DOCUMENT, 2_000),
     Workload("JSON.SET", "one field of 1 KB", f'JSON.SET document:$key $$.field$r20 "{_FIELD_VALUE}"', keys=2_000),
-    Workload(
-        "BF.ADD", "a new item, at 1% errors", "BF.ADD filter:$key item:$n", "BF.RESERVE filter:$key 0.01 1000", 2_000
-    ),
+    Workload("BF.ADD", "at 1% errors", "BF.ADD filter:$key item:$n", "BF.RESERVE filter:$key 0.01 1000", 2_000),
 )
 """Commands of the built-in modules, and the hash commands that they are compared with."""
 

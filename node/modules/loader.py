@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..config.config import Config, ConfigFileError
 from ..config.kinds import ConfigError
@@ -18,8 +17,7 @@ from .module import Directive, Listener, Module
 log = logging.getLogger("pyredis")
 
 
-@dataclass(frozen=True, slots=True)
-class LoadedModule:
+class LoadedModule(NamedTuple):
     """A module, and the file name or import path from which it was loaded."""
 
     module: Module

@@ -5,8 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from ..config import kinds
 from ..datatypes.module import GROUP, ModuleType
@@ -43,8 +42,7 @@ class Directive(Generic[T]):
         self.value: T = definition.default
 
 
-@dataclass(frozen=True, slots=True)
-class Listener:
+class Listener(NamedTuple):
     """A function that is called for some keyspace events, or for all if `events` is empty."""
 
     function: ListenerFunction

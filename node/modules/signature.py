@@ -5,10 +5,10 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from ..arguments.numbers import parse_float, parse_integer
 from ..dispatch.command import KeySpec
@@ -37,8 +37,7 @@ _KEY_FLAGS: Final[dict[Any, str]] = {Key: "RO access", WritableKey: "RW access u
 _IN_PLACE: Final[dict[Any, Any]] = {Key: InPlaceKey, WritableKey: InPlaceWritableKey}
 
 
-@dataclass(frozen=True, slots=True)
-class _Word:
+class _Word(NamedTuple):
     """One argument on the wire. `parse` takes the argument or, for a key, the client and the argument."""
 
     kind: str
@@ -50,8 +49,7 @@ class _Word:
         return self.parse(client, arg) if self.key_flags else self.parse(arg)
 
 
-@dataclass(frozen=True, slots=True)
-class _Parameter:
+class _Parameter(NamedTuple):
     """A parameter of the function.
 
     Attributes:

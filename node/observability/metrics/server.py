@@ -13,12 +13,13 @@ from http import HTTPStatus
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
-import h11
 import trio
 
 from ...networking.listeners import is_allowed_by_protected_mode, listen
 
 if TYPE_CHECKING:
+    import h11
+
     from ...server import Server
 
 log = logging.getLogger("pyredis")
@@ -48,7 +49,8 @@ class MetricsServer:
         config = self._server.config
         if not config.metrics_port:
             return
-        importlib.import_module(".collector", __package__)  # The import is slow, so do it before clients are served.
+        for name in (".collector", "h11"):  # These imports are slow, so do them before clients are served.
+            importlib.import_module(name, __package__)
         sockets = [listen(address, config.metrics_port, _BACKLOG) for address in config.bind]
         self._sockets = [sock for sock in sockets if sock is not None]
         log.info("Serving metrics on port %d", config.metrics_port)
@@ -83,6 +85,8 @@ class MetricsServer:
             await trio.aclose_forcefully(stream)
 
     async def _exchange(self, stream: trio.SocketStream) -> None:
+        import h11
+
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_MAX_BYTES)
         try:
             while (request := http.next_event()) is h11.NEED_DATA:

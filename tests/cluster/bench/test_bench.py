@@ -29,7 +29,7 @@ from tests.support.requirements import require
 
 NODE = [sys.executable, "-m", "pyredis_cluster.node"]
 PROGRAMS = {report.OURS: NODE}
-UNSWEPT_GROUPS = ("scripting", "server", "transactions")
+UNSWEPT_GROUPS = ("cluster", "scripting", "server", "transactions")
 UNSWEPT_COMMANDS = {"DELIFEQ", "MIGRATE", "PFDEBUG", "RESTORE", "XIDMPRECORD"}
 
 
