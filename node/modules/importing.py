@@ -13,7 +13,7 @@ from typing import Final
 
 from .module import Module
 
-BUILT_IN: Final[tuple[str, ...]] = ()
+BUILT_IN: Final[tuple[str, ...]] = ("pyredis_cluster.modules.json",)
 """The modules that every node loads."""
 
 
