@@ -56,7 +56,10 @@ def _read(document: Document, path: Path, budget: Budget) -> list[Any]:
 def _inspect(document: Document, path: Path, kind: type | None, function: Callable[[Any], Any]) -> Any:
     """Reply with a function of each match, or with null if its type is not `kind`. A legacy path uses its first."""
     budget = Budget()
-    values = [each.value for each in path.find(document, budget)] if function is len else _read(document, path, budget)
+    if function is len:  # It takes constant time, so the values need not be measured.
+        values = [match.value for match in path.find(document, budget)]
+    else:
+        values = _read(document, path, budget)
     if not path.is_legacy:
         return [function(value) if kind in (None, type(value)) else None for value in values]
     if not values:

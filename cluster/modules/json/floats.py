@@ -19,7 +19,7 @@ _FORMATS: Final = {
     b"FP32": _Format("F32", 24, 128),
     b"FP64": _Format("F64", 53, 1024),
 }
-_STRING_OR_NUMBERS: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|\[(\s*+[-\d][-+\d.eE,\s]*+)\]')
+_STRING_OR_NUMBERS: Final = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"|\[(\s*+[-\d][-+\d.eE,\s]*+)\]')
 
 
 def round_arrays(text: bytes, type_name: bytes) -> bytes:

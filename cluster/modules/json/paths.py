@@ -34,7 +34,7 @@ class Path:
             text = self.text = data.decode()
         except UnicodeError:
             raise CommandError("invalid path: it is not valid UTF-8") from None
-        self.is_legacy = text != "$" and not text.startswith(("$.", "$[", "$ "))
+        self.is_legacy = not text.startswith("$") or text[1:2] not in ".[ \t\r\n"
         if self.is_legacy:
             text = "$" if text == "." else "$" + text if text.startswith((".", "[")) else "$." + text
         self.steps: Steps | None

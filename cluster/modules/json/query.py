@@ -36,7 +36,7 @@ _STEPS_PER_REGEX_CALL: Final = 10
 
 
 class _Lexer(Lexer):
-    strict_key_pattern = r"(?:[\w$]|[^\x00-\x7f])(?:[\w$-]|[^\x00-\x7f])*+"
+    strict_key_pattern = r"[$\w\x80-\U0010ffff][$\w\x80-\U0010ffff-]*"
 
     def compile_strict_rules(self) -> re.Pattern[str]:
         rules = super().compile_strict_rules()

@@ -27,6 +27,7 @@ GROW: dict[bytes, str] = {
     b"zset": "ZADD key {n} element-{n}",
     b"hash": "HSET key field-{n} element-{n}",
     b"stream": "XADD key * field element-{n}",
+    b"ReJSON-RL": 'JSON.MERGE key $ {{"field-{n}":"element-{n}"}}',
     b"array": "ARINSERT key element-{n}",
     b"Tally": "TALLY.INCR key",
 }
