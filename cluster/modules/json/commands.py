@@ -493,7 +493,7 @@ def _insert(update: _Update, index: int | None, texts: list[bytes]) -> Any:
 
     def insert(match: Match) -> int:
         at = len(match.value) if index is None else index
-        update.document.splice(match.value, at, at, clone(elements))
+        update.document.replace_range(match.value, at, at, clone(elements))
         return len(match.value)
 
     return update.apply(insert)
@@ -513,7 +513,7 @@ def arrpop(key: WriteKey, path: bytes = ROOT, index: int = -1) -> Any:
             return None
         at = max(-len(array), min(index, len(array) - 1)) % len(array)
         text = dump(array[at])
-        update.document.splice(array, at, at + 1, [])
+        update.document.replace_range(array, at, at + 1, [])
         return text
 
     return update.apply(pop)
@@ -530,8 +530,8 @@ def arrtrim(key: WriteKey, path: bytes, start: int, stop: int) -> Any:
     def trim(match: Match) -> int:
         array = match.value
         kept = range(len(array))[start : stop + 1 or None]
-        update.document.splice(array, kept.stop, len(array), [])
-        update.document.splice(array, 0, kept.start, [])
+        update.document.replace_range(array, kept.stop, len(array), [])
+        update.document.replace_range(array, 0, kept.start, [])
         return len(array)
 
     return update.apply(trim)

@@ -88,7 +88,7 @@ class Document(Value):
         self.size += measure(value)
         parent[key] = value
 
-    def splice(self, array: list[Any], start: int, stop: int, elements: list[Any]) -> None:
+    def replace_range(self, array: list[Any], start: int, stop: int, elements: list[Any]) -> None:
         """Replace a range of an array, without checking limits."""
         self.size += measure_elements(elements) - measure_elements(array[start:stop])
         array[start:stop] = elements

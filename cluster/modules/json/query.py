@@ -16,7 +16,6 @@ from jsonpath import token as tokens
 from jsonpath.segments import JSONPathRecursiveDescentSegment
 from jsonpath.selectors import Filter, IndexSelector, NameSelector, SliceSelector
 from jsonpath.stream import TokenStream
-
 from pyredis_cluster.modules import CommandError
 
 from .document import ABSENT, Match
