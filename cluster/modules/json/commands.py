@@ -3,7 +3,6 @@
 They change documents in place and are replicated as sent, so each checks all its matches before it changes one.
 """
 
-import json
 import math
 import operator
 from collections.abc import Callable
@@ -15,7 +14,7 @@ from pyredis_cluster.modules import OK, CommandError, Context, Key, Module, Stat
 from .document import Document, Match, distinct, innermost_first, outermost
 from .limits import Budget
 from .paths import Path, parse_path
-from .values import CONTAINERS, INTEGERS, NUMBERS, TYPE_NAMES, clone, dump, dump_indented, measure, parse_argument
+from .values import CONTAINERS, INTEGERS, NUMBERS, TYPE_NAMES, clone, dump, dump_indented, is_identical, measure, parse
 
 module = Module("ReJSON", version=80800)
 module.value_type("ReJSON-RL", encoding=3)(Document)
@@ -47,8 +46,8 @@ def _check_volume(document: Document, matches: list[Match], budget: Budget) -> N
 def _read(document: Document, path: Path, budget: Budget) -> list[Any]:
     """Return the values at a path, for a command that takes time in proportion to their size."""
     matches = path.find(document, budget)
-    if path.is_legacy:
-        del matches[1:]
+    if len(matches) == 1 or (matches and path.is_legacy):
+        return [matches[0].value]
     _check_volume(document, matches, budget)
     return [match.value for match in matches]
 
@@ -182,11 +181,11 @@ def set_(
 
     Complexity: O(M+N) where M is the size of the old values and N that of the new ones
     """
-    parsed, new, document, budget = parse_path(path), parse_argument(value), key.get(), Budget()
+    parsed, new, document, budget = parse_path(path), parse(value), key.get(), Budget()
     if fpha is not None:
         from .floats import round_arrays
 
-        new = parse_argument(round_arrays(value, fpha))
+        new = parse(round_arrays(value, fpha))
     if document is None:
         document = _new_document(parsed)
         matches = [] if condition == "XX" else parsed.find(document, budget)
@@ -219,7 +218,7 @@ def mset(triplet: list[tuple[WriteKey, bytes, bytes]]) -> Status:
             matches = outermost(path.find(document, budget)) or path.find_vacancy(document)
             if not matches:
                 raise path.missing_error()
-            document.assign(matches, parse_argument(value), budget)
+            document.assign(matches, parse(value), budget)
             replaced += [(document, match) for match in matches]
     except CommandError:
         # A path may depend on an earlier triplet, so it cannot be checked in advance.
@@ -237,7 +236,7 @@ def merge(key: WriteKey, path: bytes, value: bytes) -> Status | None:
 
     Complexity: O(M+N) where M is the size of the replaced values and N that of the patch
     """
-    parsed, patch, budget = parse_path(path), parse_argument(value), Budget()
+    parsed, patch, budget = parse_path(path), parse(value), Budget()
     document = key.get() or _new_document(parsed)
     matches = distinct(parsed.find(document, budget)) or parsed.find_vacancy(document)
     if not matches:
@@ -356,7 +355,7 @@ def numincrby(context: Context, key: WriteKey, path: bytes, value: bytes) -> Any
 
     Complexity: O(1) for each match
     """
-    return _calculate(context, _Update(key, path, float, int), operator.add, parse_argument(value))
+    return _calculate(context, _Update(key, path, float, int), operator.add, parse(value))
 
 
 @command("json.nummultby")
@@ -365,7 +364,7 @@ def nummultby(context: Context, key: WriteKey, path: bytes, value: bytes) -> Any
 
     Complexity: O(1) for each match
     """
-    return _calculate(context, _Update(key, path, float, int), operator.mul, parse_argument(value))
+    return _calculate(context, _Update(key, path, float, int), operator.mul, parse(value))
 
 
 def _calculate(context: Context, update: _Update, operation: Callable[[Any, Any], Any], operand: Any) -> Any:
@@ -407,7 +406,7 @@ def strappend(key: WriteKey, path: bytes, value: bytes | None = None) -> Any:
     """
     if value is None:
         path, value = ROOT, path
-    update, suffix = _Update(key, path, str), parse_argument(value)
+    update, suffix = _Update(key, path, str), parse(value)
     if type(suffix) is not str:
         raise WrongTypeError(f"wrong type of path value - expected string but found {TYPE_NAMES[type(suffix)]}")
     update.document.check_addition(update.targets, suffix, update.budget)
@@ -453,15 +452,11 @@ def arrindex(key: ReadKey, path: bytes, value: bytes, start: int = 0, stop: int 
 
     Complexity: O(N) where N is the size of the arrays
     """
-    wanted = parse_argument(value)
-    spell = partial(json.dumps, sort_keys=True)
+    wanted = parse(value)
 
     def find(array: list[Any]) -> int:
-        for index in range(len(array))[start : stop or None]:
-            # Python's equality does not tell 1 from 1.0 and true.
-            if (each := array[index]) == wanted and type(each) is type(wanted) and spell(each) == spell(wanted):
-                return index
-        return -1
+        indexes = range(len(array))[start : stop or None]
+        return next((index for index in indexes if is_identical(array[index], wanted)), -1)
 
     return _inspect(_require(key.get()), parse_path(path), list, find)
 
@@ -488,7 +483,7 @@ def arrinsert(key: WriteKey, path: bytes, index: int, value: list[bytes]) -> Any
 
 
 def _insert(update: _Update, index: int | None, texts: list[bytes]) -> Any:
-    elements = [*map(parse_argument, texts)]
+    elements = [*map(parse, texts)]
     update.document.check_addition(update.targets, elements, update.budget)
 
     def insert(match: Match) -> int:

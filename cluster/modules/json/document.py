@@ -1,5 +1,6 @@
 """The stored form of a JSON document, and the changes that keep its size up to date."""
 
+import math
 from typing import Any, Self
 
 from pyredis_cluster.modules import CommandError, Value
@@ -42,7 +43,7 @@ class Document(Value):
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Self:
-        return cls(parse(data))
+        return cls(parse(data, math.inf))  # A document may have grown beyond the limit of one argument.
 
     def copy(self) -> Self:
         return type(self)(clone(self.holder[0]))
@@ -50,16 +51,16 @@ class Document(Value):
     def size_bytes(self) -> int:
         return self.size
 
-    def check_growth(self, size_bytes: int) -> None:
-        """Raise CommandError if the document cannot grow by this much."""
-        if size_bytes > 0 and self.size + size_bytes > DOCUMENT_BYTES_MAX:
+    def _check_growth(self, size_bytes: int) -> None:
+        if self.size + size_bytes > DOCUMENT_BYTES_MAX:
             raise CommandError(f"the document would take more than {DOCUMENT_BYTES_MAX} bytes of memory")
 
     def check_addition(self, matches: list[Match], value: Any, budget: Budget) -> None:
         """Raise CommandError unless a copy of the value fits at each match."""
-        size = measure(value)
-        _check_copies(matches, value, size, budget)
-        self.check_growth(size * len(matches))
+        if matches:
+            size = measure(value)
+            _check_copies(matches, value, size, budget)
+            self._check_growth(size * len(matches))
 
     def assign(self, matches: list[Match], value: Any, budget: Budget) -> None:
         """Store a value at each match, or raise CommandError and change nothing. No match may contain another."""
@@ -69,7 +70,8 @@ class Document(Value):
         growth = 0
         for match in matches:
             growth += size + (measure_name(match.key) if match.value is ABSENT else -measure(match.value))
-        self.check_growth(growth)
+        if growth > 0:
+            self._check_growth(growth)
         self.size += growth
         for match in matches:
             match.parent[match.key] = value if match is matches[0] else clone(value)
@@ -119,10 +121,9 @@ class Document(Value):
 
 
 def _check_copies(matches: list[Match], value: Any, size_bytes: int, budget: Budget) -> None:
-    if matches:
-        budget.spend_bytes(size_bytes * (len(matches) - 1))
-        if max(match.depth for match in matches) + count_levels(value) > DEPTH_MAX:
-            raise depth_error()
+    budget.spend_bytes(size_bytes * (len(matches) - 1))
+    if max(match.depth for match in matches) + count_levels(value) > DEPTH_MAX:
+        raise depth_error()
 
 
 def distinct(matches: list[Match]) -> list[Match]:

@@ -1,9 +1,8 @@
 """Parse, format and measure JSON values, which are held as the `json` package returns them."""
 
-import json
 import math
 from collections.abc import Iterator
-from json.encoder import encode_basestring
+from functools import cache
 from typing import Any, Final
 
 from pyredis_cluster.modules import CommandError
@@ -39,28 +38,35 @@ def _parse_integer(text: str) -> int | float:
     return number if len(text) <= 20 and (number := int(text)) in INTEGERS else _parse_float(text)
 
 
-_decoder: Final = json.JSONDecoder(parse_float=_parse_float, parse_int=_parse_integer, parse_constant=_parse_float)
-_encode: Final = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
+class _Codec:
+    """The functions of the `json` package, which a node imports only when it needs them."""
+
+    def __init__(self) -> None:
+        import json
+
+        decoder = json.JSONDecoder(parse_float=_parse_float, parse_int=_parse_integer, parse_constant=_parse_float)
+        self.decode_prefix = decoder.raw_decode
+        self.encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
+        self.encode_sorted = json.JSONEncoder(sort_keys=True).encode
+        self.encode_string = json.encoder.encode_basestring
 
 
-def parse_argument(data: bytes) -> Any:
-    """Like `parse`, with a limit on the length."""
-    if len(data) > TEXT_BYTES_MAX:
-        raise CommandError(f"the JSON text is longer than {TEXT_BYTES_MAX} bytes")
-    return parse(data)
+_codec: Final = cache(_Codec)
 
 
-def parse(data: bytes) -> Any:
+def parse(data: bytes, bytes_max: float = TEXT_BYTES_MAX) -> Any:
     """Parse strict JSON. An integer beyond 64 bits becomes a float. Raise CommandError if the text is invalid."""
+    if len(data) > bytes_max:
+        raise CommandError(f"the JSON text is longer than {bytes_max} bytes")
     try:
         text = data.decode().strip(" \t\r\n")
-        value, end = _decoder.raw_decode(text)
+        value, end = _codec().decode_prefix(text)
         if end < len(text):
-            raise json.JSONDecodeError("Trailing characters", text, end)
+            raise ValueError(f"Trailing characters after char {end}")
         if type(value) in CONTAINERS and count_levels(value) > DEPTH_MAX:
             raise depth_error()
-        if "\\ud" in text or "\\uD" in text:
-            dump(value).encode()
+        if "\\" in text and ("\\ud" in text or "\\uD" in text):
+            dump(value).encode()  # Fails on a lone surrogate.
     except UnicodeError:
         raise CommandError("invalid JSON: a string is not valid Unicode") from None
     except ValueError as error:
@@ -74,8 +80,15 @@ def dump(value: Any) -> str:
     """Return a value as compact JSON."""
     kind = type(value)
     if kind is str:
-        return encode_basestring(value)
-    return repr(value) if kind in NUMBERS else _encode(value)
+        return _codec().encode_string(value)
+    if kind is list and len(value) == 1 and type(value[0]) not in CONTAINERS:
+        return f"[{dump(value[0])}]"  # The usual reply to a JSONPath. Setting up the encoder takes longer.
+    return repr(value) if kind in NUMBERS else _codec().encode(value)
+
+
+def is_identical(left: Any, right: Any) -> bool:
+    """Return whether two values are equal and have the same types, so that `1` is neither `1.0` nor `true`."""
+    return left == right and type(left) is type(right) and _codec().encode_sorted(left) == _codec().encode_sorted(right)
 
 
 def dump_indented(value: Any, indent: bytes, newline: bytes, space: bytes, budget: Budget, level: int = 0) -> bytes:
