@@ -16,6 +16,7 @@ def reverse(context: Context, key: WritableKey) -> int:
 The subpackages are the built-in modules, which use only this API.
 """
 
+from pyredis_cluster.node.arguments.numbers import parse_float, parse_integer
 from pyredis_cluster.node.errors import CommandError, WrongTypeError
 from pyredis_cluster.node.modules.context import Context
 from pyredis_cluster.node.modules.module import Directive, Module
@@ -35,4 +36,6 @@ __all__ = [
     "Value",
     "WritableKey",
     "WrongTypeError",
+    "parse_float",
+    "parse_integer",
 ]

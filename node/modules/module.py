@@ -79,6 +79,7 @@ class Module:
         admin: bool = False,
         category: str | None = None,
         in_place: bool = False,
+        precheck: Callable[[list[bytes]], None] | None = None,
     ) -> Callable[[F], F]:
         """Register the decorated function as a command.
 
@@ -95,6 +96,8 @@ class Module:
             in_place: Work on the stored values instead of copies, and replicate the command instead of the values. The
                 function must then depend only on its arguments and its keys' values, call `WritableKey.set` after a
                 change, and raise `CommandError` only before one. It cannot call other commands.
+            precheck: Receives the whole request before it is parsed, and may raise a more specific `CommandError` than
+                the parser would.
 
         Raises:
             TypeError: If the signature does not describe a command.
@@ -110,7 +113,7 @@ class Module:
             if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
                 raise TypeError(f"Invalid command {name!r}: commands run atomically, so they cannot await or yield")
             try:
-                signature = Signature(function, full_name, is_in_place=in_place)
+                signature = Signature(function, full_name, is_in_place=in_place, precheck=precheck)
             except TypeError as error:
                 raise TypeError(f"Invalid command {name!r}: {error}") from None
             key_flags = {flag for spec in signature.key_specs for flag in spec.flags.split()}

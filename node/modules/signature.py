@@ -94,13 +94,22 @@ class Signature:
     Args:
         name: The command's name, or "container|subcommand".
         is_in_place: Whether its keys give access to the stored values.
+        precheck: Called with each request before it is parsed.
 
     Raises:
         TypeError: If the function's signature does not describe a command.
     """
 
-    def __init__(self, function: Callable[..., Any], name: str, *, is_in_place: bool) -> None:
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        name: str,
+        *,
+        is_in_place: bool,
+        precheck: Callable[[list[bytes]], None] | None = None,
+    ) -> None:
         self._function = function
+        self._precheck = precheck
         self._name = name
         self._first = name.count("|") + 1
         hints = get_type_hints(function, include_extras=True)
@@ -115,7 +124,7 @@ class Signature:
         self._check_ambiguity()
         self.key_specs = self._find_keys()
         self._args_min = abs(self.arity)
-        self._unconverted_max = self._count_unconverted()
+        self._unconverted_max = 0 if precheck else self._count_unconverted()
         self._read_key: Callable[..., Any] = self._positional[0].words[0].parse if self._unconverted_max else Key
 
     def _check_ambiguity(self) -> None:
@@ -188,6 +197,8 @@ class Signature:
         return self._convert_and_call(client, args)
 
     def _convert_and_call(self, client: Client, args: list[bytes]) -> Any:
+        if self._precheck is not None:
+            self._precheck(args)
         values: list[Any] = [Context(client, args)] if self.takes_context else []
         options: dict[str, Any] = {}
         at = self._first
