@@ -13,7 +13,7 @@ from typing import Final
 
 from .module import Module
 
-BUILT_IN: Final[tuple[str, ...]] = ("pyredis_cluster.modules.json",)
+BUILT_IN: Final = ("pyredis_cluster.modules.json", "pyredis_cluster.modules.probabilistic")
 """The modules that every node loads."""
 
 

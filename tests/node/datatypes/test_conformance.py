@@ -29,11 +29,20 @@ GROW: dict[bytes, str] = {
     b"stream": "XADD key * field element-{n}",
     b"ReJSON-RL": 'JSON.MERGE key $ {{"field-{n}":"element-{n}"}}',
     b"array": "ARINSERT key element-{n}",
+    b"PyBloom": "BF.ADD key element-{n}",
+    b"PyCuckoo": "CF.ADD key element-{n}",
+    b"PyCMS": "CMS.INCRBY key element-{n} 1",
+    b"PyTopK": "TOPK.ADD key element-{n}",
+    b"PyTDigest": "TDIGEST.ADD key {n}",
     b"Tally": "TALLY.INCR key",
 }
 """For each type, a command that creates or changes a value. A new type needs an entry here."""
 
-CREATE: dict[bytes, str] = {}
+CREATE: dict[bytes, str] = {
+    b"PyCMS": "CMS.INITBYDIM key 20 3",
+    b"PyTopK": "TOPK.RESERVE key 5",
+    b"PyTDigest": "TDIGEST.CREATE key",
+}
 """A command that must come first, for the types whose command in `GROW` does not create a value."""
 
 SIZES = (1, 2000)
