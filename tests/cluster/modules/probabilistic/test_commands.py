@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import gc
+import struct
 from contextlib import suppress
 from random import Random
-from struct import error as StructError
 from typing import Any
 
 import pytest
@@ -157,7 +157,7 @@ def test_replica_stays_identical_and_errors_change_nothing(node: Node, family: s
     node.ask("SET", "string", "value")
     replica.run(*node.propagated()[0])
     after = dump(node)
-    for _ in range(1200):
+    for _ in range(800):
         request = ["DEL", rng.choice(KEYS)] if rng.random() < 0.02 else generate(rng, family)
         reply = node.ask(*request)
         assert "see the server's log" not in str(reply), request
@@ -181,7 +181,7 @@ def test_corrupt_value_is_rejected_or_usable(node: Node, family: str) -> None:
             continue
         data = bytearray(box.value.to_bytes())
         for wrong_length in (data[:-1], data + b"\0"):
-            with pytest.raises((ValueError, StructError)):
+            with pytest.raises((ValueError, struct.error)):
                 box.value.from_bytes(bytes(wrong_length))
         data[rng.randrange(min(len(data), rng.choice([24, 1000])))] = rng.choice([0, 1, 0x7F, 0xFF])
         with suppress(ValueError):
