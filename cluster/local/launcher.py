@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import secrets
 import shutil
 import socket
@@ -527,10 +528,16 @@ def check_setting(name: str, value: str) -> None:
     """Raise LaunchError if a `--set` option is malformed or reserved."""
     if name.lower() in RESERVED_DIRECTIVES:
         raise LaunchError(f"--set cannot change '{name}': the launcher sets it for each node")
-    if not name.replace("-", "").isalnum():
+    if not re.fullmatch(r"[\w.-]+", name):
         raise LaunchError(f"'{name}' is not the name of a directive")
     if "\n" in value or "\r" in value:
         raise LaunchError(f"the value of '{name}' must not contain a line break")
+
+
+def module_directive(source: str | os.PathLike[str]) -> tuple[str, str]:
+    """Return the directive that loads a module from a file or an import path, whatever the node's directory is."""
+    is_file = not isinstance(source, str) or source.endswith(".py") or os.sep in source
+    return "loadmodule", quote_argument(str(Path(source).absolute() if is_file else source))
 
 
 def format_config(directives: Iterable[tuple[str, str]]) -> str:

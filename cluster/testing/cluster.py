@@ -16,7 +16,7 @@ from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_member
 from ..errors import NodeUnreachable, OperatorError
 from ..resharding.migrate_keys import finish_slot, migrate, open_slot
 from ..resharding.slot_keys import each_database, slot_in, unsharded_databases
-from .group import Lifecycle, NodeGroup, Settings, Users
+from .group import Lifecycle, Modules, NodeGroup, Settings, Users
 from .node import Node
 
 GATEWAY_DATABASE = 1
@@ -45,6 +45,7 @@ class LocalCluster(Lifecycle):
         tls: Whether to accept only TLS, with generated certificates. This requires the `tls` extra.
         password: The default user's password.
         users: Further ACL users and their rules. Each is enabled and gets a random password: see `url_for`.
+        modules: Python modules to load, each as a file, an import path or an imported module.
     """
 
     def __init__(
@@ -58,9 +59,12 @@ class LocalCluster(Lifecycle):
         tls: bool = False,
         password: str | None = None,
         users: Users | None = None,
+        modules: Modules = (),
     ) -> None:
         directives = {**durability_settings(durability, replicas), **(settings or {})}
-        self._group = NodeGroup(shards, replicas, directives, port, tls=tls, password=password, users=users)
+        self._group = NodeGroup(
+            shards, replicas, directives, port, tls=tls, password=password, users=users, modules=modules
+        )
         self.nodes: Sequence[Node] = tuple(Node(self._group, index) for index in range(self._group.size))
         """All nodes. The initial primaries come first, in slot order."""
 

@@ -5,16 +5,18 @@ Addresses stay the same until `stop`, even when nodes are replaced, because the 
 
 from __future__ import annotations
 
+import importlib.util
+import os
 import secrets
 import shutil
 import sys
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from datetime import timedelta
 from pathlib import Path
-from types import TracebackType
+from types import ModuleType, TracebackType
 from typing import Any, Self
 from urllib.parse import quote, urlencode
 
@@ -31,6 +33,7 @@ from ..local.launcher import (
     NodeCommand,
     client_tls_files,
     make_certificates,
+    module_directive,
     prepare,
     quote_argument,
     tls_directives,
@@ -45,6 +48,8 @@ Settings = Mapping[str, str | int]
 """redis.conf directives and their values."""
 Users = Mapping[str, str]
 """ACL user names and their rules, such as `{"reader": "~* +@read +@connection"}`."""
+Modules = Sequence[str | os.PathLike[str] | ModuleType]
+"""Modules for the nodes to load: files, import paths or imported Python modules."""
 SETTINGS: Settings = {"enable-debug-command": "yes", "save": "''", "shutdown-on-sigterm": "save"}
 RECORDED_MAX = 10_000
 """The number of recent commands that each node keeps for `commands_seen`."""
@@ -65,6 +70,17 @@ _IRREVERSIBLE_COMMANDS = frozenset(
 _NOT_STARTED = OperatorError("not started: use a `with` block or call `start` first")
 
 
+def _locate_module(source: str | os.PathLike[str] | ModuleType) -> str | os.PathLike[str]:
+    """Return a module's file if this process can find it. The nodes lack what a test runner adds to `sys.path`."""
+    if isinstance(source, ModuleType):
+        return getattr(source, "__file__", None) or source.__name__
+    if isinstance(source, str) and not source.endswith(".py") and all(map(str.isidentifier, source.split("."))):
+        with suppress(ImportError, ValueError):  # The node reports what is wrong.
+            if (spec := importlib.util.find_spec(source)) is not None and spec.has_location and spec.origin:
+                return spec.origin
+    return source
+
+
 class NodeGroup:
     """A group of nodes on free ports, or on consecutive ports from `port`. `replicas=None` means standalone mode."""
 
@@ -78,7 +94,10 @@ class NodeGroup:
         tls: bool,
         password: str | None,
         users: Users | None,
+        modules: Modules,
     ) -> None:
+        if isinstance(modules, str):
+            raise TypeError(f"`modules` must be a list: write modules=[{modules!r}]")
         users = users or {}
         if "default" in users:
             raise ValueError("`users` cannot define 'default', which manages the nodes: use `password` to protect it")
@@ -86,6 +105,7 @@ class NodeGroup:
         self._passwords = {name: secrets.token_hex(_PASSWORD_BYTES) for name in users}
         self._settings = [(name, str(value)) for name, value in {**SETTINGS, **(settings or {}), **login}.items()]
         self._settings += [("user", f"{name} on >{self._passwords[name]} {rules}") for name, rules in users.items()]
+        self._settings += [module_directive(_locate_module(source)) for source in modules]
         self._tls = tls
         self._certificates: Path | None = None
         """Kept when nodes are replaced, so that existing clients still trust them."""

@@ -10,7 +10,7 @@ from pyredis_cluster.client.protocol.resp import Argument
 from ..errors import OperatorError
 from ..local import processes
 from ..local.launcher import LaunchedNode
-from .group import HOST, RECORDED_MAX, Lifecycle, NodeGroup, Settings, Users
+from .group import HOST, RECORDED_MAX, Lifecycle, Modules, NodeGroup, Settings, Users
 
 
 class Node:
@@ -184,6 +184,7 @@ class LocalNode(Node, Lifecycle):
         tls: Whether to accept only TLS, with generated certificates. This requires the `tls` extra.
         password: The default user's password.
         users: Further ACL users and their rules. Each is enabled and gets a random password: see `url_for`.
+        modules: Python modules to load, each as a file, an import path or an imported module.
     """
 
     def __init__(
@@ -194,8 +195,11 @@ class LocalNode(Node, Lifecycle):
         tls: bool = False,
         password: str | None = None,
         users: Users | None = None,
+        modules: Modules = (),
     ) -> None:
-        super().__init__(NodeGroup(1, None, settings, port, tls=tls, password=password, users=users), 0)
+        super().__init__(
+            NodeGroup(1, None, settings, port, tls=tls, password=password, users=users, modules=modules), 0
+        )
 
     def describe(self) -> str:
         """Return the node's state, last commands and last log lines, as shown for a failed test."""

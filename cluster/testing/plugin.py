@@ -44,6 +44,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     parser.addini("redis_tls", f"whether {both} accept only TLS", type="bool", default=False)
     parser.addini("redis_password", f"the default user's password in {both}")
     parser.addini("redis_users", f"ACL users of {both}, one per line: `reader ~* +@read +@connection`", type="linelist")
+    parser.addini("redis_modules", f"modules for {both}, one file or import path per line", type="linelist")
     parser.addini("redis_decode_responses", "whether the Redis client fixtures return str", type="bool", default=False)
 
 
@@ -54,7 +55,9 @@ def _read_options(config: pytest.Config) -> dict[str, Any]:
         lines = (line.partition(" ") for line in config.getini(option))
         return {name: value.strip() for name, _, value in lines}
 
+    base = config.inipath.parent if config.inipath else config.rootpath
     return {
+        "modules": [base / each if each.endswith(".py") else each for each in config.getini("redis_modules")],
         "settings": read_pairs("redis_settings"),
         "tls": config.getini("redis_tls"),
         "password": config.getini("redis_password") or None,

@@ -25,6 +25,7 @@ from ...local.launcher import (
     NODES_MAX,
     LaunchedCluster,
     directory_arguments,
+    module_directive,
     prepare,
     quote_argument,
     require_no_cluster,
@@ -36,7 +37,7 @@ from ..options import Operator, address_value, directory_option, local_access, l
 
 # With fewer voters, losing one leaves no majority to elect a replica.
 FAILOVER_VOTERS_MIN = 3
-_LOCAL_ONLY = ("nodes", "witnesses", "port", "gateway_port", "bind", "directory", "settings", "foreground")
+_LOCAL_ONLY = ("nodes", "witnesses", "port", "gateway_port", "bind", "directory", "settings", "modules", "foreground")
 
 
 def setting_value(text: str) -> tuple[str, str]:
@@ -78,6 +79,9 @@ durability_option = click.option(
 @click.option(
     "--set", "settings", metavar="NAME=VALUE", multiple=True, type=setting_value, help="Config directive for all nodes."
 )
+@click.option(
+    "--module", "modules", metavar="FILE|IMPORT_PATH", multiple=True, help="Python module for all nodes to load."
+)
 @click.option("--wait", "wait_s", type=click.FloatRange(0), help="Seconds to wait for the given nodes to respond.")
 @foreground_option
 @login_options
@@ -94,6 +98,7 @@ def create(
     bind: str,
     directory: Path | None,
     settings: tuple[tuple[str, str], ...],
+    modules: tuple[str, ...],
     wait_s: float | None,
     foreground: bool,
     access: Access,
@@ -121,6 +126,7 @@ def create(
     directives = [*durability_settings(durability, replicas).items()]
     directives = [*(each for each in directives if each[0] not in dict(settings)), *settings]
     directives += _password_directives(access, dict(settings))
+    directives += map(module_directive, modules)
     place = directory or DEFAULT_DIRECTORY
     require_no_cluster(place)
     # Validate the layout before starting anything.
