@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from pyredis_cluster.gossip.model.slots import key_slot
 from redis.cluster import ClusterNode
@@ -21,6 +21,7 @@ from ..transport.options import DEFAULT_PORT, ClientOptions, ClientSettings, par
 from ..transport.socket_stream import Address
 from .codec import Codec
 from .commands import CommandFactory, MultiSlotCommands, address_of, nodes_of
+from .modules import ModuleNamespaces
 from .retry import RedisPyRetry
 from .scripts import RegisteredScript
 
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class ClientCore(MultiSlotCommands, ABC):
+class ClientCore(MultiSlotCommands, ModuleNamespaces, ABC):
     """The methods that all clients share: construction, node lookup and reply callbacks.
 
     Attributes:
@@ -42,11 +43,11 @@ class ClientCore(MultiSlotCommands, ABC):
         options: The client's `ClientOptions`.
     """
 
-    ALL_NODES: Final = ALL_NODES
-    PRIMARIES: Final = PRIMARIES
-    REPLICAS: Final = REPLICAS
-    RANDOM: Final = "random"
-    DEFAULT_NODE: Final = "default-node"
+    ALL_NODES = ALL_NODES
+    PRIMARIES = PRIMARIES
+    REPLICAS = REPLICAS
+    RANDOM = "random"
+    DEFAULT_NODE = "default-node"
 
     def __init__(
         self,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from textwrap import shorten
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,6 +15,7 @@ from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
 from .commands import MultiSlotCommands
+from .modules import ModuleNamespaces
 from .scripts import RegisteredScript
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 COMMAND_PREVIEW_CHARS: Final = 100
 
 
-class CommandQueue(MultiSlotCommands):
+class CommandQueue(MultiSlotCommands, ModuleNamespaces):
     """Queues commands until `execute` sends them to all of their nodes at once.
 
     In a cluster, all keys of a transaction (MULTI/EXEC) must be in one slot. `watch` also starts a transaction. Between
@@ -56,7 +57,7 @@ class CommandQueue(MultiSlotCommands):
 
         Raises:
             redis.exceptions.ClusterCrossSlotError: If a transaction would span the slots of a cluster. A client that
-                has not connected yet raises it from `execute`.
+                has not connected yet raises it from `execute`, and so does a module's command.
         """
         command = self._client.commands.make(args, options)
         if self._is_immediate:
@@ -71,6 +72,14 @@ class CommandQueue(MultiSlotCommands):
             except ClientError as error:
                 raise to_public_error(error) from None
         self._queue.append(command)
+
+    def set_response_callback(self, command: str, callback: Callable[..., Any]) -> None:
+        """Replace a response callback of the client, which its pipelines share."""
+        self._client.set_response_callback(command, callback)
+
+    def get_connection_kwargs(self) -> dict[str, Any]:
+        """Return the client's connection settings."""
+        return self._client.get_connection_kwargs()
 
     def run_script(self, script: RegisteredScript, arguments: list[Argument]) -> Any:
         """Queue a registered script as EVAL, because the node may not have it cached. For internal use."""

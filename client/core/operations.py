@@ -21,7 +21,7 @@ from ..protocol.command_table import (
     block_ms,
     find_spec,
     first_key,
-    spec_from_info,
+    table_from_info,
 )
 from ..protocol.errors import (
     ClientError,
@@ -46,6 +46,8 @@ from .streams import TailReadRequest, is_tail_read
 
 T = TypeVar("T")
 Operation = Generator[Effect, None, T]
+Ask = Callable[[bytes], Operation[Any]]
+"""Sends an encoded command that changes nothing, and returns its reply or ClientError."""
 
 # A pipeline is sent in rounds of at most this many requests, so that each round fits in the request timeout.
 ROUND_REQUESTS_MAX: Final = 10_000
@@ -173,7 +175,7 @@ class Operations:
         args, nodes = command.args, command.nodes
         spec = find_spec(args, COMMAND_TABLE) or find_spec(args, self._learned)
         if spec is None:
-            spec = yield from self._fetch_spec(args[0])
+            spec = yield from self._fetch_spec(args, self.ask)
         if spec.target is Target.OWN_CONNECTION and not (nodes is not None and args[0].upper() == b"SCAN"):
             name = args[0].decode("utf-8", "replace").upper()
             raise NotRoutableError(
@@ -192,7 +194,7 @@ class Operations:
         if spec.target is Target.SLOT:
             key = first_key(spec, args)
             if key is None and spec.keys is Keys.ASK:
-                key = yield from self._ask_first_key(args)
+                key = yield from _ask_first_key(args, self.ask)
             elif spec.keys is Keys.CHANNEL and len(args) > 1:
                 key = args[1]
             return Plan(command, [self._single_request(args, spec, None if key is None else key_slot(key))])
@@ -253,25 +255,25 @@ class Operations:
         requests = requests or [self._request(args, spec)]
         return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, ()), is_barrier(command))
 
-    def _fetch_spec(self, name: bytes) -> Operation[CommandSpec]:
-        """Look up an unlisted command with COMMAND INFO. If the node does not know it either, send it as keyless."""
-        name = name.upper()
-        request = Request(encode_command([b"COMMAND", b"INFO", name]), repeatable=True)
-        yield from self.run([request])
-        spec = spec_from_info(request.reply[0]) if isinstance(request.reply, list) and request.reply else None
-        if spec is None:
-            return CommandSpec()
-        if len(self._learned) < LEARNED_COMMANDS_MAX:
-            self._learned[name] = spec
-        return spec
+    def find_unlisted_key(self, args: Sequence[bytes], ask: Ask) -> Operation[bytes | None]:
+        """Return the first key of a command that is not in the static table, such as a module's, or None."""
+        spec = find_spec(args, self._learned) or (yield from self._fetch_spec(args, ask))
+        return (yield from _ask_first_key(args, ask)) if spec.keys is Keys.ASK else first_key(spec, args)
 
-    def _ask_first_key(self, args: Sequence[bytes]) -> Operation[bytes | None]:
-        request = Request(encode_command([b"COMMAND", b"GETKEYS", *args]), repeatable=True)
+    def _fetch_spec(self, args: Sequence[bytes], ask: Ask) -> Operation[CommandSpec]:
+        """Look up an unlisted command with COMMAND INFO. If that fails, treat it as a write without keys."""
+        name = args[0].upper()
+        reply = yield from ask(encode_command([b"COMMAND", b"INFO", name]))
+        table = table_from_info(name, reply[0]) if isinstance(reply, list) and reply else {}
+        if len(self._learned) < LEARNED_COMMANDS_MAX:
+            self._learned.update(table)
+        return find_spec(args, table) or CommandSpec()
+
+    def ask(self, payload: bytes) -> Operation[Any]:
+        """Send a command that changes nothing to any primary, and return its reply or ClientError."""
+        request = Request(payload, repeatable=True)
         yield from self.run([request])
-        if isinstance(request.reply, list) and request.reply:
-            key = request.reply[0]
-            return key if isinstance(key, bytes) else str(key).encode("utf-8", "surrogateescape")
-        return None
+        return request.reply
 
     # Fast path
 
@@ -462,6 +464,14 @@ class Operations:
                     if next_step is Next.LATER:
                         later.append(request)
         return retries, later
+
+
+def _ask_first_key(args: Sequence[bytes], ask: Ask) -> Operation[bytes | None]:
+    reply = yield from ask(encode_command([b"COMMAND", b"GETKEYS", *args]))
+    if isinstance(reply, list) and reply:
+        key = reply[0]
+        return key if isinstance(key, bytes) else str(key).encode("utf-8", "surrogateescape")
+    return None
 
 
 def explain_failure(request: Request, error: TransportError) -> ClientError:

@@ -36,7 +36,10 @@ class TransactionState:
         return next(iter(self._slots), None)
 
     def check(self, args: Sequence[bytes]) -> None:
-        """Raise CrossSlotError or NotRoutableError if a command cannot join this transaction."""
+        """Raise CrossSlotError or NotRoutableError if a command cannot join this transaction.
+
+        Commands that only the nodes know are checked when they are about to be sent.
+        """
         spec = find_spec(args, COMMAND_TABLE)
         if spec is None:
             return
@@ -55,6 +58,21 @@ class TransactionState:
             raise CrossSlotError("CROSSSLOT Keys in request don't hash to the same slot")
         self._slots |= slots
 
+    def _claim_unlisted_keys(self, commands: Sequence[Command]) -> Operation[None]:
+        """Claim the keys of commands that only the nodes know, such as those of modules."""
+        if self._operations.router.is_standalone:
+            return
+        for command in commands:
+            if find_spec(command.args, COMMAND_TABLE) is None:
+                key = yield from self._operations.find_unlisted_key(command.args, self._ask)
+                self._claim_keys(() if key is None else (key,))
+
+    def _ask(self, payload: bytes) -> Operation[Any]:
+        """Use the watching connection if there is one, because the pool may have no other."""
+        if self._target is None:
+            return (yield from self._operations.ask(payload))
+        return (yield from self._exchange_leased(payload, 1))[0]
+
     def _connect(self) -> Operation[None]:
         """Connect if needed, and check the keys that were queued before the client knew whether it has a cluster."""
         if not self._operations.router.has_slot_map:
@@ -65,6 +83,7 @@ class TransactionState:
         """Run the transaction and return each command's result or ResponseError.
 
         Raises:
+            CrossSlotError: If the keys are in different slots of a cluster.
             WatchError: If a watched key changed or its slot moved.
             TransportError: If no reply arrived.
             ResponseError: If a command was rejected while it was being queued.
@@ -73,6 +92,11 @@ class TransactionState:
         if not queue and not is_watched:
             return []
         yield from self._connect()
+        try:
+            yield from self._claim_unlisted_keys(queue)
+        except CrossSlotError:
+            yield from self.release()
+            raise
         request = TransactionRequest([command.args for command in queue], self.slot)
         if not is_watched:
             yield from self._operations.run([request])
@@ -157,6 +181,7 @@ class TransactionState:
     def execute_now(self, command: Command) -> Operation[Any]:
         """Run a command now on the watching connection and return its result."""
         self.check(command.args)
+        yield from self._claim_unlisted_keys([command])
         try:
             reply = (yield from self._exchange_leased(encode_command(command.args), 1))[0]
         finally:

@@ -12,6 +12,8 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any
 
+from .resp import to_bytes
+
 
 class Keys(Enum):
     """Where the first key of a command is."""
@@ -251,3 +253,15 @@ def spec_from_info(entry: Any) -> CommandSpec | None:
     else:
         keys = Keys.AT if position > 0 else Keys.NONE
     return CommandSpec(keys, position, replica=readonly, repeatable=readonly)
+
+
+def table_from_info(name: bytes, entry: Any) -> dict[bytes, CommandSpec]:
+    """Return the table rows of a command and its subcommands, from its element of a COMMAND INFO reply."""
+    if (spec := spec_from_info(entry)) is None:
+        return {}
+    subcommands = entry[9] if len(entry) > 9 else ()  # since Redis 7.0
+    table = {name: CommandSpec(target=Target.CONTAINER) if subcommands else spec}
+    for subcommand in subcommands:
+        if (spec := spec_from_info(subcommand)) is not None:
+            table[b"%b|%b" % (name, to_bytes(subcommand[0]).partition(b"|")[2].upper())] = spec
+    return table

@@ -1,0 +1,50 @@
+"""Adapt redis-py's module namespaces, such as `json()` and `bf()`, to the clients and their pipelines."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from functools import cache
+from json import JSONDecoder, JSONEncoder
+from types import SimpleNamespace
+from typing import Any
+
+from redis.cluster import AbstractRedisCluster
+
+
+class ModuleNamespaces(AbstractRedisCluster, ABC):
+    """Provides what a namespace needs from its client.
+
+    A namespace chooses its response callbacks by the RESP version, which it reads only from redis-py's own classes.
+    Hence the base class, which has no state.
+    """
+
+    @abstractmethod
+    def get_connection_kwargs(self) -> dict[str, Any]:
+        """Return the connection settings that redis-py's command methods read."""
+
+    @property
+    def nodes_manager(self) -> SimpleNamespace:
+        """Where redis-py looks for the RESP version. For internal use."""
+        return SimpleNamespace(connection_kwargs=self.get_connection_kwargs())
+
+    def json(self, encoder: JSONEncoder = JSONEncoder(), decoder: JSONDecoder = JSONDecoder()) -> Any:  # noqa: B008
+        """Return redis-py's JSON commands. Their `pipeline` method takes the arguments of the client's."""
+        client: Any = self
+        namespace = super().json(encoder, decoder)  # type: ignore[misc]
+
+        def pipeline(transaction: bool | None = None, shard_hint: object = None) -> Any:
+            queue = client.pipeline(transaction)
+            queue.__class__ = _with_json_commands(queue.__class__)
+            queue._encode, queue._decode = namespace._encode, namespace._decode
+            return queue
+
+        namespace.pipeline = pipeline
+        return namespace
+
+
+@cache
+def _with_json_commands(pipeline_class: type) -> type:
+    """Return a subclass in which `get`, `set` and so on are the JSON commands, as in redis-py."""
+    from redis.commands.json.commands import JSONCommands
+
+    return type(f"Json{pipeline_class.__name__}", (JSONCommands, pipeline_class), {})
