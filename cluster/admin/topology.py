@@ -129,6 +129,8 @@ class Member:
     views: Mapping[str, NodeView]
     cluster_info: Mapping[str, str]
     info: Mapping[str, str]
+    modules: Mapping[str, str] = field(default_factory=dict)
+    """The version of each loaded module, by name."""
 
     @cached_property
     def myself(self) -> NodeView:
@@ -364,7 +366,8 @@ def read_member(link: NodeLink) -> Member:
             raise NodeRefused(link.address, " ".join(command), reply.message)
     nodes, cluster_info, info = (reply.decode(errors="replace") for reply in replies)
     views = {view.node_id: view for view in parse_cluster_nodes(nodes)}
-    return Member(link, views, parse_info(cluster_info), parse_info(info))
+    modules = dict(re.findall(r"^module:name=([^,]+),ver=(-?\d+)", info, re.MULTILINE))
+    return Member(link, views, parse_info(cluster_info), parse_info(info), modules)
 
 
 def read_topology(seeds: Sequence[Address], access: Access) -> Topology:

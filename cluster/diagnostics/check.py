@@ -61,6 +61,7 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
     findings.warnings += find_placement_warnings(
         {str(topology.members[node_id].address): shard for node_id, shard in topology.locate_shards().items()}
     )
+    findings.warnings += _find_module_differences(members)
     if topology.is_sync:
         findings.problems += _find_sync_outages(topology)
         findings.warnings += _find_sync_warnings(members)
@@ -70,6 +71,22 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
     if unowned:
         findings.problems.append(f"{unowned} of {SLOT_COUNT} slots are not covered")
     return findings
+
+
+def _find_module_differences(members: Sequence[Member]) -> Iterator[str]:
+    """Describe each module that differs between data nodes. That is no failure, as every rolling upgrade causes it."""
+    data_nodes = [member for member in members if not member.myself.is_witness]
+    for name in sorted({name for member in data_nodes for name in member.modules}):
+        addresses: dict[str, list[str]] = {}
+        for member in data_nodes:
+            state = f"version {member.modules[name]}" if name in member.modules else "missing"
+            addresses.setdefault(state, []).append(str(member.address))
+        if len(addresses) > 1:
+            states = "; ".join(f"{state} on {', '.join(nodes)}" for state, nodes in sorted(addresses.items()))
+            yield (
+                f"the nodes differ in the module {name}: {states}. "
+                "Load the same version on all nodes, or its data may fail to replicate or migrate."
+            )
 
 
 def _find_sync_outages(topology: Topology) -> Iterator[str]:
