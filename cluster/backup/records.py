@@ -6,16 +6,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import IO, NamedTuple
 
-from pyredis_cluster.node.datatypes.base import DefaultLimits
-from pyredis_cluster.node.datatypes.payload import dump_value
 from pyredis_cluster.node.datatypes.rewrite import rewrite_key
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.journal.optional import unwrap_optional
-from pyredis_cluster.node.keyspace.database import Value
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.values.stream.stream import Stream
 
 from ..errors import OperatorError
+from .values import AnyValue, prepare_decoding, to_payload
 
 DATABASES_MAX = 16_384
 _READ_BYTES = 1 << 17
@@ -51,7 +49,7 @@ class Record(NamedTuple):
 
     database: int
     key: bytes
-    value: Value
+    value: AnyValue
     expiry_ms: int | None
     is_first: bool
     is_last: bool
@@ -62,7 +60,7 @@ class Record(NamedTuple):
         if isinstance(value, bytes) or (isinstance(value, Stream) and value.size_bytes(0) > _STREAM_DUMP_MAX_BYTES):
             yield from map(unwrap_optional, rewrite_key(key, value, expiry_ms))
         elif is_first and is_last:
-            yield [b"RESTORE", key, b"%d" % (expiry_ms or 0), dump_value(value), b"ABSTTL", b"REPLACE"]
+            yield [b"RESTORE", key, b"%d" % (expiry_ms or 0), to_payload(value), b"ABSTTL", b"REPLACE"]
         else:
             if is_first:
                 yield [b"UNLINK", key]
@@ -98,7 +96,7 @@ class Snapshot:
 
     def read(self, *, in_parts: bool = True) -> Iterator[Chunk]:
         """Parse the file from its start. The records have target databases. Raise OperatorError if it is invalid."""
-        reader = SnapshotReader(DefaultLimits(), DATABASES_MAX)
+        reader = SnapshotReader(prepare_decoding(), DATABASES_MAX)
         self.aux, self.unowned = reader.aux, 0
         self.file.seek(0)
         is_first = True

@@ -15,13 +15,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.datatypes.base import encode_value
-from pyredis_cluster.node.datatypes.payload import dump_value
-from pyredis_cluster.node.keyspace.database import Value
-from pyredis_cluster.node.keyspace.sizes import value_bytes
 from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, parse_shebang
-from pyredis_cluster.node.values.packed import kind_of
-from pyredis_cluster.node.values.stream.stream import Stream
 
 from ..admin.connections import Access, NodeLink, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage
@@ -32,9 +26,9 @@ from ..resharding.slot_keys import slot_in
 from .create import MANIFEST, ShardFile, read_manifest
 from .layout import Layout, Servers, reject_unfinished_import
 from .records import Record, Snapshot
+from .values import AnyValue, estimate_bytes, format_of, to_payload
 
 CALL_TIMEOUT_MS = 60_000.0
-_SIZE_SAMPLES = 8
 
 ProgressCallback = Callable[[int, int], None]
 """Called with the additional bytes read and keys written."""
@@ -122,7 +116,7 @@ def estimate_memory(records: Iterable[Record], layout: Layout) -> Counter[str]:
     """Return the bytes that the records need on each primary, by ID."""
     needed: Counter[str] = Counter()
     for database, key, value, *_ in records:
-        needed[layout.find_owner(database, key)] += value_bytes(key, value, _SIZE_SAMPLES)
+        needed[layout.find_owner(database, key)] += estimate_bytes(key, value)
     return needed
 
 
@@ -159,16 +153,19 @@ def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
             needed += estimate_memory(chunk.records, layout)
             for database, key, value, *_ in chunk.records:
                 owner = layout.find_owner(database, key)
-                # A stream's RDB type depends on the features that it uses.
-                case = owner, database, encode_value(value)[0] if isinstance(value, Stream) else kind_of(value)
+                case = owner, database, format_of(value)
                 if case not in tried:
                     tried.add(case)
-                    _try_restore(links[owner], layout, database, key, value)
+                    try_restore(links[owner], layout, database, key, value)
     return needed
 
 
-def _try_restore(link: NodeLink, layout: Layout, database: int, key: bytes, value: Value) -> None:
-    """Restore a value under an unused name with an expired TTL: the server checks everything and stores nothing."""
+def try_restore(link: NodeLink, layout: Layout, database: int, key: bytes, value: AnyValue) -> None:
+    """Restore a value under an unused name with an expired TTL: the server checks everything and keeps nothing.
+
+    Raises:
+        OperatorError: If the server rejects it. Its cause is the `NodeRefused`.
+    """
     try:
         link.call("SELECT", database)
     except NodeRefused as error:
@@ -180,11 +177,12 @@ def _try_restore(link: NodeLink, layout: Layout, database: int, key: bytes, valu
     prefix = key + secrets.token_hex(8).encode()  # still matches the user's ACL key patterns
     names = (b"%b%d" % (prefix, number) for number in itertools.count())
     unused = next(name for name in names if layout.find_owner(database, name) == owner)
-    (reply,) = link.pipeline([("RESTORE", unused, 1, dump_value(value), "ABSTTL")], CALL_TIMEOUT_MS)
+    # During an import, keys do not expire.
+    reply, _ = link.pipeline([("RESTORE", unused, 1, to_payload(value), "ABSTTL"), ("UNLINK", unused)], CALL_TIMEOUT_MS)
     if isinstance(reply, ResponseError):
         raise OperatorError(
             f"{link.address} cannot restore key {key.decode(errors='replace')!r}: {reply.message}. Nothing was written."
-        )
+        ) from NodeRefused(link.address, "RESTORE", reply.message)
 
 
 def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback) -> None:

@@ -11,8 +11,10 @@ from itertools import groupby
 from typing import Any
 
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.datatypes.base import DefaultLimits, type_of
-from pyredis_cluster.node.datatypes.payload import dump_value, load_value
+from pyredis_cluster.node.datatypes.base import type_of
+from pyredis_cluster.node.datatypes.module import OpaqueValue, describe_type_id, read_parts
+from pyredis_cluster.node.datatypes.payload import load_value
+from pyredis_cluster.node.encodings import rdb
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.scripting.functions import parse_shebang
 from pyredis_cluster.node.values.array import Array
@@ -24,6 +26,7 @@ from pyredis_cluster.node.values.stream.stream import Stream
 from ..admin.connections import NodeLink
 from ..backup.layout import Layout
 from ..backup.records import DatabaseMap, Snapshot
+from ..backup.values import prepare_decoding, to_payload
 from ..errors import NodeRefused
 from ..resharding.slot_keys import each_database
 from .destination import CHECKPOINT_PREFIX
@@ -91,7 +94,7 @@ class Comparison:
         for chunk in snapshot.read(in_parts=False):
             codes += chunk.functions
             for database, group in groupby(chunk.records, lambda record: record.database):
-                dumps = {record.key: Dump(dump_value(record.value), record.expiry_ms) for record in group}
+                dumps = {record.key: Dump(to_payload(record.value), record.expiry_ms) for record in group}
                 seen[database].update(dumps)
                 self.keys_compared += len(dumps)
                 yield from self._compare(database, [*dumps], dumps.values())
@@ -155,14 +158,17 @@ def _describe(source: Dump | None, target: Dump | None, now_ms: int) -> str | No
     if ours is None or theirs is None:
         return None if ours is theirs else "is missing in the target" if ours is None else "is only in the target"
     assert source is not None and target is not None
-    kind = type_of(theirs)
-    if type_of(ours) is not kind:
-        return f"is a {kind.name.decode()} in the source and a {type_of(ours).name.decode()} in the target"
+    if _name_type(ours) != _name_type(theirs):
+        return f"is a {_name_type(theirs)} in the source and a {_name_type(ours)} in the target"
     if _contents(ours, now_ms) != _contents(theirs, now_ms):
         return "has a different value"
     if source.expiry_ms != target.expiry_ms:
         return f"expires {_format_expiry(source)} in the source and {_format_expiry(target)} in the target"
     return None
+
+
+def _name_type(value: Any) -> str:
+    return describe_type_id(value.type_id) if isinstance(value, OpaqueValue) else type_of(value).name.decode()
 
 
 def _format_expiry(dump: Dump) -> str:
@@ -172,12 +178,14 @@ def _format_expiry(dump: Dump) -> str:
 def _load(dump: Dump | None, now_ms: int) -> Any:
     if dump is None or (dump.expiry_ms is not None and dump.expiry_ms <= now_ms):
         return None
-    value = unpacked(load_value(dump.payload, DefaultLimits()))
+    value = unpacked(load_value(dump.payload, prepare_decoding()))
     return None if isinstance(value, ExpiringHash) and not _contents(value, now_ms) else value
 
 
 def _contents(value: Any, now_ms: int) -> object:
     """Return what must be equal in two values of one type, whatever their encodings."""
+    if isinstance(value, OpaqueValue):  # Only one side may have compressed its strings.
+        return read_parts(value.encoded, rdb.read_length(value.encoded, 0)[1])[0]
     if isinstance(value, ExpiringHash):
         fields = ((name, data, value.fields.expiries.get(name)) for name, data in value.fields.entries.items())
         return {field for field in fields if field[2] is None or field[2] > now_ms}

@@ -18,6 +18,7 @@ from ..errors import OperatorError
 from ..resharding.slot_keys import slot_in
 from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys
 from .errors import CopyNeeded
+from .modules import ModuleCommands
 from .stream import StreamEntry
 
 _KEYLESS_COMMANDS = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"FUNCTION"})
@@ -45,12 +46,14 @@ class Replayer:
         slots: Collection[int],
         map_database: Callable[[int], int],
         table: CommandTable,
+        modules: ModuleCommands,
     ) -> None:
         self.position = position
         self._destination = destination
         self._slots = slots
         self._map_database = map_database
         self._table = table
+        self._modules = modules
         self._offset, self._database = position.offset, position.database
         self._transaction: list[StreamEntry] | None = None
         """The commands since MULTI, which are held back so that each target node gets its share in one batch."""
@@ -98,21 +101,25 @@ class Replayer:
     def _write(self, original: list[bytes], encoded: bytes, offset: int) -> None:
         args = unwrap_optional(original)
         command = self._table.find_for_replay(args)
-        positions = command.key_positions(args) if command is not None and command.changes_data else []
-        if command is None or not positions:
+        if command is None:
+            positions = self._modules.key_positions(args)
+        else:
+            positions = command.key_positions(args) if command.changes_data else []
+        if not positions:
             raise OperatorError(
                 f"the source ran `{command_text(args[:2])}`, which this cluster does not support. "
-                "Stop using it, delete such keys at the source, then run `import --abandon` and start again."
+                "Load its module and run the import again. Or stop using it, delete such keys at the source, "
+                "run `import --abandon` and start again."
             )
         database, unsharded = self._map_database(self._database), self._destination.unsharded
         keys = [args[position] for position in positions]
         reject_reserved_keys(keys)
         slots = {slot_in(database, key, unsharded) for key in keys}
-        if names_databases(command):
+        if command is not None and names_databases(command):
             args = self._map_arguments(command, args)
             used = [index for index, _ in databases_used(command, args, database)]
             slots.update(slot_in(index, keys[-1], unsharded) for index in used)
-        elif command.name == "sort" and database not in unsharded:
+        elif command is not None and command.name == "sort" and database not in unsharded:
             # A pattern without a fixed hash tag can match keys in any slot.
             patterns = [arg for at, arg in enumerate(args) if b"*" in arg and at not in positions]
             slots.update(-1 if b"*" in hash_tag(each) else slot_in(database, each, ()) for each in patterns)

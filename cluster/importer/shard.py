@@ -20,12 +20,14 @@ from ..admin.plan import Address
 from ..admin.topology import Member
 from ..backup.fetch_rdb import SnapshotLink
 from ..backup.layout import Layout, Servers
-from ..backup.records import DatabaseMap, Snapshot
+from ..backup.records import DatabaseMap, Record, Snapshot
 from ..backup.restore import estimate_memory
+from ..backup.values import format_of, is_module_value
 from ..errors import ClusterUnready, NodeRefused, OperatorError
 from ..resharding.slot_keys import slot_in
 from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys
 from .errors import CopyNeeded, PsyncForbidden, is_transient
+from .modules import ModuleCommands, check_value_types
 from .replay import Replayer
 from .stream import ReplicationStream
 
@@ -171,7 +173,8 @@ class ShardImport:
             stream = stack.enter_context(ReplicationStream(link, start.offset))
         else:
             raise ClusterUnready(f"{link.address} has just changed its replication ID")
-        replayer = Replayer(destination, start._replace(replid=replid), self.slots, map_database, job.table)
+        start = start._replace(replid=replid)
+        replayer = Replayer(destination, start, self.slots, map_database, job.table, ModuleCommands(job.target))
         try:
             self._follow(stream, replayer, int(primary.info["master_repl_offset"]) if snapshot_offset is None else 0)
         except CopyNeeded as reason:
@@ -209,6 +212,7 @@ class ShardImport:
         """Read the snapshot without writing, and wait until the other shards have passed too."""
         self._enter(Phase.CHECKING)
         self.needed_bytes, self.keys_copied, self.keys_total = Counter(), 0, 0
+        samples: dict[tuple[str, object], Record] = {}
         for chunk in snapshot.read():
             self._check_stopping()
             for database in {record.database for record in chunk.records}:
@@ -216,8 +220,14 @@ class ShardImport:
                 assert source_database is not None
                 map_database(source_database)
             reject_reserved_keys(record.key for record in chunk.records)
+            for record in chunk.records:
+                if is_module_value(record.value):
+                    samples.setdefault(
+                        (target.find_owner(record.database, record.key), format_of(record.value)), record
+                    )
             self.needed_bytes += estimate_memory(chunk.records, target)
             self.keys_total += sum(record.is_last for record in chunk.records)
+        check_value_types(self._job.target, samples.values())
         if snapshot.unowned:
             self._report(f"leaving out {counted(snapshot.unowned, 'key')} of slots that the shard does not own")
         self._enter(Phase.CHECKED)

@@ -6,11 +6,12 @@ A value is saved as its type's ID, one string and an end marker. Its module conv
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from typing import Any, Final
 
 from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
-from .base import LOADERS, Commands, Encoded, Limits, Loaded, ValueType, add_type
+from .base import LOADERS, Commands, DefaultLimits, Encoded, Limits, Loaded, ValueType, add_type
 from .digest import mix
 from .rewrite import restore_command
 
@@ -41,6 +42,22 @@ class Box:
 
     def __init__(self, value: Any) -> None:
         self.value = value
+
+
+@dataclass(frozen=True, slots=True)
+class OpaqueValue:
+    """A value whose module is not loaded. Tools can copy it to a server, but a node never stores one.
+
+    Attributes:
+        encoded: Its RDB encoding, from the type's ID to the end marker.
+    """
+
+    type_id: int
+    encoded: bytes
+
+
+class PassThroughLimits(DefaultLimits):
+    """With these limits, a value whose module is not loaded is read as an `OpaqueValue`."""
 
 
 def encode_type_id(name: str, encoding: int) -> int:
@@ -129,9 +146,33 @@ def _skip_opcode(buffer: bytes, position: int, expected: int) -> int:
     return after
 
 
+def read_parts(buffer: bytes, position: int) -> tuple[list[tuple[int, int | bytes]], int]:
+    """Return the opcodes and values that any module saved after its type's ID, and the position after them."""
+    parts: list[tuple[int, int | bytes]] = []
+    while True:
+        opcode, position = rdb.read_length(buffer, position)
+        value: int | bytes
+        if opcode == rdb.MODULE_OPCODE_EOF:
+            return parts, position
+        if opcode in (rdb.MODULE_OPCODE_SINT, rdb.MODULE_OPCODE_UINT):
+            value, position = rdb.read_length(buffer, position)
+        elif opcode == rdb.MODULE_OPCODE_STRING:
+            value, position = rdb.read_string(buffer, position)
+        elif opcode in (rdb.MODULE_OPCODE_FLOAT, rdb.MODULE_OPCODE_DOUBLE):
+            # If the buffer ends within the number, reading the next opcode asks for more.
+            start, position = position, position + (4 if opcode == rdb.MODULE_OPCODE_FLOAT else 8)
+            value = buffer[start:position]
+        else:
+            raise RdbFormatError("unknown part of a module's data", position)
+        parts.append((opcode, value))
+
+
 def _load(rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded:
     type_id, after = rdb.read_length(buffer, position)
     if (value_type := _by_id.get(type_id)) is None:
+        if isinstance(limits, PassThroughLimits):
+            _, after = read_parts(buffer, after)
+            return OpaqueValue(type_id, buffer[position:after]), after
         remedy = "load its module with `loadmodule`, or delete such keys at the source"
         raise MissingModuleError(f"{MISSING_TYPE} {describe_type_id(type_id)}: {remedy}", position)
     return value_type.load(rdb_type, buffer, after, limits)

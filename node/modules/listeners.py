@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from ..arguments.glob import matches
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
-from ..networking.client import CLIENT_TRUSTED, Client
+from ..networking.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
 from .context import Context
 from .module import Listener
 
@@ -23,6 +23,9 @@ log = logging.getLogger("pyredis")
 
 _MOVING_COMMANDS: Final = frozenset({"migrate", "restore-asking"})
 """These commands move a key to another node of the cluster, which does not change it."""
+
+_REPLAYING: Final = CLIENT_TRUSTED | CLIENT_IMPORT
+"""These clients copy another server's writes, including those of its listeners."""
 
 
 class KeyspaceListeners:
@@ -46,7 +49,7 @@ class KeyspaceListeners:
         server = self._server
         caller = server.dispatcher.caller
         command = None if caller is None else caller.command
-        if self._is_running or server.loading or server.is_replica or (caller and caller.flags & CLIENT_TRUSTED):
+        if self._is_running or server.loading or server.is_replica or (caller and caller.flags & _REPLAYING):
             return
         if command is not None and command.is_write:
             if command.name in _MOVING_COMMANDS and server.config.cluster_enabled:

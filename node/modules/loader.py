@@ -72,8 +72,7 @@ class Modules:
         try:
             self._check_conflicts(module)
             values = _parse_settings(module, settings)
-            for value_type in module._value_types:
-                value_type.install()
+            module.install_value_types()
         except ValueError as error:
             if not module._value_types and all(each.module is not module for each in self):
                 forget(source)

@@ -69,6 +69,11 @@ class Module:
         self._directives: list[Directive[Any]] = []
         self._listeners: list[Listener] = []
 
+    def install_value_types(self) -> None:
+        """Make the value types known to this process, or raise ValueError if a name is taken. For internal use."""
+        for value_type in self._value_types:
+            value_type.install()
+
     def command(
         self,
         name: str,

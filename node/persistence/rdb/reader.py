@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ...datatypes.base import Limits, read_value
+from ...datatypes.module import read_parts
 from ...datatypes.readers import PartsReader
 from ...encodings import rdb
 from ...encodings.crc64 import crc64
@@ -284,7 +285,7 @@ class SnapshotReader:
                 raise RdbFormatError("too many function libraries", position)
             self.functions.append(code)
         elif opcode == rdb.OPCODE_MODULE_AUX:
-            position = skip_module_aux(buffer, position)
+            _, position = read_parts(buffer, rdb.read_length(buffer, position)[1])
             self.module_aux_skipped += 1
         else:
             raise RdbFormatError("functions in a pre-release format can't be read", position)
@@ -303,20 +304,3 @@ class SnapshotReader:
 
     def _finish(self, entries: list[Entry]) -> None:
         self.finished = True
-
-
-def skip_module_aux(buffer: bytes, position: int) -> int:
-    """Return the position after a module's auxiliary data."""
-    _, position = rdb.read_length(buffer, position)
-    while True:
-        opcode, position = rdb.read_length(buffer, position)
-        if opcode == rdb.MODULE_OPCODE_EOF:
-            return position
-        if opcode in (rdb.MODULE_OPCODE_SINT, rdb.MODULE_OPCODE_UINT):
-            _, position = rdb.read_length(buffer, position)
-        elif opcode == rdb.MODULE_OPCODE_STRING:
-            _, position = rdb.read_string(buffer, position)
-        elif opcode in (rdb.MODULE_OPCODE_FLOAT, rdb.MODULE_OPCODE_DOUBLE):
-            position += 4 if opcode == rdb.MODULE_OPCODE_FLOAT else 8
-        else:
-            raise RdbFormatError("unknown part of a module's data", position)

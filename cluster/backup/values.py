@@ -1,0 +1,49 @@
+"""Values outside a node. Those of built-in modules are decoded, and those of other modules are passed through."""
+
+from __future__ import annotations
+
+import threading
+
+from pyredis_cluster.node.datatypes.base import Limits, encode_value
+from pyredis_cluster.node.datatypes.module import Box, OpaqueValue, PassThroughLimits
+from pyredis_cluster.node.datatypes.payload import dump_value, seal
+from pyredis_cluster.node.encodings import rdb
+from pyredis_cluster.node.keyspace.database import Value
+from pyredis_cluster.node.keyspace.sizes import value_bytes
+from pyredis_cluster.node.modules.importing import BUILT_IN, import_module
+from pyredis_cluster.node.values.packed import kind_of
+from pyredis_cluster.node.values.stream.stream import Stream
+
+AnyValue = Value | OpaqueValue
+_SIZE_SAMPLES = 8
+_installing = threading.Lock()
+
+
+def prepare_decoding() -> Limits:
+    """Install the types of the built-in modules, and return the limits to decode values with."""
+    with _installing:
+        for source in BUILT_IN:
+            import_module(source).install_value_types()
+    return PassThroughLimits()
+
+
+def is_module_value(value: AnyValue) -> bool:
+    return isinstance(value, Box | OpaqueValue)
+
+
+def to_payload(value: AnyValue) -> bytes:
+    """Return a value's DUMP payload."""
+    return seal(b"%c%b" % (rdb.TYPE_MODULE_2, value.encoded)) if isinstance(value, OpaqueValue) else dump_value(value)
+
+
+def format_of(value: AnyValue) -> object:
+    """Return what a server must support to restore a value."""
+    if isinstance(value, OpaqueValue):
+        return "module", value.type_id
+    # A stream's RDB type depends on the features that it uses.
+    return encode_value(value)[0] if isinstance(value, Stream) else kind_of(value)
+
+
+def estimate_bytes(key: bytes, value: AnyValue) -> int:
+    """Estimate the memory that a key needs on a node."""
+    return value_bytes(key, value.encoded if isinstance(value, OpaqueValue) else value, _SIZE_SAMPLES)
