@@ -12,6 +12,8 @@ import pytest
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.errors import LaunchError
 from pyredis_cluster.local.launcher import LaunchedCluster
+from pyredis_cluster.node.datatypes.module import encode_type_id
+from pyredis_cluster.node.encodings import rdb
 from pyredis_cluster.testing import LocalCluster, LocalNode
 from redis.exceptions import ClusterCrossSlotError
 
@@ -200,3 +202,34 @@ def test_import_follows_module_commands(
     assert "0 differences" in command("diff", cluster, url(source))
     source.call("NOTE.ADD", "a", "y")
     assert "'a' has a different value" in command("diff", cluster, url(source), exit_code=1)
+
+
+def test_import_of_built_in_types(cluster: LocalCluster, processes: Processes, tmp_path: Path) -> None:
+    source = processes.node(**SOURCE_OPTIONS)
+    source.call("JSON.SET", "document", "$", '{"n": 1}')
+    source.call("BF.ADD", "filter", "x")
+    importer = Importer(tmp_path / "log", url(source), cluster, ["--follow"])
+    try:
+        importer.wait_until_following([source])
+        source.call("JSON.NUMINCRBY", "document", "$.n", 1)
+        source.call("BF.ADD", "filter", "y")
+        for key in ("{c}1", "{c}2"):
+            source.call("CMS.INITBYDIM", key, 10, 2)
+            source.call("CMS.INCRBY", key, "x", 1)
+        source.call("CMS.MERGE", "{c}1", 2, "{c}1", "{c}2")
+        importer.wait_until_applied([source])
+    finally:
+        importer.kill()
+    command("import", cluster, url(source))
+    assert contents(*ports_of(cluster)) == contents(source.port)
+
+
+def test_json_is_compared_by_value(cluster: LocalCluster, tmp_path: Path) -> None:
+    """Another server may format the same document differently."""
+    type_id = rdb.encode_length(encode_type_id("ReJSON-RL", 3))
+    value = b"%b%c%b\0" % (type_id, rdb.MODULE_OPCODE_STRING, rdb.encode_string(b'{"a": "\\u0041"}'))
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(b"REDIS0011%c\1k%b%c%b" % (rdb.TYPE_MODULE_2, value, rdb.OPCODE_EOF, bytes(8)))
+    command("import", cluster, path)
+    assert cluster.primary_for("k", 0).call("JSON.GET", "k") == b'{"a":"A"}'
+    assert "0 differences" in command("diff", cluster, path)
