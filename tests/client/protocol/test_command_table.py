@@ -13,6 +13,7 @@ from pyredis_cluster.client.protocol.command_table import (
     find_spec,
     first_key,
     spec_from_info,
+    table_from_info,
 )
 from pyredis_cluster.client.protocol.resp import to_args
 from pyredis_cluster.client.transport.connection import Connection
@@ -125,3 +126,10 @@ def test_the_table_agrees_with_a_real_node(cluster: Any) -> None:
             wrong.append((name, "replica", flags))
     assert unknown == []
     assert wrong == []
+
+
+def test_only_readonly_subcommands_of_a_module_are_resent() -> None:
+    subcommands = [[b"m|get", 3, [b"readonly"], 2, 2, 1], [b"m|put", 3, [b"write"], 2, 2, 1]]
+    table = table_from_info(b"M", [b"m", -2, [b"readonly"], 0, 0, 0, [], [], [], subcommands])
+    specs = [find_spec([b"m", name, b"key"], table) for name in (b"get", b"put", b"unknown")]
+    assert [spec and (spec.repeatable, spec.position) for spec in specs] == [(True, 2), (False, 2), (False, 0)]

@@ -144,3 +144,12 @@ def test_unused_fixtures_start_nothing(project: Path) -> None:
     (project / "test_plain.py").write_text(UNUSED)
     done = run(project, "test_plain.py", "-k", "nothing")
     assert done.returncode == 0, done.stdout
+
+
+def test_modules_are_found_relative_to_the_configuration(project: Path) -> None:
+    (project / "pytest.ini").write_text("[pytest]\nredis_modules = mine.py")
+    (project / "mine.py").write_text("from pyredis_cluster.modules import Module\nmodule = Module('mine')")
+    (inner := project / "inner").mkdir()
+    (inner / "test_it.py").write_text("def test_it(redis_node): assert b'mine' in redis_node.call('INFO', 'modules')")
+    done = run(inner)
+    assert done.returncode == 0, done.stdout
