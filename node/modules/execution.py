@@ -13,6 +13,9 @@ from .values import resynchronize
 
 log = logging.getLogger("pyredis")
 
+_RETRIED_CODES = frozenset({"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"})
+"""Clients take these errors as proof that a command has not run, and send it again."""
+
 
 def replicating_effects(signature: Signature) -> Function:
     """Return a handler whose function journals each change that it makes. They form one transaction."""
@@ -71,4 +74,6 @@ def _reply_to_exception(client: Client, error: BaseException) -> bytes:
         log.error("The command %s of the module %s raised", command.full_name, command.module, exc_info=error)
         error = CommandError(f"'{command.full_name}' raised {type(error).__name__}, see the server's log")
     error.__traceback__ = None  # A shared error object would otherwise accumulate frames.
+    if str(error).partition(" ")[0] in _RETRIED_CODES:
+        error = CommandError(str(error))
     return client.server.dispatcher.fail(command, error)

@@ -180,9 +180,14 @@ def test_a_write_is_answered_when_the_replicas_have_it(node: Node, source: Scrip
     primary.links.clear()
 
 
+def test_command_of_a_missing_module_fails_the_import(node: Node, source: ScriptedSource) -> None:
+    source.send([b"TALLY.ADD", b"{a}k", b"1"])
+    assert "load the same modules on all nodes" in last_message(node)
+
+
 @pytest.mark.parametrize(
     "stray",
-    [[b"SET", b"{b}k", b"1"], [b"MSET", b"{a}k", b"1", b"{b}k", b"2"], [b"GET", b"{a}k"], [b"FLUSHALL"], [b"X"]],
+    [[b"SET", b"{b}k", b"1"], [b"MSET", b"{a}k", b"1", b"{b}k", b"2"], [b"GET", b"{a}k"], [b"FLUSHALL"]],
 )
 def test_source_may_write_only_to_the_imported_slots(node: Node, source: ScriptedSource, stray: list[bytes]) -> None:
     source.send([b"SET", b"{a}k", b"1"], stray)

@@ -30,6 +30,8 @@ class Tally(Value):
 def fail(fault: str) -> Any:
     if fault == "exit":
         sys.exit(1)
+    if fault == "retry":
+        raise CommandError("later", "TRYAGAIN")
     if fault in ("crash", "reject"):
         raise RuntimeError("secret") if fault == "crash" else CommandError("rejected", "NOPE")
     return object() if fault == "unencodable" else None

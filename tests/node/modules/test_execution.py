@@ -95,6 +95,10 @@ def test_exception_is_logged_and_its_message_is_not_sent(
     assert f"cmdstat_{command.lower()}:calls=2".encode() in node.ask("INFO", "commandstats")
 
 
+def test_error_never_makes_a_client_repeat_a_write(node: Node) -> None:
+    assert node.error("SAMPLE.WRITE", "k", "INCR $", "retry") == "ERR TRYAGAIN later"
+
+
 def test_value_changes_only_when_it_is_set(node: Node) -> None:
     node.ask("TALLY.INCR", "k", 5)
     node.ask("EXPIRE", "k", 100)
