@@ -120,7 +120,9 @@ def test_info_and_command_table_match(links: Links) -> None:
         commands += [("ARMSET", name, *(word for index in indexes for word in (index, "x"))), ("ARINFO", name, "FULL")]
     names = sorted(links[1].call("ACL", "CAT", "array"))
     assert sorted(links[0].call("ACL", "CAT", "array")) == names
-    assert_same(links, [*commands, ("ARINFO", "none"), ("ACL", "CAT"), *(("COMMAND", "INFO", name) for name in names)])
+    categories = links[1].call("ACL", "CAT")
+    assert links[0].call("ACL", "CAT")[: len(categories)] == categories  # Those of the built-in modules follow.
+    assert_same(links, [*commands, ("ARINFO", "none"), *(("COMMAND", "INFO", name) for name in names)])
 
 
 @pytest.mark.parametrize("cursor", [0, 7, LAST + 1])
