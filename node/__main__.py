@@ -1,7 +1,17 @@
-"""`python -m pyredis_cluster.node` is `pyredis-node`."""
+"""The entry point of `pyredis-node` and `python -m pyredis_cluster.node`."""
 
 from __future__ import annotations
 
-from .main import main
+import gc
 
-main()
+
+def run() -> None:
+    """Import the node and run it. Its imports leave little garbage, and collecting that would slow its start."""
+    gc.disable()
+    from .main import main
+
+    main()
+
+
+if __name__ == "__main__":
+    run()
