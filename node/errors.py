@@ -28,7 +28,10 @@ class CommandError(Exception):
     def encode(self) -> bytes:
         """Return the RESP error line, with line breaks replaced by spaces (Redis: afterErrorReply)."""
         text = f"{self.code} {self.message}".replace("\r", " ").replace("\n", " ")
-        return b"-" + text.encode("utf-8", "surrogateescape") + b"\r\n"
+        try:
+            return b"-%b\r\n" % text.encode("utf-8", "surrogateescape")
+        except UnicodeEncodeError:  # A module's message may have surrogates that do not stand for bytes.
+            return b"-%b\r\n" % text.encode("utf-8", "backslashreplace")
 
 
 class WrongTypeError(CommandError):

@@ -120,7 +120,7 @@ class KeySpec:
             return range(0)
         if self.keynum is not None:
             at, first, step = self.keynum
-            if begin + at >= count or not args[begin + at].isdigit():
+            if begin + at >= count or not args[begin + at].isdigit() or len(args[begin + at]) > 19:
                 return range(0)
             number = int(args[begin + at])
             begin += first

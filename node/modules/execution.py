@@ -25,7 +25,12 @@ def replicating_effects(signature: Signature) -> Function:
         dirty = keyspace.dirty
         journal.begin()
         try:
-            return encode_reply(signature.call(client, args), client.resp)
+            result = signature.call(client, args)
+            return (
+                _reply_to_exception(client, result)
+                if isinstance(result, CommandError)
+                else encode_reply(result, client.resp)
+            )
         except BaseException as error:  # Even `sys.exit` in a module must not stop the node.
             return _reply_to_exception(client, error)
         finally:
@@ -43,13 +48,20 @@ def in_place(signature: Signature) -> Function:
     def run(client: Client, args: list[bytes]) -> bytes:
         dirty = client.db.keyspace.dirty
         try:
-            return encode_reply(call(client, args), client.resp)
+            result = call(client, args)
+            if not isinstance(result, CommandError):
+                return encode_reply(result, client.resp)
         except BaseException as error:
-            if not isinstance(error, CommandError) or client.db.keyspace.dirty != dirty:
-                _replicate_written_keys(client, args, dirty)
-            return _reply_to_exception(client, error)
+            return _fail_in_place(client, args, error, dirty)
+        return _fail_in_place(client, args, result, dirty)
 
     return run
+
+
+def _fail_in_place(client: Client, args: list[bytes], error: BaseException, dirty: int) -> bytes:
+    if not isinstance(error, CommandError) or client.db.keyspace.dirty != dirty:
+        _replicate_written_keys(client, args, dirty)
+    return _reply_to_exception(client, error)
 
 
 def _replicate_written_keys(client: Client, args: list[bytes], dirty: int) -> None:

@@ -140,7 +140,9 @@ class InPlaceWritableKey(WritableKey[V]):
         if self._box is None or type(value)._type.box is not self._box:
             raise TypeError(f"This key is not annotated as WritableKey[{type(value).__name__}]")
         database.lookup_write(self.name)  # Deletes an expired value with its TTL.
-        database.put(self.name, self._box(value))
+        # Two keys that shared an object would change together here, but not on a node that has loaded them.
+        has_one_key = self._client.command is not None and self._client.command.single_key
+        database.put(self.name, self._box(value if has_one_key else value.copy()))
 
     def _replicate_deletion(self) -> None:
         return None

@@ -153,6 +153,7 @@ def mget(key: list[ReadKey], path: bytes) -> list[str | None]:
     Complexity: O(N) where N is the size of the values
     """
     parsed, budget = parse_path(path), Budget()
+    seen: set[bytes] = set()
 
     def get_one(each: ReadKey) -> str | None:
         try:
@@ -162,7 +163,11 @@ def mget(key: list[ReadKey], path: bytes) -> list[str | None]:
         if document is None:
             return None
         values = _read(document, parsed, budget)
-        return dump(values) if not parsed.is_legacy else dump(values[0]) if values else None
+        text = dump(values) if not parsed.is_legacy else dump(values[0]) if values else None
+        if each.name in seen:
+            budget.spend_bytes(len(text or ""))
+        seen.add(each.name)
+        return text
 
     return [*map(get_one, key)]
 
@@ -220,7 +225,7 @@ def mset(triplet: list[tuple[WriteKey, bytes, bytes]]) -> Status:
                 raise path.missing_error()
             document.assign(matches, parse(value), budget)
             replaced += [(document, match) for match in matches]
-    except CommandError:
+    except Exception:
         # A path may depend on an earlier triplet, so it cannot be checked in advance.
         for document, match in reversed(replaced):
             document.put(match.parent, match.key, match.value)

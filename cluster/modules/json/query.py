@@ -73,6 +73,9 @@ class _Parser(Parser):
             raise ValueError("a value in a filter must be compared")
         return Filter(env=self.env, token=token, expression=_Condition(expression))
 
+    def parse_list_literal(self, stream: TokenStream) -> expressions.BaseExpression:
+        raise ValueError("array literals are not supported")
+
     def parse_integer_literal(self, stream: TokenStream) -> expressions.BaseExpression:
         # The inherited method rounds to a float.
         return expressions.IntegerLiteral(value=parse(stream.next().value.encode()))

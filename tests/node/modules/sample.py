@@ -30,8 +30,10 @@ class Tally(Value):
 def fail(fault: str) -> Any:
     if fault == "exit":
         sys.exit(1)
-    if fault == "retry":
-        raise CommandError("later", "TRYAGAIN")
+    if fault in ("retry", "surrogate"):
+        raise CommandError("later", "TRYAGAIN") if fault == "retry" else CommandError("\ud800")
+    if fault == "return":
+        return CommandError("later", "TRYAGAIN")
     if fault in ("crash", "reject"):
         raise RuntimeError("secret") if fault == "crash" else CommandError("rejected", "NOPE")
     return object() if fault == "unencodable" else None
@@ -72,6 +74,11 @@ def get(key: Key[Tally]) -> int | None:
         return None
     tally.count += 1
     return tally.count - 1
+
+
+@module.command("tally.copy", in_place=True)
+def copy(source: Key[Tally], destination: WritableKey[Tally]) -> None:
+    destination.set(source.get() or Tally())
 
 
 @module.command("tally.del", allow_oom=True)

@@ -13,7 +13,7 @@ from pyredis_cluster.node.networking.client import CLIENT_PRIMARY
 from tests.node.modules.conftest import SAMPLE
 from tests.support.node import Node, served, wait
 
-FAULTS = ("", "", "crash", "exit", "unencodable", "reject")
+FAULTS = ("", "", "crash", "exit", "unencodable", "reject", "surrogate", "return")
 
 
 def replay(source: Node, target: Node) -> None:
@@ -40,7 +40,7 @@ def random_request(rng: Random) -> list[str]:
         [
             ["TALLY.ADD", key, "2", rng.choice([*FAULTS, "damage"]), rng.choice(FAULTS)],
             # An in-place command must not raise CommandError between a change and `set`.
-            ["TALLY.ADD-IN-PLACE", key, "3", rng.choice([*FAULTS[:-1], "damage"]), rng.choice(FAULTS)],
+            ["TALLY.ADD-IN-PLACE", key, "3", rng.choice([*FAULTS[:5], "damage"]), rng.choice(FAULTS)],
             ["TALLY.RANDOM", key],
             ["TALLY.GET", key],
             ["TALLY.DEL", key],
@@ -97,6 +97,19 @@ def test_exception_is_logged_and_its_message_is_not_sent(
 
 def test_error_never_makes_a_client_repeat_a_write(node: Node) -> None:
     assert node.error("SAMPLE.WRITE", "k", "INCR $", "retry") == "ERR TRYAGAIN later"
+    for command in ("TALLY.ADD", "TALLY.ADD-IN-PLACE"):
+        assert node.error(command, "tally", 1, "", "return") == "ERR TRYAGAIN later"
+
+
+def test_keys_never_share_an_object(node: Node) -> None:
+    for args in (["TALLY.INCR", "a"], ["TALLY.COPY", "a", "b"], ["TALLY.ADD-IN-PLACE", "a", 1]):
+        node.ask(*args)
+    assert node.ask("TALLY.GET", "b") == 1
+
+
+def test_huge_key_count_is_an_error(node: Node) -> None:
+    node.ask("ACL", "SETUSER", "default", "resetkeys", "~a*")
+    assert node.error("CMS.MERGE", "a", "9" * 5000, "a").startswith("ERR")
 
 
 def test_value_changes_only_when_it_is_set(node: Node) -> None:
