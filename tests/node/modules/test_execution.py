@@ -109,7 +109,7 @@ def test_keys_never_share_an_object(node: Node) -> None:
 
 def test_huge_key_count_is_an_error(node: Node) -> None:
     node.ask("ACL", "SETUSER", "default", "resetkeys", "~a*")
-    assert node.error("CMS.MERGE", "a", "9" * 5000, "a").startswith("ERR")
+    assert "invalid numkeys" in node.error("CMS.MERGE", "a", "9" * 5000, "a")
 
 
 def test_value_changes_only_when_it_is_set(node: Node) -> None:
