@@ -159,6 +159,7 @@ class Server:
         self.tracking = Tracking(config, self.dispatcher, self.reactor, self.clients, lambda: self.is_replica)
         self.dispatcher.tracking = self.tracking
         self.keyspace_events = KeyspaceEvents(config, self.keyspace, self.dispatcher, self.pubsub)
+        self.keyspace_listeners = KeyspaceListeners(self)
 
         # Replication, persistence and memory
         self.replication = Replication(self)
@@ -243,13 +244,12 @@ class Server:
         """Called in order after the last command."""
 
     def _connect_modules(self) -> None:
-        listeners = KeyspaceListeners(self)
-        listeners.review()
+        self.keyspace_listeners.review()
         self.modules.on_change += [
             self.users.review_commands,
             self.keyspace_events.configure,
             self.observation.reset_latencies,
-            listeners.review,
+            self.keyspace_listeners.review,
         ]
 
     def _enable_cluster(self) -> None:

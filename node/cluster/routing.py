@@ -175,8 +175,17 @@ class ClusterRouter:
     def _check_implicit_keys(self, database: Database, command: Command, args: list[bytes]) -> RedirectError | None:
         """Reject a command in a half-migrated slot if it uses keys besides its arguments, which may have moved.
 
-        Those are the keys of SORT's patterns, and the destination of MOVE or COPY in another database.
+        Those are the keys of SORT's patterns, the destination of MOVE or COPY in another database, and any that a
+        module's write or listener may use.
         """
+        slot_map = self._core.slot_map
+        if not (slot_map.migrating or slot_map.importing):
+            return None
+        keys = [args[position] for position in command.key_positions(args)]
+        if not keys or (
+            (slot := database.slot_of(keys[0])) not in slot_map.migrating and slot not in slot_map.importing
+        ):
+            return None
         if command.name in ("sort", "sort_ro"):
             has_implicit_keys = any(b"*" in arg for arg in args[2:])
         elif command.name in ("copy", "move"):
@@ -184,9 +193,8 @@ class ClusterRouter:
                 index != database.index for index, _ in databases_used(command, args, database.index)
             )
         else:
-            return None
-        slot, slot_map = database.slot_of(args[1]), self._core.slot_map
-        return TRYAGAIN if has_implicit_keys and (slot in slot_map.migrating or slot in slot_map.importing) else None
+            has_implicit_keys = command.calls_commands and command.is_write
+        return TRYAGAIN if has_implicit_keys or self._server.keyspace_listeners.may_react_to(command, keys) else None
 
     def _route(
         self,

@@ -184,8 +184,8 @@ class Command:
     """The name of the module that defines it, if any."""
     arguments: tuple[Argument, ...] | None = None
     """The arguments for COMMAND DOCS, or None to derive them from the syntax line."""
-    is_in_place: bool = False
-    """Whether it is a module's command that is replicated as it was sent, and calls no other commands."""
+    calls_commands: bool = False
+    """Whether it is a module's command that can call others, and so use keys besides its arguments."""
 
     check_mask: int = 0
     is_write: bool = False

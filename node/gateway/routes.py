@@ -86,9 +86,8 @@ def slots_of(command: Command, args: Args, pinned_slot: int | None) -> set[int]:
 
 def can_use_undeclared_keys(command: Command) -> bool:
     """Return whether a command can access keys that its arguments do not name."""
-    if command.module:
-        return not command.is_in_place
-    return command.name in ("sort", "sort_ro") or (command.group == "scripting" and command.parent is None)
+    is_script = command.group == "scripting" and command.parent is None
+    return is_script or command.calls_commands or command.name in ("sort", "sort_ro")
 
 
 class Routes:

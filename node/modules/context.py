@@ -44,13 +44,17 @@ class Context:
         """The name of the caller's ACL user."""
         return self._caller.user.name
 
-    def check_memory(self, size_bytes: int) -> None:
-        """Check that `maxmemory` allows an allocation that is much larger than the request.
+    def check_memory(self, size_bytes: int, *, existing_bytes: int = 0) -> None:
+        """Check that `maxmemory` allows an allocation that may be much larger than the request.
+
+        Args:
+            size_bytes: The memory that is about to be added.
+            existing_bytes: The size of the value that it is added to.
 
         Raises:
             CommandError: With the code OOM, if it does not.
         """
-        self._caller.server.eviction.admit(self._caller, size_bytes, size_bytes)
+        self._caller.server.eviction.admit(self._caller, existing_bytes + size_bytes, size_bytes)
 
     def call(self, *args: Argument) -> Any:
         """Run a command with the caller's permissions, and return its reply.
@@ -92,7 +96,7 @@ class Context:
             return command.arity_error()
         if "noscript" in command.flags or command.name == "select":
             return CommandError(f"A module cannot call '{command.full_name}'")
-        if running is not None and running.is_in_place:
+        if running is not None and not running.calls_commands:
             return CommandError("An in-place command cannot call other commands")
         if running is not None and command.may_write and not running.is_write:
             return CommandError(f"'{running.full_name}' is read-only, so it cannot call '{command.full_name}'")

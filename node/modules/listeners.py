@@ -10,6 +10,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from ..arguments.glob import matches
+from ..dispatch.command import Command
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
 from ..networking.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
@@ -43,6 +44,12 @@ class KeyspaceListeners:
         self._listeners = listeners = self._server.modules.listeners
         self._server.keyspace.observe(self, wanted=bool(listeners))
         self._server.blocking.on_key_ready = self._run if listeners or self._pending else None
+
+    def may_react_to(self, command: Command, keys: list[bytes]) -> bool:
+        """Return whether a command with these keys may trigger a listener."""
+        if not command.may_write or command.name in _MOVING_COMMANDS:
+            return False
+        return any(matches(listener.pattern, key) for listener in self._listeners for key in keys)
 
     def on_key_changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
         """Record a change, unless it is a copy of one that the listeners have seen elsewhere."""

@@ -141,7 +141,7 @@ class Module:
                     event=full_name.replace("|", "-").encode(),
                     module=self.name,
                     arguments=arguments,
-                    is_in_place=in_place,
+                    calls_commands=signature.takes_context and not in_place,
                 )
             )
             return function

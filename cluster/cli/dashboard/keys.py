@@ -122,7 +122,7 @@ def describe_key(session: Session, key: bytes) -> dict[str, Any]:
     if kind in _PREVIEWS:
         name, *options = _PREVIEWS[kind].split()
         reply = _require(session.run([name, key, *options]))
-        value = format_reply(reply.items[1] if name.endswith(b"SCAN") else reply)
+        value = format_reply(reply.items[1] if name in (b"HSCAN", b"SSCAN") else reply)
     return {
         "type": kind,
         "ttl_ms": int(ttl_ms.data) if ttl_ms.kind == ":" else None,

@@ -180,7 +180,13 @@ def _new_document(path: Path) -> Document:
 
 @command("json.set")
 def set_(
-    key: WriteKey, path: bytes, value: bytes, *, condition: Literal["NX", "XX"] | None = None, fpha: bytes | None = None
+    context: Context,
+    key: WriteKey,
+    path: bytes,
+    value: bytes,
+    *,
+    condition: Literal["NX", "XX"] | None = None,
+    fpha: bytes | None = None,
 ) -> Status | None:
     """Replaces the values at a path, or adds a member to an object.
 
@@ -200,13 +206,13 @@ def set_(
         matches = parsed.find_vacancy(document)
     if not matches:
         return None
-    document.assign(matches, new, budget)
+    document.assign(context, matches, new, budget)
     key.set(document)
     return OK
 
 
 @command("json.mset")
-def mset(triplet: list[tuple[WriteKey, bytes, bytes]]) -> Status:
+def mset(context: Context, triplet: list[tuple[WriteKey, bytes, bytes]]) -> Status:
     """Sets values in one or more documents, either all or none. Each triplet is a key, a path and a value.
 
     Complexity: O(M+N) where M is the size of the old values and N that of the new ones
@@ -223,7 +229,7 @@ def mset(triplet: list[tuple[WriteKey, bytes, bytes]]) -> Status:
             matches = outermost(path.find(document, budget)) or path.find_vacancy(document)
             if not matches:
                 raise path.missing_error()
-            document.assign(matches, parse(value), budget)
+            document.assign(context, matches, parse(value), budget)
             replaced += [(document, match) for match in matches]
     except Exception:
         # A path may depend on an earlier triplet, so it cannot be checked in advance.
@@ -236,7 +242,7 @@ def mset(triplet: list[tuple[WriteKey, bytes, bytes]]) -> Status:
 
 
 @command("json.merge")
-def merge(key: WriteKey, path: bytes, value: bytes) -> Status | None:
+def merge(context: Context, key: WriteKey, path: bytes, value: bytes) -> Status | None:
     """Merges a patch into the values at a path, as in RFC 7396.
 
     Complexity: O(M+N) where M is the size of the replaced values and N that of the patch
@@ -246,7 +252,7 @@ def merge(key: WriteKey, path: bytes, value: bytes) -> Status | None:
     matches = distinct(parsed.find(document, budget)) or parsed.find_vacancy(document)
     if not matches:
         return None
-    document.check_addition(matches, patch, budget)
+    document.check_addition(context, matches, patch, budget)
     for match in innermost_first(matches):
         document.merge(match.parent, match.key, patch)
     key.set(document)
@@ -404,7 +410,7 @@ def strlen(key: ReadKey, path: bytes = ROOT) -> Any:
 
 
 @command("json.strappend")
-def strappend(key: WriteKey, path: bytes, value: bytes | None = None) -> Any:
+def strappend(context: Context, key: WriteKey, path: bytes, value: bytes | None = None) -> Any:
     """Appends to the strings at a path. A single argument is the value, and the path is then the root.
 
     Complexity: O(N) where N is the length of the new strings
@@ -414,7 +420,7 @@ def strappend(key: WriteKey, path: bytes, value: bytes | None = None) -> Any:
     update, suffix = _Update(key, path, str), parse(value)
     if type(suffix) is not str:
         raise WrongTypeError(f"wrong type of path value - expected string but found {TYPE_NAMES[type(suffix)]}")
-    update.document.check_addition(update.targets, suffix, update.budget)
+    update.document.check_addition(context, update.targets, suffix, update.budget)
     return update.apply(lambda match: _count_bytes(update.replace(match, match.value + suffix)))
 
 
@@ -467,16 +473,16 @@ def arrindex(key: ReadKey, path: bytes, value: bytes, start: int = 0, stop: int 
 
 
 @command("json.arrappend")
-def arrappend(key: WriteKey, path: bytes, value: list[bytes]) -> Any:
+def arrappend(context: Context, key: WriteKey, path: bytes, value: list[bytes]) -> Any:
     """Appends values to the arrays at a path.
 
     Complexity: O(N) for each match, where N is the size of the values
     """
-    return _insert(_Update(key, path, list), None, value)
+    return _insert(context, _Update(key, path, list), None, value)
 
 
 @command("json.arrinsert")
-def arrinsert(key: WriteKey, path: bytes, index: int, value: list[bytes]) -> Any:
+def arrinsert(context: Context, key: WriteKey, path: bytes, index: int, value: list[bytes]) -> Any:
     """Inserts values before an index of the arrays at a path.
 
     Complexity: O(N) where N is the length of the arrays
@@ -484,12 +490,12 @@ def arrinsert(key: WriteKey, path: bytes, index: int, value: list[bytes]) -> Any
     update = _Update(key, path, list)
     if any(abs(index) > len(match.value) for match in update.targets):
         raise CommandError("index out of bounds")
-    return _insert(update, index, value)
+    return _insert(context, update, index, value)
 
 
-def _insert(update: _Update, index: int | None, texts: list[bytes]) -> Any:
+def _insert(context: Context, update: _Update, index: int | None, texts: list[bytes]) -> Any:
     elements = [*map(parse, texts)]
-    update.document.check_addition(update.targets, elements, update.budget)
+    update.document.check_addition(context, update.targets, elements, update.budget)
 
     def insert(match: Match) -> int:
         at = len(match.value) if index is None else index

@@ -3,7 +3,7 @@
 import math
 from typing import Any, Self
 
-from pyredis_cluster.modules import CommandError, Value
+from pyredis_cluster.modules import CommandError, Context, Value
 
 from .limits import DEPTH_MAX, DOCUMENT_BYTES_MAX, Budget, depth_error
 from .values import CONTAINERS, clone, count_levels, dump, measure, measure_elements, measure_name, parse, walk_levels
@@ -51,18 +51,19 @@ class Document(Value):
     def size_bytes(self) -> int:
         return self.size
 
-    def _check_growth(self, size_bytes: int) -> None:
+    def _check_growth(self, context: Context, size_bytes: int) -> None:
         if self.size + size_bytes > DOCUMENT_BYTES_MAX:
             raise CommandError(f"the document would take more than {DOCUMENT_BYTES_MAX} bytes of memory")
+        context.check_memory(size_bytes, existing_bytes=self.size)
 
-    def check_addition(self, matches: list[Match], value: Any, budget: Budget) -> None:
+    def check_addition(self, context: Context, matches: list[Match], value: Any, budget: Budget) -> None:
         """Raise CommandError unless a copy of the value fits at each match."""
         if matches:
             size = measure(value)
             _check_copies(matches, value, size, budget)
-            self._check_growth(size * len(matches))
+            self._check_growth(context, size * len(matches))
 
-    def assign(self, matches: list[Match], value: Any, budget: Budget) -> None:
+    def assign(self, context: Context, matches: list[Match], value: Any, budget: Budget) -> None:
         """Store a value at each match, or raise CommandError and change nothing. No match may contain another."""
         size = measure(value)
         if len(matches) > 1 or type(value) in CONTAINERS:
@@ -71,7 +72,7 @@ class Document(Value):
         for match in matches:
             growth += size + (measure_name(match.key) if match.value is ABSENT else -measure(match.value))
         if growth > 0:
-            self._check_growth(growth)
+            self._check_growth(context, growth)
         self.size += growth
         for match in matches:
             match.parent[match.key] = value if match is matches[0] else clone(value)

@@ -251,6 +251,8 @@ class _Evaluation:
         try:
             regex = self._regexes[pattern] = re2.compile(pattern.encode(), _REGEX_OPTIONS)
         except re2.error:
-            raise CommandError(f"invalid regular expression {pattern!r}: expected RE2 syntax") from None
+            raise CommandError(
+                f"invalid regular expression {pattern!r}: it is too large or not in RE2 syntax"
+            ) from None
         self._budget.spend(regex.programsize)
         return regex

@@ -167,6 +167,24 @@ def test_work_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch, args: tupl
     assert node.ask("JSON.GET", "k", '$[?@=~"(a+)+b"]') == b"[]"
 
 
+@pytest.mark.parametrize(
+    "args",
+    [
+        ("SET", "$", json.dumps([{}] * 100_000)),
+        ("MERGE", "$", json.dumps([{}] * 100_000)),
+        ("MSET", "$[*]", json.dumps("x" * 5000)),
+        ("STRAPPEND", "$[*]", json.dumps("x" * 5000)),
+        ("ARRAPPEND", "$", json.dumps([{}] * 100_000)),
+    ],
+    ids=lambda args: args[0],
+)
+def test_document_cannot_outgrow_maxmemory(node: Node, args: tuple[str, ...]) -> None:
+    node.ask("JSON.SET", "k", "$", before := json.dumps(["x"] * 1000, separators=(",", ":")))
+    node.server.config.maxmemory = 4 << 20
+    assert node.error(f"JSON.{args[0]}", "k", *args[1:]).startswith("OOM")
+    assert node.ask("JSON.GET", "k") == before.encode()
+
+
 def test_oversized_document_can_only_shrink(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(document, "DOCUMENT_BYTES_MAX", 100)
     for command in ("SET k x 1", "ARRAPPEND k a 1", 'STRAPPEND k o.a "x"', 'MERGE k $ {"x":1}'):

@@ -53,6 +53,21 @@ def test_values_follow_migrations_and_failovers(cluster: LocalCluster, gateway: 
         change()
 
 
+def test_half_moved_slot_rejects_writes_that_may_use_other_keys(cluster: LocalCluster) -> None:
+    source = cluster.primary_for("w", 0)
+    target = next(each for each in (cluster.primary_for(key, 0) for key in "ab") if each is not source)
+    source.call("MSET", "{w}atched:open", 1, "{w}open", 1)
+    slot = source.call("CLUSTER", "KEYSLOT", "w")
+    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.call("CLUSTER", "MYID"))
+    try:
+        for args in (("SET", "{w}atched:open", 2), ("SAMPLE.WRITE", "{w}open", "INCR $", "INCR {w}new")):
+            with pytest.raises(OperatorError, match="TRYAGAIN"):
+                source.call(*args)
+        assert (source.call("INCR", "{w}open"), source.call("SAMPLE.READ", "{w}atched:open", "GET $")) == (2, [b"1"])
+    finally:
+        source.call("CLUSTER", "SETSLOT", slot, "STABLE")
+
+
 def test_call_cannot_reach_another_shard(cluster: LocalCluster, gateway: redis.Redis) -> None:
     assert cluster.primary_for("a", 0) is not cluster.primary_for("b", 0)
     with pytest.raises(redis.ResponseError, match="a key that this node does not serve"):
