@@ -18,6 +18,7 @@ from typing import NamedTuple
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slots import SlotTags, pinned_slot_of, slot_ranges
+from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
 
 from ..admin.connections import NodeLink
 from ..backup.layout import Layout
@@ -25,7 +26,6 @@ from ..errors import NodeRefused, OperatorError
 from ..resharding.slot_keys import each_database, slot_in
 from .scan import scan_keys
 
-CHECKPOINT_PREFIX = b"pyredis-import:"
 BATCH_TIMEOUT_MS = 20_000.0
 BATCH_MAX_BYTES = 4 << 20
 """A larger value or transaction is applied in several batches."""

@@ -16,7 +16,7 @@ from pyredis_cluster.node.datatypes.module import OpaqueValue, describe_type_id,
 from pyredis_cluster.node.datatypes.payload import load_value
 from pyredis_cluster.node.encodings import rdb
 from pyredis_cluster.node.encodings.errors import RdbFormatError
-from pyredis_cluster.node.scripting.functions import parse_shebang
+from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX, parse_shebang
 from pyredis_cluster.node.values.array import Array
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.hash import Hash
@@ -29,7 +29,6 @@ from ..backup.records import DatabaseMap, Snapshot
 from ..backup.values import prepare_decoding, to_payload
 from ..errors import NodeRefused
 from ..resharding.slot_keys import each_database
-from .destination import CHECKPOINT_PREFIX
 from .libraries import merge_libraries, read_libraries
 from .scan import Dump, ask_each, check_version, dump_keys, scan_keys
 

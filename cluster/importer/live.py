@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from pyredis_cluster.node.dispatch.command import discover
+from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
 
 from ..admin.connections import in_parallel
 from ..backup.layout import Layout, Servers, reject_unfinished_import
@@ -19,7 +20,7 @@ from ..backup.records import DatabaseMap
 from ..backup.restore import check_memory, check_replicas
 from ..errors import ClusterUnready, OperatorError
 from ..resharding.slot_keys import each_database
-from .destination import CHECKPOINT_PREFIX, Destination
+from .destination import Destination
 from .errors import is_transient
 from .libraries import Marker, copy_libraries, mark, merge_libraries, read_libraries, read_marker, unmark
 from .scan import check_version, scan_keys

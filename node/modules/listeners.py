@@ -14,6 +14,7 @@ from ..dispatch.command import Command
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
 from ..networking.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
+from ..scripting.functions import CHECKPOINT_PREFIX
 from .context import Context
 from .module import Listener
 
@@ -47,7 +48,7 @@ class KeyspaceListeners:
 
     def may_react_to(self, command: Command, keys: list[bytes]) -> bool:
         """Return whether a command with these keys may trigger a listener."""
-        if not command.may_write or command.name in _MOVING_COMMANDS:
+        if self._is_running or not command.may_write or command.name in _MOVING_COMMANDS:
             return False
         return any(matches(listener.pattern, key) for listener in self._listeners for key in keys)
 
@@ -57,6 +58,8 @@ class KeyspaceListeners:
         caller = server.dispatcher.caller
         command = None if caller is None else caller.command
         if self._is_running or server.loading or server.is_replica or (caller and caller.flags & _REPLAYING):
+            return
+        if key.startswith(CHECKPOINT_PREFIX):
             return
         if command is not None and command.is_write:
             if command.name in _MOVING_COMMANDS and server.config.cluster_enabled:

@@ -29,6 +29,8 @@ log = logging.getLogger("pyredis")
 ENGINE = b"LUA"
 IMPORT_LIBRARY = b"pyredis_import"
 """This library marks an unfinished `pyredis-cluster import`, since libraries are saved and replicated with the data."""
+CHECKPOINT_PREFIX = b"pyredis-import:"
+"""The prefix of the keys in which an import keeps its progress."""
 DELETED_NAMES_MAX = 1024
 _NAME = re.compile(rb"[A-Za-z0-9_]+")
 _BAD_NAME = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"

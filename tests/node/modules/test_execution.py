@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -207,6 +208,17 @@ def test_listener_runs_after_the_transaction_with_all_permissions(node: Node) ->
     node.ask("TALLY.INCR", "{w}atched:crash")
     node.ask("LPUSH", "{w}atched:list", 1)
     assert events(node) == ["set {w}atched:1", "del {w}atched:1", "tally.incr {w}atched:crash"]
+
+
+def test_listener_ignores_its_own_writes_and_the_checkpoints_of_an_import(tmp_path: Path) -> None:
+    (path := tmp_path / "everything.py").write_text(
+        "from pyredis_cluster.modules import Module\n"
+        "module = Module('everything')\n"
+        "module.listener()(lambda context, event, key: context.call('RPUSH', 'keys', key))"
+    )
+    node = Node(str(path))
+    node.ask("MSET", "pyredis-import:{1}", 1, "k", 1)
+    assert node.ask("LRANGE", "keys", 0, -1) == [b"k"]
 
 
 def test_listener_sees_expiry(node: Node) -> None:
