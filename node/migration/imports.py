@@ -61,6 +61,8 @@ class SlotImport:
         """The database selected by the last validated command, which may not have run yet."""
         self._replies: deque[tuple[int, bytearray]] = deque()
         """Withheld replies, each with the journal offset that the replicas must reach first."""
+        self._replicas = [link for link in server.replication.primary.links.values() if link.in_sync]
+        """The links of the replicas that were in sync at the start."""
         server.keyspace.importing_slots |= self.slots
         connection.client.flags |= CLIENT_IMPORT
         connection.client.user = server.users.superuser
@@ -208,6 +210,10 @@ class SlotImport:
             raise CommandError("The source does not own the slots")
         if cluster.has_open_slots(self.job.slots):
             raise CommandError("Slots are being moved with CLUSTER SETSLOT")
+        # A replica that rejects a module's data would never catch up, which would leave the slots with a single copy.
+        links = self._server.replication.primary.links.values()
+        if self._server.config.modules and not all(link in links for link in self._replicas):
+            raise CommandError("A replica of the target dropped out: check that it has the same modules, and retry")
 
     def _claim(self, epoch: int) -> bytes:
         migrations = self._server.migrations

@@ -17,7 +17,7 @@ from pyredis_cluster.backup.layout import Servers
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.importer.destination import CHECKPOINT_PREFIX
+from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
 from pyredis_cluster.resharding.slot_keys import each_database
 from pyredis_cluster.testing import LocalCluster
 from redis import RedisError

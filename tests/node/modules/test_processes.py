@@ -124,3 +124,16 @@ def test_slot_does_not_migrate_to_a_node_without_the_module() -> None:
         target.call("MODULE", "LOAD", SAMPLE)
         cluster.move_slot("key", target)
         assert target.call("TALLY.GET", "key") == 1
+
+
+def test_slot_does_not_migrate_to_a_shard_whose_replica_lacks_the_module() -> None:
+    with LocalCluster(shards=2, durability="sync", settings={"enable-module-command": "yes"}) as cluster:
+        source = cluster.primary_for("a")
+        target = cluster.primary_for("b")
+        for node in (source, target, *cluster.replicas_of(source)):
+            node.call("MODULE", "LOAD", SAMPLE)
+        source.call("TALLY.INCR", "a")
+        slot = source.call("CLUSTER", "KEYSLOT", "a")
+        source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.call("CLUSTER", "MYID"))
+        wait_until(lambda: "target dropped out" in str(source.call("CLUSTER", "GETSLOTMIGRATIONS")), "it fails", 10)
+        assert source.call("TALLY.GET", "a") == 1
