@@ -7,6 +7,7 @@ import os
 import socket
 import sys
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -244,7 +245,8 @@ def test_logs_are_merged_by_time(directory: Path) -> None:
     ports = [node.port for node in LaunchedCluster.load(directory).nodes]
     lines = run("logs", "--dir", directory).output.splitlines()
     assert {int(line.split(" |")[0]) for line in lines} == set(ports)
-    times = [line.split()[6] for line in lines if "|" in line and line.split()[2].split(":")[0].isdecimal()]
+    stamps = [line.split()[3:7] for line in lines if "|" in line and line.split()[2].split(":")[0].isdecimal()]
+    times = [datetime.strptime(" ".join(stamp), "%d %b %Y %H:%M:%S.%f") for stamp in stamps]
     assert times == sorted(times)
     lines = run("logs", ports[0], "--lines", 2, "--dir", directory).output.splitlines()
     assert [line.split(" |")[0] for line in lines] == [str(ports[0])] * 2
