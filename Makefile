@@ -11,7 +11,8 @@ FAST_TESTS := $(addprefix tests/gossip/,detection failover membership) tests/cli
 SLOW_TESTS := $(addprefix tests/interop/test_,functions.py message_packages.py redis_cli.py replication.py) \
 	$(addprefix tests/simulation/test_,faults.py measure.py seeds.py) tests/interop/test_replication_faults.py \
 	$(addprefix tests/chaos/test_,aof_kills.py faults.py) tests/cluster/bench/test_bench.py \
-	tests/cluster/importer tests/cluster/cli/dashboard tests/node/modules/test_processes.py
+	tests/cluster/importer tests/cluster/cli/dashboard tests/node/modules/test_processes.py \
+	tests/cluster/test_modules.py
 
 # Without cached bytecode, every node process would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
