@@ -54,7 +54,11 @@ class Shard:
         def is_ok(node: ServerProcess) -> bool:
             members = node.call("CLUSTER", "NODES")
             is_settled = b"learner" not in members and b"fail" not in members and b"slave" in members
-            return is_settled and info(node)["cluster_state"] == "ok" and in_sync(node)
+            if not (is_settled and info(node)["cluster_state"] == "ok" and in_sync(node)):
+                return False
+            # As in Redis, SIGTERM fails while a replica is writing its first AOF after a full sync.
+            persistence = node.info("persistence")
+            return persistence["aof_rewrite_in_progress"] == persistence["aof_rewrite_scheduled"] == "0"
 
         wait_until(lambda: all(map(is_ok, self.nodes)), "the shard is healthy")
 
