@@ -110,7 +110,6 @@ class Signature:
     ) -> None:
         self._function = function
         self._precheck = precheck
-        self._name = name
         self._first = name.count("|") + 1
         hints = get_type_hints(function, include_extras=True)
         declared = [*inspect.signature(function).parameters.values()]
@@ -205,17 +204,19 @@ class Signature:
         for number, parameter in enumerate(self._positional):
             if self._options and (parameter.is_optional or (parameter.is_list and not parameter.is_counted)):
                 args = self._take_options(client, args, at, options)
-            start, at = self._locate(parameter, number, args, at)
+            start, at = self._locate(client, parameter, number, args, at)
             value = parameter.read(client, args[start:at]) if at > start else parameter.default
             values += value if parameter.is_starred else [value]
         args = self._take_options(client, args, at, options)
         if at < len(args):
-            raise SyntaxError_ if self._options else self._arity_error()
+            raise SyntaxError_ if self._options else _arity_error(client)
         if any(not each.is_optional and each.name not in options for each in self._options):
             raise SyntaxError_
         return self._function(*values, **options)
 
-    def _locate(self, parameter: _Parameter, number: int, args: list[bytes], at: int) -> tuple[int, int]:
+    def _locate(
+        self, client: Client, parameter: _Parameter, number: int, args: list[bytes], at: int
+    ) -> tuple[int, int]:
         """Return the range of a positional parameter's arguments. It is empty if the default applies."""
         width = len(parameter.words)
         if at == len(args) and parameter.is_optional:
@@ -227,7 +228,7 @@ class Signature:
         else:
             stop = at + width
         if not at < stop <= len(args) or (stop - at) % width:
-            raise self._arity_error()
+            raise _arity_error(client)
         return at, stop
 
     def _take_options(self, client: Client, args: list[bytes], at: int, options: dict[str, Any]) -> list[bytes]:
@@ -249,8 +250,10 @@ class Signature:
             options[option.name] = value
         return others
 
-    def _arity_error(self) -> CommandError:
-        return CommandError(f"wrong number of arguments for '{self._name}' command")
+
+def _arity_error(client: Client) -> CommandError:
+    assert client.command is not None
+    return client.command.arity_error()
 
 
 def _is_choice(option: _Parameter) -> bool:

@@ -93,10 +93,14 @@ class WritableKey(Key[V]):
 
     def set(self, value: V) -> None:
         """Store a value in place of any other, and keep the key's TTL."""
+        box = self._find_box(value)
+        self._client.db.lookup_write(self.name)  # Deletes an expired value with its TTL.
+        store_and_replicate(self._client, self.name, box(value))
+
+    def _find_box(self, value: V) -> type[Box]:
         if self._box is None or type(value)._type.box is not self._box:
             raise TypeError(f"This key is not annotated as WritableKey[{type(value).__name__}]")
-        self._client.db.lookup_write(self.name)  # Deletes an expired value with its TTL.
-        store_and_replicate(self._client, self.name, self._box(value))
+        return self._box
 
     def delete(self) -> bool:
         """Delete the key, and return whether it existed."""
@@ -137,12 +141,11 @@ class InPlaceWritableKey(WritableKey[V]):
         if type(stored) is self._box and stored.value is value:
             database.mark_modified(self.name)
             return
-        if self._box is None or type(value)._type.box is not self._box:
-            raise TypeError(f"This key is not annotated as WritableKey[{type(value).__name__}]")
+        box = self._find_box(value)
         database.lookup_write(self.name)  # Deletes an expired value with its TTL.
         # Two keys that shared an object would change together here, but not on a node that has loaded them.
         has_one_key = self._client.command is not None and self._client.command.single_key
-        database.put(self.name, self._box(value if has_one_key else value.copy()))
+        database.put(self.name, box(value if has_one_key else value.copy()))
 
     def _replicate_deletion(self) -> None:
         return None

@@ -30,7 +30,7 @@ CAPACITY_MAX: Final = 1 << 30
 LAYERS_MAX: Final = 256
 
 _PARTITIONS_MIN: Final = 4
-"""With fewer, so many false positives go uncounted that a layer would fill beyond its error rate."""
+"""False positives do not count as items, so a layer with fewer partitions would overfill and exceed its error rate."""
 
 
 class Layer:
