@@ -14,7 +14,7 @@ from typing import Final
 from ..arguments.numbers import float_or_none, integer_or_none
 from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
-from ..resp.reply import format_double
+from ..resp.doubles import format_double
 from ..values.array import INDEX_MAX, Array
 from .base import Commands, Encoded, Limits, Loaded, ValueType, register
 from .digest import mix_ordered

@@ -10,7 +10,7 @@ from typing import Final
 from ..encodings import listpack, rdb, ziplist
 from ..encodings.errors import RdbFormatError
 from ..native.binding import native
-from ..resp.reply import format_double, format_shortest
+from ..resp.doubles import format_double, format_grisu2
 from ..values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 from .base import Commands, Encoded, Limits, Loaded, ValueType, register
 from .digest import hash_pair, mix_unordered
@@ -48,7 +48,7 @@ class SortedSetType(ValueType[SortedSet]):
 
     def digest(self, value: SortedSet, digest: int) -> int:
         pairs = value.scores.items()
-        return mix_unordered(digest, (hash_pair(member, format_shortest(score)) for member, score in pairs))
+        return mix_unordered(digest, (hash_pair(member, format_grisu2(score)) for member, score in pairs))
 
     def save(self, value: SortedSet) -> Encoded:
         if value.encoding == LISTPACK:

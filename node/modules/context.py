@@ -7,7 +7,8 @@ from typing import Any, Final
 from ..dispatch.command import CHECK_DENYOOM, Command
 from ..errors import CommandError
 from ..networking.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRACKING, CLIENT_TRUSTED, Client
-from ..resp.reply import RESP3, format_double
+from ..resp.doubles import format_double
+from ..resp.reply import RESP3
 from .replies import decode_reply, encode_text
 from .values import Key, check_is_running
 

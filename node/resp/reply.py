@@ -6,9 +6,9 @@ Types that differ between RESP2 and RESP3 are methods of `Resp2` and `Resp3`, av
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from math import copysign
 
 from ..native.binding import overridden_in_c
+from .doubles import format_double
 
 OK = b"+OK\r\n"
 PONG = b"+PONG\r\n"
@@ -21,12 +21,6 @@ EMPTY_BULK = b"$0\r\n\r\n"
 EMPTY_ARRAY = b"*0\r\n"
 NO_REPLY = b""
 """Send nothing now, because the client is blocked or the command replies by other means."""
-
-INTEGRAL_DOUBLE_MAX = float((1 << 63) // 2)
-"""Integral doubles up to this are written as integers (Redis: double2ll)."""
-
-FIXED_NOTATION_DECIMALS = 7
-"""A number with fewer decimals is never written with an exponent."""
 
 UNIFORM_MIN_BULKS = 8
 """From this many elements, it pays to check for equal lengths, which allow encoding with a single join."""
@@ -71,61 +65,17 @@ def nullable_array(values: Sequence[object], null: bytes) -> bytes:
     return array([b"$%d\r\n%b\r\n" % (len(v), v) if isinstance(v, strings) else null for v in values])
 
 
-@overridden_in_c("format_simple")
-def format_simple(value: float) -> bytes | None:
-    """Format an integral double, or in C a short decimal too. For other values, return None: use `format_shortest`."""
-    if value.is_integer() and -INTEGRAL_DOUBLE_MAX <= value <= INTEGRAL_DOUBLE_MAX:
-        return b"%d" % value if value else (b"0" if copysign(1.0, value) > 0 else b"-0")
-    return None
-
-
-@overridden_in_c("scored_simple")
-def scored_simple(members: list[bytes], scores: list[float], nested: bool, is_resp3: bool) -> bytes | None:
-    """Like `Resp2.scored_array`, but return None if `format_simple` does for any score."""
-    formatted = [*filter(None, map(format_simple, scores))]
-    return _scored_array(members, formatted, nested, is_resp3) if len(formatted) == len(scores) else None
-
-
-def _scored_array(members: list[bytes], scores: list[bytes], nested: bool, is_resp3: bool) -> bytes:
+@overridden_in_c("scored_array")
+def _scored_array(members: list[bytes], scores: list[float], nested: bool, is_resp3: bool) -> bytes:
+    formatted = map(format_double, scores)
     if not nested and not is_resp3:
         flat = [b""] * (2 * len(members))
-        flat[::2], flat[1::2] = members, scores
+        flat[::2], flat[1::2] = members, formatted
         return bulk_array(flat)
-    doubles = map(b",%b\r\n".__mod__ if is_resp3 else bulk, scores)
+    doubles = map(b",%b\r\n".__mod__ if is_resp3 else bulk, formatted)
     pair = b"*2\r\n%b%b" if nested else b"%b%b"
     pairs = map(pair.__mod__, zip(map(bulk, members), doubles, strict=True))
     return b"*%d\r\n%b" % (len(members) if nested else 2 * len(members), b"".join(pairs))
-
-
-def format_double(value: float) -> bytes:
-    """Format a double as the shortest string that round-trips, in Redis's notation (d2string)."""
-    formatted = format_simple(value)
-    return format_shortest(value) if formatted is None else formatted
-
-
-def format_shortest(value: float) -> bytes:
-    """Format a double in the notation of fpconv_dtoa, such as `1e+8`."""
-    text = repr(value)
-    mantissa, _, exponent = text.partition("e")
-    whole, _, fraction = mantissa.partition(".")
-    if not exponent and len(fraction) < FIXED_NOTATION_DECIMALS and fraction != "0":
-        return text.encode()
-    sign = "-" if text.startswith("-") else ""
-    digits = (whole.removeprefix("-") + fraction).lstrip("0")
-    shift = int(exponent or 0) - len(fraction) + len(digits)
-    digits = digits.rstrip("0")
-    shift -= len(digits)
-    if not digits:
-        return (sign + "0").encode()
-    exponent_10 = shift + len(digits) - 1
-    if shift >= 0 and abs(exponent_10) < len(digits) + 7:
-        body = digits + "0" * shift
-    elif shift < 0 and (shift > -FIXED_NOTATION_DECIMALS or abs(exponent_10) < 4):
-        padded = digits.zfill(1 - shift)
-        body = f"{padded[:shift]}.{padded[shift:]}"
-    else:
-        body = f"{digits[0]}{'.' if len(digits) > 1 else ''}{digits[1:]}e{exponent_10:+d}"
-    return (sign + body).encode()
 
 
 class Resp2:
@@ -175,13 +125,11 @@ class Resp2:
 
     def scored(self, member: bytes, score: float) -> bytes:
         """Encode a [member, score] pair."""
-        return bulk_array([member, format_simple(score) or format_shortest(score)])
+        return bulk_array([member, format_double(score)])
 
     def scored_array(self, members: list[bytes], scores: list[float], nested: bool) -> bytes:
         """Encode an array of alternating members and scores or, if `nested`, of [member, score] pairs."""
-        is_resp3 = self.version == 3
-        reply = scored_simple(members, scores, nested, is_resp3)
-        return reply or _scored_array(members, [*map(format_double, scores)], nested, is_resp3)
+        return _scored_array(members, scores, nested, self.version == 3)
 
     def boolean(self, value: bool) -> bytes:
         """Encode a boolean."""

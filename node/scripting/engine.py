@@ -24,7 +24,8 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 from ..native import binding
 from ..native.binding import overridden_in_c
 from ..process.internal_errors import report
-from ..resp.reply import bulk, format_double, integer
+from ..resp.doubles import format_double
+from ..resp.reply import bulk, integer
 from . import bits, packing
 
 LUA_DIRECTORY = Path(__file__).parent / "lua"
@@ -112,17 +113,13 @@ class ScriptError(Exception):
 
 
 def format_number(value: float) -> bytes:
-    """Format a Lua number as Redis does: integers up to 2**62 with all their digits, others in the shortest form.
+    """Format a Lua number as Redis does.
 
     Raises:
         TypeError: If the value is not a number.
     """
     if type(value) is bool:
         raise TypeError("expected a number, not bool")
-    if value != value:
-        return b"nan"
-    if abs(value) == float("inf"):
-        return b"inf" if value > 0 else b"-inf"
     return format_double(float(value))
 
 

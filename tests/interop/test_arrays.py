@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
 
+from tests.support.doubles import generate_doubles
 from tests.support.processes import Processes
 
 pytestmark = pytest.mark.requires("redis-8")
@@ -144,3 +145,14 @@ def test_payloads_and_files_load_in_both_directions(links: Links, processes: Pro
         link.call("SAVE")
         loaded = start(dir=link.call("CONFIG", "GET", "dir")[1].decode())
         assert [loaded.call(*read) for read in reads] == expected
+
+
+def test_doubles_have_the_same_digits_in_replies_scripts_digests_and_payloads(links: Links) -> None:
+    scores = generate_doubles(3000)
+    pairs = (word for member, score in enumerate(scores) for word in (repr(score), member))
+    store = "for _, score in ipairs(ARGV) do redis.call('ARINSERT', KEYS[1], tonumber(score)) end"
+    assert_same(links, [("ZADD", "z", *pairs), ("EVAL", store, 1, "a", *map(repr, scores))])
+    assert_same(links, [("ZSCORE", "z", member) for member in range(len(scores))])
+    assert_same(links, [("DEBUG", "DIGEST")])
+    # Redis saves many of these elements as binary doubles.
+    assert_same(links, [("RESTORE", "a", 0, links[1].call("DUMP", "a"), "REPLACE"), ("DEBUG", "DIGEST")])

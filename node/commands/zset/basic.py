@@ -23,7 +23,8 @@ from ...errors import CommandError, SyntaxError_
 from ...gateway.scope import export_cursor, import_cursor
 from ...keyspace.database import Value
 from ...networking.client import Client
-from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, format_double, integer
+from ...resp.doubles import format_double
+from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
 from ...values.packed import Ranking, count_before, find_in, is_scannable, length_of, ranked_in
 from ...values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 

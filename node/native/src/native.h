@@ -499,11 +499,9 @@ Py_ssize_t native_put_number(char *at, char mark, long long number);
 unsigned char *native_put_packed_header(unsigned char *at, size_t count, unsigned char small, size_t small_max,
                                         unsigned char large);
 
-/* Write a double as an integer and return the length. Returns 0 if it has a fraction or is too large. */
-Py_ssize_t native_put_integral(char *at, double value);
-
-/* Like native_put_integral, but also for a number below 1e9 with up to six decimals. */
-Py_ssize_t native_put_simple(char *at, double value);
+/* Write a double as `format_double` does, and return its length. */
+#define DOUBLE_MAX_BYTES 32
+Py_ssize_t native_put_double(char *at, double value);
 
 /* Encode a RESP bulk string or integer. */
 PyObject *native_bulk(const char *data, Py_ssize_t size);
@@ -515,6 +513,7 @@ extern PyMethodDef native_compact_functions[];
 extern PyMethodDef native_crash_functions[];
 extern PyMethodDef native_heartbeat_functions[];
 extern PyMethodDef native_defrag_functions[];
+extern PyMethodDef native_double_functions[];
 extern PyMethodDef native_reply_functions[];
 extern PyMethodDef native_geo_functions[];
 extern PyMethodDef native_hyperloglog_functions[];

@@ -265,7 +265,6 @@
     X("persistence.rdb.writer", CHUNK_BYTES) \
     X("replication.replica_link", STREAM_OUTPUT_HIGH_BYTES) \
     X("resp.parser", INLINE_MAX_BYTES) \
-    X("resp.reply", FIXED_NOTATION_DECIMALS) \
     X("scripting.engine", FAILED) \
     X("scripting.engine", UNCHECKED_STRING_BYTES) \
     X("scripting.running", LONG_CALL_NS) \

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import re
+from math import nan
 import socket
 import sys
 from collections import Counter
@@ -26,13 +27,15 @@ from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES, Databa
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.native.binding import native, originals
-from pyredis_cluster.node.resp import reply
+from pyredis_cluster.node.resp import doubles, reply
 from pyredis_cluster.node.values.expiry_index import ExpiryIndex
 from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.list.list import List
 from pyredis_cluster.node.values.set import HASHTABLE, Set
 from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 from pyredis_cluster.node.values.table import Table, random_key, table_if_large
+
+from tests.support.doubles import generate_doubles
 
 from .pure_python import in_python, python_method, python_methods
 
@@ -74,18 +77,13 @@ def test_list_blocks_match_msgpack(elements: list[bytes], long_bytes: int) -> No
     assert native.packed_string(elements) == Packer(use_bin_type=False).pack(elements).decode("latin-1")
 
 
-decimals = st.builds(lambda digits, places: digits / 10**places, st.integers(-(10**16), 10**16), st.integers(0, 8))
+@pytest.mark.parametrize("name", ["format_double", "format_grisu2"])
+def test_double_formatting_matches(name: str) -> None:
+    with_c, python = getattr(doubles, name), getattr(in_python(doubles), name)
+    assert [value for value in (nan, -nan, *generate_doubles(3000)) if with_c(value) != python(value)] == []
 
 
-@settings(max_examples=2000)
-@given(st.floats(allow_nan=False) | st.integers(-(1 << 64), 1 << 64).map(float) | decimals)
-def test_double_formatting_matches(value: float) -> None:
-    assert native is not None
-    text = native.format_simple(value)
-    assert text == PYTHON_REPLIES.format_double(value) or (text is None and PYTHON_REPLIES.format_simple(value) is None)
-
-
-@given(st.dictionaries(st.binary(max_size=12), st.integers(-(1 << 62), 1 << 62).map(float) | decimals), st.booleans())
+@given(st.dictionaries(st.binary(max_size=12), st.floats()), st.booleans())
 def test_replies_with_scores_match(pairs: dict[bytes, float], nested: bool) -> None:
     members, scores = [*pairs], [*pairs.values()]
     for resp, python in ((reply.RESP2, PYTHON_REPLIES.RESP2), (reply.RESP3, PYTHON_REPLIES.RESP3)):

@@ -7,7 +7,8 @@ from math import inf, nan
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.resp.reply import RESP2, RESP3, format_double
+from pyredis_cluster.node.resp.doubles import format_double
+from pyredis_cluster.node.resp.reply import RESP2, RESP3
 
 
 @pytest.mark.parametrize(
@@ -31,6 +32,10 @@ from pyredis_cluster.node.resp.reply import RESP2, RESP3, format_double
         (1700000000.123, b"1700000000.123"),
         (12345.123456789, b"1.2345123456789e+4"),
         (1234.123456789, b"1234.123456789"),
+        (2.319272, b"2.3192719999999998"),
+        (-61.13121740407367, b"-61.131217404073674"),
+        (1800029516.211429, b"1.8000295162114291e+9"),
+        (5e-324, b"5e-324"),
         (inf, b"inf"),
         (-inf, b"-inf"),
         (nan, b"nan"),

@@ -2,12 +2,10 @@
    and push its reply. */
 
 #include "lua.h"
-#include <math.h>
 
 enum { CALL = 1, READ, IS_CAUGHT, MEMORY_MAX_KB }; /* upvalues, see `pyredis_lua_open` */
 
 #define ARGUMENTS_MAX 1000
-#define INTEGER_MAX 0x1p62 /* INTEGRAL_DOUBLE_MAX in node/resp/reply.py */
 
 /* Whether the arguments and Lua's heap are small enough to skip the memory check (`check_call` in sandbox.lua). */
 static bool is_within_limits(lua_State *L, int count) {
@@ -41,11 +39,11 @@ static PyObject *cached_bytes(const char *text, size_t size) {
     return Py_NewRef(*found);
 }
 
-/* Return the arguments as a list of bytes, or NULL unless all are strings or simple numbers. Never raises a Lua error. */
+/* Return the arguments as a list of bytes, or NULL unless all are strings or numbers. Never raises a Lua error. */
 static PyObject *arguments_of(lua_State *L, int count) {
     PyObject *args = PyList_New(count);
     for (int i = 0; args != NULL && i < count; i++) {
-        char digits[NUMBER_MAX_BYTES];
+        char digits[DOUBLE_MAX_BYTES];
         const char *text = NULL;
         size_t size = 0;
         int type = lua.type(L, i + 1);
@@ -53,12 +51,8 @@ static PyObject *arguments_of(lua_State *L, int count) {
             text = lua.tolstring(L, i + 1, &size);
         } else if (type == TYPE_NUMBER) {
             double number = lua.tonumber(L, i + 1);
-            if (fabs(number) <= INTEGER_MAX && floor(number) == number) {
-                size = (size_t)PyOS_snprintf(digits, sizeof digits, "%lld", (long long)number);
-            } else {
-                size = (size_t)native_put_simple(digits, number);
-            }
-            text = size > 0 ? digits : NULL;
+            size = (size_t)native_put_double(digits, number == 0 ? 0 : number); /* Redis drops the sign of -0. */
+            text = digits;
         }
         PyObject *argument = text == NULL                     ? NULL
             : type == TYPE_STRING && size <= CACHED_MAX_BYTES ? cached_bytes(text, size)

@@ -33,10 +33,9 @@ static bool put_string(lua_State *L, Document *to, int index) {
 }
 
 static bool put_number(Document *to, double number) {
-    char digits[32];
-    bool has_14_digits = floor(number) == number ? fabs(number) < 1e14 : fabs(number) >= 1e-4 && fabs(number) < 1e8;
-    Py_ssize_t size = has_14_digits ? native_put_simple(digits, number) : 0;
-    if (size == 0) {
+    char digits[DOUBLE_MAX_BYTES];
+    Py_ssize_t size = native_put_double(digits, number); /* Much faster, and the same for short numbers. */
+    if (size > 14 || (number != 0 && fabs(number) < 1e-4) || memchr(digits, 'e', (size_t)size) != NULL) {
         size = sprintf(digits, "%.14g", number);
     }
     return isfinite(number) && native_put_text(to, digits, (size_t)size);

@@ -143,35 +143,13 @@ static int compare_for_qsort(const void *one, const void *other) {
     return compare_scored(*(const Scored *)one, *(const Scored *)other);
 }
 
-/* Format a score as node/resp/reply.py does. Returns false for the rare scores that need its full algorithm. */
-static bool add_score(Output *blob, double score) {
-    char digits[NUMBER_MAX_BYTES];
-    Py_ssize_t size = native_put_integral(digits, score);
-    if (size > 0) {
-        add_element(blob, (Slice){digits, size});
-        return true;
-    }
-    char *string = PyOS_double_to_string(score, 'r', 0, 0, NULL);
-    const char *point = string == NULL ? NULL : strchr(string, '.');
-    bool is_simple = point != NULL && strchr(string, 'e') == NULL
-        && ((Py_ssize_t)strlen(point + 1) < constants.FIXED_NOTATION_DECIMALS
-            || (fabs(score) >= 1e-3 && fabs(score) < 1e4));
-    if (is_simple) {
-        add_element(blob, (Slice){string, (Py_ssize_t)strlen(string)});
-    }
-    PyMem_Free(string);
-    PyErr_Clear();
-    return is_simple;
-}
-
 static int begin_small_sorted_set(ValueWriter *writer) {
     const Scored *scored = (const Scored *)writer->order.data;
     begin_listpack(&writer->scratch);
     for (Py_ssize_t i = 0; i < writer->count; i++) {
         add_element(&writer->scratch, scored[i].member);
-        if (!add_score(&writer->scratch, scored[i].score)) {
-            return -1;
-        }
+        char score[DOUBLE_MAX_BYTES];
+        add_element(&writer->scratch, (Slice){score, native_put_double(score, scored[i].score)});
     }
     end_listpack(&writer->scratch, 2 * writer->count);
     return begin_blob(writer, constants.TYPE_ZSET_LISTPACK);

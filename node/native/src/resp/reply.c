@@ -1,7 +1,6 @@
 /* Encoding of RESP replies, journal entries and msgpack headers (node/resp/reply.py). */
 
 #include "../native.h"
-#include <math.h>
 #include <string.h>
 
 Py_ssize_t native_put_number(char *at, char mark, long long number) {
@@ -212,80 +211,37 @@ Py_ssize_t native_append_command(PyObject *to, PyObject *args, Py_ssize_t limit)
     return size;
 }
 
-#define INTEGRAL_DOUBLE_MAX ((double)(LLONG_MAX / 2)) /* Redis: double2ll */
-
-Py_ssize_t native_put_integral(char *at, double value) {
-    if (!(value >= -INTEGRAL_DOUBLE_MAX && value <= INTEGRAL_DOUBLE_MAX) || value != (double)(long long)value) {
-        return 0;
-    }
-    char text[NUMBER_MAX_BYTES];
-    Py_ssize_t size = native_put_number(text, value == 0 && signbit(value) ? '-' : ':', (long long)value) - 2;
-    Py_ssize_t skipped = text[0] == ':';
-    memcpy(at, text + skipped, (size_t)(size - skipped));
-    return size - skipped;
-}
-
-#define SIMPLE_DOUBLE_MAX 1e9
-#define SIMPLE_SCALE 1000000 /* fewer decimals than FIXED_NOTATION_DECIMALS */
-
-Py_ssize_t native_put_simple(char *at, double value) {
-    Py_ssize_t size = native_put_integral(at, value);
-    if (size > 0 || !(fabs(value) < SIMPLE_DOUBLE_MAX)) {
-        return size;
-    }
-    /* No two decimals of up to 15 digits give the same double, so one that gives `value` is its shortest form. */
-    long long scaled = llround(fabs(value) * SIMPLE_SCALE);
-    if ((double)scaled / SIMPLE_SCALE != fabs(value)) {
-        return 0;
-    }
-    size = native_put_integral(at, trunc(value));
-    at[size++] = '.';
-    for (long long rest = scaled % SIMPLE_SCALE; rest != 0; rest = rest * 10 % SIMPLE_SCALE) {
-        at[size++] = (char)('0' + rest * 10 / SIMPLE_SCALE);
-    }
-    return size;
-}
-
-static PyObject *format_simple(PyObject *module, PyObject *number) {
-    char digits[NUMBER_MAX_BYTES];
-    double value = PyFloat_AsDouble(number);
-    Py_ssize_t size = value == -1.0 && PyErr_Occurred() ? -1 : native_put_simple(digits, value);
-    if (size <= 0) {
-        return size < 0 ? NULL : Py_NewRef(Py_None);
-    }
-    return PyBytes_FromStringAndSize(digits, size);
-}
-
 static char *put_line(char *at, const char *data, Py_ssize_t size) {
     memcpy(at, data, (size_t)size);
     memcpy(at + size, "\r\n", 2);
     return at + size + 2;
 }
 
-static PyObject *scored_simple(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+static PyObject *scored_array(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 4 || !PyList_CheckExact(args[0]) || !PyList_CheckExact(args[1])
         || Py_SIZE(args[0]) != Py_SIZE(args[1])) {
-        return PyErr_Format(PyExc_TypeError, "expected scored_simple(members, scores, nested, is_resp3)");
+        return PyErr_Format(PyExc_TypeError, "expected scored_array(members, scores, nested, is_resp3)");
     }
     PyObject **members = PySequence_Fast_ITEMS(args[0]);
     Py_ssize_t pairs = Py_SIZE(args[0]), size = array_size(members, pairs, NULL);
     bool nested = args[2] == Py_True, is_resp3 = args[3] == Py_True;
-    PyObject *reply = size < 0 ? NULL : PyBytes_FromStringAndSize(NULL, size + pairs * 2 * NUMBER_MAX_BYTES);
+    PyObject *reply =
+        size < 0 ? NULL : PyBytes_FromStringAndSize(NULL, size + pairs * (NUMBER_MAX_BYTES + DOUBLE_MAX_BYTES));
     if (reply == NULL) {
         return NULL;
     }
-    char *at = PyBytes_AS_STRING(reply), digits[NUMBER_MAX_BYTES];
+    char *at = PyBytes_AS_STRING(reply), digits[DOUBLE_MAX_BYTES];
     at += native_put_number(at, '*', nested ? pairs : 2 * pairs);
     for (Py_ssize_t i = 0; i < pairs; i++) {
         const char *member = content(members[i], &size);
         at = nested ? put_line(at, "*2", 2) : at;
         at = put_line(at + native_put_number(at, '$', size), member, size);
         PyObject *score = PyList_GET_ITEM(args[1], i);
-        size = PyFloat_CheckExact(score) ? native_put_simple(digits, PyFloat_AS_DOUBLE(score)) : 0;
-        if (size == 0) {
+        if (!PyFloat_Check(score)) {
             Py_DECREF(reply);
-            Py_RETURN_NONE;
+            return PyErr_Format(PyExc_TypeError, "expected a float, not %s", Py_TYPE(score)->tp_name);
         }
+        size = native_put_double(digits, PyFloat_AS_DOUBLE(score));
         *at = ','; /* in RESP2, the length replaces it */
         at = put_line(at + (is_resp3 ? 1 : native_put_number(at, '$', size)), digits, size);
     }
@@ -342,8 +298,7 @@ static PyObject *packed_string(PyObject *module, PyObject *values) {
 
 PyMethodDef native_reply_functions[] = {
     {"packed_string", packed_string, METH_O},
-    {"scored_simple", (PyCFunction)scored_simple, METH_FASTCALL},
-    {"format_simple", format_simple, METH_O},
+    {"scored_array", (PyCFunction)scored_array, METH_FASTCALL},
     {"integer", integer, METH_O},
     {"bulk", bulk, METH_O},
     {"bulk_array", bulk_array, METH_O},
