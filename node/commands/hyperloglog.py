@@ -130,12 +130,11 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
             count = hll.cardinality(value)
         except hll.CorruptedError:
             raise _corruption_error() from None
+        # The cache is part of the string, so a replica that filled it by itself would differ from its primary.
         if client.flags & CLIENT_PRIMARY or not client.server.replication.is_replica:
             kept = value if type(value) is bytearray else bytearray(value)
             hll.cache_count(kept, count)
             _commit(client, args[1], found, kept, b"")
-        elif type(value) is bytearray:
-            hll.cache_count(value, count)  # a replica's local cache does not count as a change
     return integer(count)
 
 

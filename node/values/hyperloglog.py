@@ -299,9 +299,10 @@ def merge_registers(value: bytes | bytearray, all_registers: bytes, sparse_max_b
         result = bytearray(value[:HEADER_BYTES])
         result[_ENCODING_AT] = DENSE
         return result + packed_registers(union(present, all_registers))
-    if not any(present):
+    if value[HEADER_BYTES:] == EMPTY[HEADER_BYTES:]:
         sparse_result = sparse(all_registers)
         if sparse_result is not None and len(sparse_result) + _SPLIT_MAX_BYTES <= sparse_max_bytes:
+            sparse_result[:HEADER_BYTES] = value[:HEADER_BYTES]
             return sparse_result
     found = bytearray(value)
     larger = int.from_bytes(present, "big") ^ int.from_bytes(union(present, all_registers), "big")

@@ -55,6 +55,22 @@ def test_replica_stores_the_count_that_its_primary_cached(node: Node) -> None:
     assert node.ask("GET", "loaded") == cached
 
 
+def test_counting_on_a_replica_does_not_change_the_value(node: Node) -> None:
+    node.ask("PFADD", "k", "a", "b", "c")
+    before = node.ask("GET", "k")
+    node.server.replication.follow("127.0.0.1", 1, connect=False)
+    assert node.ask("PFCOUNT", "k") == 3
+    assert node.ask("GET", "k") == before
+
+
+@pytest.mark.parametrize("runs", [b"\x7f\xff", b"\x00\x7f\xfe"])
+def test_merge_keeps_the_bytes_of_an_empty_destination(node: Node, runs: bytes) -> None:
+    value = b"HYLL\x01abc1234567\x80" + runs
+    node.ask("SET", "k", value)
+    node.ask("PFMERGE", "k")
+    assert node.ask("GET", "k") == value
+
+
 def test_counts_and_merges_take_several_keys(node: Node) -> None:
     node.ask("PFADD", "a", *elements(5))
     node.ask("PFADD", "b", *elements(5, start=3))
