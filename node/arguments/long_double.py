@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from decimal import Decimal
-from math import isinf
+from math import inf
 
 from ..errors import NotFloatError
 from ..native.binding import overridden_in_c
@@ -17,16 +17,15 @@ MANTISSA_BITS = 64
 BITS_MAX = 16_384
 """A number with more bits is infinite."""
 
-DECIMAL_EXPONENT_MIN, DECIMAL_EXPONENT_MAX = -4951, 4932
-"""Numbers outside this range underflow or overflow, as in strtold."""
-
-EXPONENT_MAX_CHARS = 8
+BITS_MIN = -16_445
+"""A number with fewer bits before the point underflows to zero."""
 
 FRACTION_DIGITS = 17
 """Printed with %.17Lf, then without trailing zeros (Redis: LD_STR_HUMAN)."""
 
 _SCALE = 10**FRACTION_DIGITS
-_DECIMAL = re.compile(rb"([+-]?)(\d*)\.?(\d*)(?:[eE]([+-]?\d+))?")
+_DECIMAL = re.compile(rb"([+-]?(?=\.?\d)\d*+)\.?(\d*+)(?:e([+-]?\d+))?", re.IGNORECASE)
+_HEXADECIMAL = re.compile(rb"([+-]?0x(?=\.?[\da-f])[\da-f]*+)\.?([\da-f]*+)(?:p([+-]?\d+))?", re.IGNORECASE)
 
 LongDouble = tuple[int, int]
 """(mantissa, exponent): the number is mantissa * 2**exponent."""
@@ -38,31 +37,29 @@ def parse_long_double(string: bytes | bytearray, message: str | None = None) -> 
     Raises:
         NotFloatError: If Redis's string2ld would reject the string. `message` overrides the error text.
     """
-    found = _DECIMAL.fullmatch(string)
-    if found is None or len(string) >= DOUBLE_MAX_CHARS:
-        value = float_or_none(string)
-        if value is None:
-            raise NotFloatError(message)
-        return None if isinf(value) else _from_float(value)
-    sign, whole, fraction, exponent_digits = found.groups()
-    digits = (whole + fraction).lstrip(b"0")
-    if not digits:
-        if not whole and not fraction:
-            raise NotFloatError(message)
+    if len(string) < DOUBLE_MAX_CHARS:
+        found = _DECIMAL.fullmatch(string) or _HEXADECIMAL.fullmatch(string)
+        if found is None and float_or_none(string) in (inf, -inf):
+            return None
+        if found is not None and (value := _from_match(found)) is not None:
+            return value
+    raise NotFloatError(message)
+
+
+def _from_match(found: re.Match[bytes]) -> LongDouble | None:
+    """Return the nearest value, or None on overflow or underflow."""
+    whole, fraction, exponent_digits = (group.decode() for group in found.groups(b""))
+    exponent = int(Decimal(exponent_digits or 0))  # Python's own conversions stop at 4,300 digits.
+    if found.re is _DECIMAL:
+        number, base, exponent = int(Decimal(whole + fraction)), 10, exponent - len(fraction)
+    else:
+        number, base, exponent = int(whole + fraction, 16), 2, exponent - 4 * len(fraction)
+    if not number:
         return 0, 0
-    exponent_digits = exponent_digits or b"0"
-    if len(exponent_digits) > EXPONENT_MAX_CHARS:
-        raise NotFloatError(message)
-    number = int(Decimal(digits.decode()))  # Python's own conversions stop at 4,300 digits.
-    exponent = int(exponent_digits) - len(fraction)
-    if not DECIMAL_EXPONENT_MIN <= exponent + len(digits) - 1 <= DECIMAL_EXPONENT_MAX:
-        raise NotFloatError(message)
-    if sign == b"-":
-        number = -number
-    rounded = from_ratio(number * 10**exponent, 1) if exponent >= 0 else from_ratio(number, 10**-exponent)
-    if overflows(rounded):
-        raise NotFloatError(message)
-    return rounded
+    if abs(exponent) > number.bit_length() - BITS_MIN:  # Far out of range, so do not compute the power.
+        return None
+    value = from_ratio(number * base ** max(exponent, 0), base ** max(-exponent, 0))
+    return value if BITS_MIN <= value[0].bit_length() + value[1] <= BITS_MAX else None
 
 
 def add(first: LongDouble, second: LongDouble) -> LongDouble:
@@ -111,11 +108,6 @@ def format_long_double(value: LongDouble) -> bytes:
     sign = b"-" if mantissa < 0 else b""
     decimals = b"%0*d" % (FRACTION_DIGITS, fraction)
     return b"%b%d.%b" % (sign, whole, decimals.rstrip(b"0")) if fraction else b"%b%d" % (sign, whole)
-
-
-def _from_float(value: float) -> LongDouble:
-    numerator, denominator = value.as_integer_ratio()
-    return from_ratio(numerator, denominator)
 
 
 def _divide(numerator: int, denominator: int) -> int:

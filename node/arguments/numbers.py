@@ -26,8 +26,8 @@ SIMPLE_DECIMAL_MAX_CHARS = 300
 EXACT_DIGITS_MAX = 15
 """A double represents any integer with this many digits exactly."""
 
-_DECIMAL = re.compile(rb"([+-]?)(\d*)\.?(\d*)(?:[eE][+-]?\d+)?")
-_HEXADECIMAL = re.compile(rb"[+-]?0[xX](?=\.?[0-9a-fA-F])[0-9a-fA-F]*\.?[0-9a-fA-F]*(?:[pP][+-]?\d+)?")
+_DECIMAL = re.compile(rb"([+-]?)(\d*+)\.?(\d*+)(?:[eE][+-]?\d+)?")
+_HEXADECIMAL = re.compile(rb"[+-]?0[xX](?=\.?[0-9a-fA-F])[0-9a-fA-F]*+\.?[0-9a-fA-F]*+(?:[pP][+-]?\d+)?")
 _INFINITY = re.compile(rb"([+-]?)inf(?:inity)?", re.IGNORECASE)
 _CURSOR = re.compile(rb"(?:[+-]?\d+)?")
 

@@ -29,6 +29,8 @@ def total(first: bytes, second: bytes) -> bytes:
         (b"18446744073709551615", b"1", b"18446744073709551616"),
         (b"18446744073709551615", b"2", b"18446744073709551616"),
         (b"-0x1.8p1", b".5", b"-2.5"),
+        (b"0x1111111111111111", b"0", b"1229782938247303441"),
+        (b"1e0000000001", b"0x1p-2000", b"10"),
     ],
 )
 def test_sums(first: bytes, second: bytes, expected: bytes) -> None:
@@ -66,3 +68,9 @@ def test_infinities_and_overflows_are_detected() -> None:
     large = parse_long_double(b"4e4931")
     assert large is not None and not overflows(large)
     assert overflows(add(large, parse_long_double(b"9e4931") or (0, 0)))
+
+
+@pytest.mark.parametrize("prefix", [b"", b"0x"])
+def test_long_invalid_number_is_rejected_without_backtracking(prefix: bytes) -> None:
+    with pytest.raises(CommandError):
+        parse_long_double(prefix + b"1" * 1_000_000 + b"x")
