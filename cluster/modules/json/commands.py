@@ -165,11 +165,10 @@ def mget(key: list[ReadKey], path: bytes) -> list[str | None]:
         if document is None:
             return None
         values = _read(document, parsed, budget)
-        text = dump(values) if not parsed.is_legacy else dump(values[0]) if values else None
         if each.name in seen:
-            budget.spend_bytes(len(text or ""))
+            budget.spend_bytes(measure(values))
         seen.add(each.name)
-        return text
+        return dump(values) if not parsed.is_legacy else dump(values[0]) if values else None
 
     return [*map(get_one, key)]
 

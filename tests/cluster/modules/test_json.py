@@ -198,6 +198,7 @@ def test_deepest_document_survives_the_most_complex_path(node: Node) -> None:
         ("GET", f"$[{'1,' * 100}1]"),
         ("GET", *(f"$[{' ' * spaces}1]" for spaces in range(100))),
         ("MGET", *["k"] * 100, "$"),
+        ("MGET", *["k"] * 1000, "$[2]"),
         ("GET", "INDENT", " " * 1000),
         ("GET", '$[?@=~"(a?){500}b"]'),
         ("SET", "$[2].*", json.dumps("x" * 10_000)),
