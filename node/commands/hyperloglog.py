@@ -69,17 +69,12 @@ def pfadd(client: Client, args: list[bytes]) -> bytes:
     if not changes:
         return ZERO
     hll.touch(value)
-    _commit(client, args[1], found, value)
+    if value is found:
+        db.mark_modified(args[1])
+    else:
+        db.put(args[1], value)
     db.keyspace.dirty += changes - 1
     return ONE
-
-
-def _commit(client: Client, name: bytes, found: object, value: bytearray, event: bytes | None = None) -> None:
-    """Record a change, storing the value unless it was modified in place."""
-    if value is found:
-        client.db.mark_modified(name, event)
-    else:
-        client.db.put(name, value, event)
 
 
 def _registers(value: bytes | bytearray) -> bytes:
@@ -132,9 +127,9 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
             raise _corruption_error() from None
         # The cache is part of the string, so a replica that filled it by itself would differ from its primary.
         if client.flags & CLIENT_PRIMARY or not client.server.replication.is_replica:
-            kept = value if type(value) is bytearray else bytearray(value)
-            hll.cache_count(kept, count)
-            _commit(client, args[1], found, kept, b"")
+            updated = bytearray(value)
+            hll.cache_count(updated, count)
+            client.db.put(args[1], updated, b"")
     return integer(count)
 
 

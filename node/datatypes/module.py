@@ -127,7 +127,7 @@ class ModuleType(ValueType[Box]):
         try:
             return self.box(self.value_class.from_bytes(data)), after
         except Exception as error:
-            raise RdbFormatError(f"invalid {self.name.decode()} value: {error!r}", position) from None
+            raise RdbFormatError(f"invalid {self.name.decode()} value: {error!r}", position) from error
 
     def rewrite(self, key: bytes, value: Box) -> Commands:
         yield restore_command(key, value)

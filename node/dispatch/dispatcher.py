@@ -37,8 +37,10 @@ from ..networking.client import (
     Transaction,
 )
 from ..networking.cross_protocol import HTTP_WORDS
+from ..process.internal_errors import report
 from ..resp.reply import NO_REPLY, RESP2
 from .command import CHECK_CHANNELS, CHECK_KEYS, CHECK_WRITE, NO_MULTI, Command, CommandTable
+from .partial_writes import journal_written_keys
 
 if TYPE_CHECKING:
     from ..keyspace.database import Database
@@ -446,7 +448,10 @@ class Dispatcher:
         if observers:
             took_ns = perf_counter_ns() - started_ns
             for observer in observers:
-                observer.after_command(client, command, args, took_ns, reply)
+                try:
+                    observer.after_command(client, command, args, took_ns, reply)
+                except Exception as error:  # The command must still be journaled.
+                    report(type(observer).__name__, error)
         return reply
 
     def run_again(self, client: Client, command: Command, args: list[bytes]) -> bytes:
@@ -496,9 +501,12 @@ class Dispatcher:
 
     def _reply_to_exception(self, client: Client, command: Command, args: list[bytes], error: Exception) -> bytes:
         """Return the reply for an exception in a handler. Log it with its traceback unless it is a `CommandError`."""
-        client.propagated = None
+        if client.propagated:  # An empty list stays: it marks a script that has journaled its own effects.
+            client.propagated = None
         if not isinstance(error, CommandError):
             log.error("Command %s with %d arguments raised", command.name, len(args) - 1, exc_info=error)
             error = InternalError()
+            if command.is_write:
+                journal_written_keys(client, command, args)
         error.__traceback__ = None  # a shared error object would otherwise accumulate frames
         return self.fail(command, error)

@@ -3,6 +3,8 @@
 An entry is appended once, after its command has run and before the reply is sent. The entries of a transaction are held
 back until it ends. Without subscribers nothing is encoded and the offset does not advance, as in Redis without a
 backlog.
+
+If an entry cannot be appended, the process exits. Otherwise it would hold a write that no copy has.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from ..process.internal_errors import panic
 from ..resp.reply import bulk_array
 from .open_slots import OpenSlots
 from .term import Term
@@ -107,16 +110,19 @@ class Journal:
         """Append a command that has run in `database`."""
         if not self.active:
             return
-        if self.held is not None:
-            self.held.append((database, args))
-            return
-        if database != self.database:
-            self._select(database)
-        # `_emit` is inlined here, because this runs for every write.
-        data = bulk_array(args)
-        self.offset = offset = self.offset + len(data)
-        for subscriber in self.subscribers:
-            subscriber.journal_entry(data, offset, database, args)
+        try:
+            if self.held is not None:
+                self.held.append((database, args))
+                return
+            if database != self.database:
+                self._select(database)
+            # `_emit` is inlined here, because this runs for every write.
+            data = bulk_array(args)
+            self.offset = offset = self.offset + len(data)
+            for subscriber in self.subscribers:
+                subscriber.journal_entry(data, offset, database, args)
+        except Exception:
+            panic("a write cannot be journaled")
 
     def begin(self) -> None:
         """Start a transaction, which may be nested."""
@@ -131,7 +137,10 @@ class Journal:
         if self._depth == 0:
             entries, self.held = self.held, None
             if entries and self.active:
-                self._emit_all(entries)
+                try:
+                    self._emit_all(entries)
+                except Exception:
+                    panic("a transaction cannot be journaled")
 
     def discard(self) -> None:
         """Drop the entries of the open transaction, because the server is shutting down in the middle of it."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 
-from ..dispatch.command import WRITING_KEY_FLAGS, Function
+from ..dispatch.command import Function
+from ..dispatch.partial_writes import journal_written_keys
 from ..errors import TEMPORARY_CODES, CommandError, InternalError
 from ..networking.client import Client
 from .replies import encode_reply
 from .signature import Signature
-from .values import resynchronize
 
 log = logging.getLogger("pyredis")
 
@@ -56,23 +56,10 @@ def in_place(signature: Signature) -> Function:
 
 
 def _fail_in_place(client: Client, args: list[bytes], error: BaseException, dirty: int) -> bytes:
-    if not isinstance(error, CommandError) or client.db.keyspace.dirty != dirty:
-        _replicate_written_keys(client, args, dirty)
-    return _reply_to_exception(client, error)
-
-
-def _replicate_written_keys(client: Client, args: list[bytes], dirty: int) -> None:
     assert client.command is not None
-    journal = client.server.journal
-    journal.begin()
-    try:
-        for position, flags in client.command.key_accesses(args):
-            if not WRITING_KEY_FLAGS.isdisjoint(flags.split()):
-                resynchronize(client, args[position])
-    finally:
-        journal.commit()
-    if client.db.keyspace.dirty != dirty:
-        client.propagate_as()
+    if client.command.is_write and (not isinstance(error, CommandError) or client.db.keyspace.dirty != dirty):
+        journal_written_keys(client, client.command, args)
+    return _reply_to_exception(client, error)
 
 
 def _reply_to_exception(client: Client, error: BaseException) -> bytes:

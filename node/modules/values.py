@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from abc import ABC, abstractmethod
 from typing import ClassVar, Generic, Self, TypeVar
 
 from ..datatypes.module import Box, ModuleType
-from ..datatypes.payload import dump_value, load_value
+from ..dispatch.partial_writes import store_as_restored
 from ..errors import WrongTypeError
 from ..networking.client import Client
-
-log = logging.getLogger("pyredis")
 
 
 class Value(ABC):
@@ -103,7 +100,7 @@ class WritableKey(Key[V]):
         if server.config.maxmemory:
             server.eviction.admit(self._client, value.size_bytes(), 0)
         self._client.db.lookup_write(self.name)  # Deletes an expired value with its TTL.
-        store_and_replicate(self._client, self.name, box(value))
+        replicate(self._client, store_as_restored(self._client.db, self.name, box(value), server.config))
 
     def _find_box(self, value: V) -> type[Box]:
         if self._box is None or type(value)._type.box is not self._box:
@@ -170,27 +167,3 @@ def replicate(client: Client, args: list[bytes]) -> None:
     """Journal one effect of the running command."""
     if not client.silent:
         client.server.journal.append(client.db.index, args)
-
-
-def store_and_replicate(client: Client, name: bytes, box: Box) -> None:
-    """Journal a value as RESTORE, and store exactly what a replica will decode from that."""
-    payload = dump_value(box)
-    database = client.db
-    database.put(name, load_value(payload, client.server.config, verify_checksum=False))
-    replicate(client, [b"RESTORE", name, b"%d" % (database.expiry_ms(name) or 0), payload, b"REPLACE", b"ABSTTL"])
-
-
-def resynchronize(client: Client, name: bytes) -> None:
-    """Journal the present state of a key that a failed in-place command may have left half changed."""
-    database = client.db
-    stored = database.lookup_write(name)
-    if stored is None:
-        replicate(client, [b"DEL", name])
-    elif isinstance(stored, Box):
-        try:
-            store_and_replicate(client, name, stored)
-        except Exception:
-            # Keeping it would make every later snapshot fail, or be impossible to load.
-            log.critical("Deleting a value that its module has damaged and can no longer serialize", exc_info=True)
-            database.drop(name)
-            replicate(client, [b"DEL", name])

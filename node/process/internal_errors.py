@@ -7,6 +7,8 @@ restarted. To avoid flooding the log, only the 1st, 2nd, 4th, 8th... error at ea
 from __future__ import annotations
 
 import logging
+import os
+import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
@@ -26,6 +28,14 @@ def report(place: str, error: BaseException) -> None:
     if count & (count - 1) == 0:
         text = "Internal error in %s (occurrence %d). This is a bug in pyredis-node. Continuing."
         log.error(text, place, count, exc_info=error)
+
+
+def panic(reason: str) -> None:
+    """Log the exception being handled and exit at once, without sending or saving anything (Redis: serverPanic)."""
+    try:
+        log.critical("Exiting: %s", reason, exc_info=sys.exception())
+    finally:
+        os._exit(1)
 
 
 def run_logging_errors(kind: str, work: Callable[[], object]) -> bool:

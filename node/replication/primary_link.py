@@ -19,7 +19,6 @@ from ..dispatch.replay import PartialTransactionError, Replayer, ReplayError
 from ..errors import CommandError
 from ..networking.client import CLIENT_PRIMARY, Client
 from ..networking.outgoing import DisconnectReason, Outgoing
-from ..process.internal_errors import run_logging_errors
 from ..resp.parser import RequestParser
 from .identity import ID_LENGTH
 from .transfer import Transfer, TransferError
@@ -461,8 +460,10 @@ class PrimaryLink:
         if self._postponed and not self._is_paused():
             data = bytes(self._postponed)
             self._postponed.clear()
-            if not run_logging_errors("the postponed stream", lambda: self._apply(data)):
-                self.on_fault()
+            try:
+                self._apply(data)
+            except Exception as error:
+                self.server.reactor.fault(self, error)
         connection = self._connection
         if connection is None:
             if now_ms >= self._next_try_ms:

@@ -19,7 +19,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.numbers import parse_integer
 from ..dispatch.command import CHECK_ANY, CHECK_CHANNELS, CHECK_DENYOOM, CHECK_KEYS, Command
-from ..errors import CommandError, RedirectError
+from ..errors import CommandError, InternalError, RedirectError
 from ..memory.eviction import LARGE_BYTES
 from ..native.binding import overridden_in_c
 from ..networking.client import (
@@ -233,7 +233,7 @@ class ScriptRunner:
     def _internal_error(error: Exception) -> CallResult:
         """Log an unexpected exception, and return an error for the script."""
         report("a script's call of a command", error)
-        return b"ERR internal error, see the server's log", FAILED
+        return str(InternalError()).encode(), FAILED
 
     def call_packed(self, request: bytes) -> CallResult:
         return self._run_command(_parse_request(request))

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import gc
 import re
-from math import nan
 import socket
 import sys
 from collections import Counter
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
+from math import nan
 from random import Random
 from types import SimpleNamespace
 from typing import Any

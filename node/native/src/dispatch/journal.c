@@ -56,14 +56,17 @@ static Py_ssize_t append(PyObject *backlog, PyObject *entry) {
     return native_append_command(FIELD(backlog, backlog, _tail), entry, block_bytes);
 }
 
-/* Add a command to the open transaction. */
-static PyObject *hold(PyObject *journal, PyObject *client, PyObject *entry) {
+/* Add a command to the open transaction, and return whether that succeeded. */
+static bool hold(PyObject *journal, PyObject *client, PyObject *entry) {
     PyObject *item = PyTuple_Pack(2, FIELD(FIELD(client, client, db), database, index), entry);
     int failed = item == NULL || PyList_Append(FIELD(journal, journal, held), item) < 0;
     Py_XDECREF(item);
+    if (failed) {
+        return false;
+    }
     store(&FIELD(client, client, waiting_offset), Py_NewRef(FIELD(journal, journal, offset)));
     store(&FIELD(client, client, propagated), Py_NewRef(Py_None));
-    return failed ? NULL : Py_NewRef(Py_None);
+    return true;
 }
 
 PyObject *native_propagate(PyObject *self, PyObject *client, PyObject *args) {
@@ -73,8 +76,8 @@ PyObject *native_propagate(PyObject *self, PyObject *client, PyObject *args) {
     PyObject *backlog = IS(journal, journal) ? sole_backlog(journal) : NULL;
     PyObject *entry = command_to_propagate(client, args);
     PyObject *held = backlog != NULL && entry != NULL ? FIELD(journal, journal, held) : NULL;
-    if (held != NULL && PyList_CheckExact(held)) {
-        return hold(journal, client, entry);
+    if (held != NULL && PyList_CheckExact(held) && hold(journal, client, entry)) {
+        Py_RETURN_NONE;
     }
     Py_ssize_t size = 0;
     if (held == Py_None && ready != NULL && PyDict_CheckExact(ready) && PyDict_GET_SIZE(ready) == 0
@@ -82,7 +85,8 @@ PyObject *native_propagate(PyObject *self, PyObject *client, PyObject *args) {
         size = append(backlog, entry);
     }
     if (size <= 0) {
-        return size < 0 ? NULL : native_fallback(ORIGINAL(dispatcher__changed), self, client, args);
+        PyErr_Clear(); /* If an allocation failed, Python retries it or exits. */
+        return native_fallback(ORIGINAL(dispatcher__changed), self, client, args);
     }
     if (native_add(&FIELD(journal, journal, offset), size) < 0) {
         return NULL;

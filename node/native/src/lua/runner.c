@@ -127,9 +127,13 @@ PyObject *runner_run(PyObject *self, PyObject *const *args, Py_ssize_t count) {
         reply = error_reply(self, caller, parts);
         Py_DECREF(parts);
     }
+    PyObject *error = reply == NULL ? native_take_error() : NULL; /* `end` calls Python. */
     if (end(self, caller, resp, dirty) < 0) {
         Py_CLEAR(reply);
+    } else if (error != NULL) {
+        PyErr_SetObject((PyObject *)Py_TYPE(error), error);
     }
+    Py_XDECREF(error);
     Py_DECREF(dirty);
     Py_DECREF(engine);
     Py_DECREF(resp);

@@ -1,0 +1,78 @@
+"""Keep replicas and the AOF identical to a node on which a write has failed halfway.
+
+Replaying such a command would apply all of it, and skipping it none. The journal gets its keys as they are instead.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from ..datatypes.base import Limits
+from ..datatypes.module import Box
+from ..datatypes.payload import dump_value, load_value
+from ..keyspace import field_expiry
+from ..keyspace.database import Database
+from ..networking.client import Client
+from ..process.internal_errors import panic
+from ..values.array import Array
+from ..values.packed import COLLECTIONS, has_field_ttls, packed
+from ..values.stream.stream import Stream
+from .command import WRITING_KEY_FLAGS, Command
+
+log = logging.getLogger("pyredis")
+
+_NEVER_EMPTY = (COLLECTIONS - {Stream}) | {Array}
+
+
+def journal_written_keys(client: Client, command: Command, args: list[bytes]) -> None:
+    """Journal each key that a failed write may have changed, in place of the command. O(n) in their size.
+
+    If that fails too, the process exits, as Redis does after any such error. The replicas and the AOF still have the
+    data from before the command.
+    """
+    keyspace, journal = client.server.keyspace, client.server.journal
+    accesses = command.key_accesses(args)
+    # XREADGROUP changes keys that it declares as read-only.
+    written = [each for each in accesses if not WRITING_KEY_FLAGS.isdisjoint(each[1].split())] or accesses
+    if not written:
+        return
+    indexes = {client.db.index, *(index for index, _ in command.named_databases(args))}
+    journal.begin()
+    try:
+        for database in [each for each in keyspace.databases if each.index in indexes]:
+            for name in dict.fromkeys(args[position] for position, _ in written):
+                entry = _capture_key(database, name, client.server.config)
+                if not client.silent:
+                    journal.append(database.index, entry)
+    except Exception:
+        if journal.active:
+            panic(f"the keys of the failed command '{command.name}' cannot be journaled")
+        log.exception("Cannot serialize the keys of the failed command '%s'", command.name)
+    finally:
+        journal.commit()
+    keyspace.dirty += 1
+    client.propagate_as()
+
+
+def store_as_restored(database: Database, name: bytes, value: object, limits: Limits) -> list[bytes]:
+    """Return a RESTORE command for a value, and store exactly what that will decode. The key keeps its TTL."""
+    payload = dump_value(value)
+    restored = packed(load_value(payload, limits, verify_checksum=False))
+    database.put(name, restored)
+    if has_field_ttls(restored):
+        field_expiry.index_hash(database, name, restored)
+    return [b"RESTORE", name, b"%d" % (database.expiry_ms(name) or 0), payload, b"REPLACE", b"ABSTTL"]
+
+
+def _capture_key(database: Database, name: bytes, limits: Limits) -> list[bytes]:
+    """Return the command that recreates a key. Delete the key if it would make snapshots impossible to load."""
+    value = database.lookup_write(name)
+    if value is not None and (type(value) not in _NEVER_EMPTY or len(value)):
+        try:
+            return store_as_restored(database, name, value, limits)
+        except Exception as error:
+            if not isinstance(value, Box) or isinstance(error.__cause__ or error, MemoryError):
+                raise
+            log.critical("Deleting a value that its module has damaged and can no longer serialize", exc_info=True)
+    database.delete(name)
+    return [b"DEL", name]
