@@ -23,10 +23,11 @@ Matcher = Callable[[bytes], object]
 
 _TOKEN = re.compile(rb"[^*?\[\\]+|[*?]+|\[|\\.?", re.DOTALL)
 _SPECIAL = re.compile(rb"[*?\[\\]")
+_UPPERCASE_MASK = ((1 << 26) - 1) << ord("A")
 
 
 def matcher(pattern: bytes, nocase: bool = False) -> Matcher:
-    r"""Compile a glob pattern. Short patterns are cached.
+    r"""Compile a glob pattern. Short patterns and the latest long one are cached.
 
     The syntax is `*`, `?`, `[a-z]`, `[^a-z]` and `\x` for a literal x. As in Redis, the empty string matches only the
     empty pattern (not even `*`), an unclosed class ends with the pattern, and bytes above 127 are negative in ranges.
@@ -36,7 +37,7 @@ def matcher(pattern: bytes, nocase: bool = False) -> Matcher:
         raise CommandError("pattern is too long")
     if len(pattern) <= CACHED_PATTERN_MAX_BYTES:
         return _cached(pattern, nocase)
-    return _compile(pattern, nocase)
+    return _cached_long(pattern, nocase)
 
 
 def matches(pattern: bytes, string: bytes, nocase: bool = False) -> bool:
@@ -60,6 +61,7 @@ def _compile(pattern: bytes, nocase: bool) -> Matcher:
 
 
 _cached = lru_cache(CACHED_PATTERNS_MAX)(_compile)
+_cached_long = lru_cache(1)(_compile)
 
 
 def _translate(pattern: bytes, nocase: bool) -> bytes:
@@ -106,26 +108,30 @@ def _character_class(pattern: bytes, position: int, nocase: bool) -> tuple[bytes
     end = len(pattern)
     negated = pattern[position : position + 1] == b"^"
     position += negated
-    members: set[int] = set()
+    members = 0  # A bit for each byte value.
     while position < end:
         byte = pattern[position]
         if byte == 0x5C and end - position >= 2:
             position += 1
-            members.add(pattern[position])
+            members |= 1 << pattern[position]
         elif byte == 0x5D:
             break
         elif end - position >= 3 and pattern[position + 1] == 0x2D:
-            low, high = sorted((_to_signed(byte), _to_signed(pattern[position + 2])))
-            if nocase:
-                low, high = _to_lower(low), _to_lower(high)
-            members.update(b for b in range(256) if low <= _to_signed(_to_lower(b) if nocase else b) <= high)
+            members |= _range_mask(byte, pattern[position + 2], nocase)
             position += 2
-        elif nocase:
-            members.update(b for b in range(256) if _to_lower(b) == _to_lower(byte))
         else:
-            members.add(byte)
+            members |= _range_mask(byte, byte, nocase)
         position += 1
-    if negated:
-        members = set(range(256)) - members
-    expression = b"[%b]" % b"".join(b"\\x%02x" % byte for byte in sorted(members)) if members else b"(?!)"
-    return expression, position + 1
+    runs = re.finditer("0+" if negated else "1+", f"{members:0256b}"[::-1])
+    ranges = b"".join(b"\\x%02x-\\x%02x" % (run.start(), run.end() - 1) for run in runs)
+    return b"[%b]" % ranges if ranges else b"(?!)", position + 1
+
+
+def _range_mask(first: int, last: int, nocase: bool) -> int:
+    """Return a bit for each byte value that a range matches."""
+    low, high = sorted((_to_signed(first), _to_signed(last)))
+    if nocase:
+        low, high = _to_lower(low), _to_lower(high)
+    non_negative, negative = divmod(max(0, (2 << high + 128) - (1 << low + 128)), 1 << 128)
+    mask = negative << 128 | non_negative
+    return (mask & ~_UPPERCASE_MASK) | (mask >> 32 & _UPPERCASE_MASK) if nocase else mask

@@ -184,8 +184,8 @@ end
 -- Also accepts what strtod does beyond JSON: hexadecimal, infinity, NaN and leading zeros.
 local function decode_number(config, text, position, what)
     local word = match(text, "^[%w.+-]+", position) or "" -- isolate the token, so that the patterns below are fast
-    local digits = match(word, "^[+-]?%d+%.?%d*[eE][+-]?%d+") or match(word, "^[+-]?%d+%.?%d*")
-        or match(word, "^[+-]?%.%d+[eE][+-]?%d+") or match(word, "^[+-]?%.%d+")
+    local digits = match(word, "^[+-]?%d+%.?%d*") or match(word, "^[+-]?%.%d+")
+    digits = digits and digits .. (match(word, "^[eE][+-]?%d+", #digits + 1) or "")
     local hexadecimal = match(word, "^-?0[xX]%x+")
     if hexadecimal or (digits and find(digits, "^-?0%d")) or not digits then
         if not config.decode_invalid_numbers then expected(what, text, position, "invalid number") end

@@ -453,8 +453,11 @@ local redis = {
     error_reply = function(...)
         local text = ...
         if select("#", ...) ~= 1 or type(text) ~= "string" then return failure("wrong number or type of arguments") end
-        text = gsub(gsub(text, "^%-", ""), "[\r\n]+$", "")
-        return find(text, " ", 1, true) and {err = text} or failure(text)
+        text = match(text, "^%-?(%Z*)")
+        local space = find(text, " ", 1, true) or 0
+        local start = find(text, "[^\r\n]", space + 1)
+        local message = start and match(text, "^.*[^\r\n]", start) or ""
+        return space > 0 and {err = sub(text, 1, space) .. message} or failure(message)
     end,
     status_reply = function(...)
         local text = ...

@@ -46,6 +46,11 @@ return redis.error_reply('-CODE my error')
 return redis.error_reply('single')
 return redis.error_reply('')
 return redis.error_reply('a\r\nb c')
+return redis.error_reply('CODE \r\nmy error\n').err
+return redis.error_reply('a\0b c').err
+return redis.error_reply('\r\n').err
+return redis.error_reply(string.rep('\n', 200000) .. 'x')
+return cjson.decode('0.' .. string.rep('1', 200000)) < cjson.decode(string.rep('1', 200000))
 return redis.error_reply(5)
 return redis.error_reply()
 return redis.status_reply('OK')

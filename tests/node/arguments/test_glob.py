@@ -103,7 +103,13 @@ def test_nocase_ignores_case() -> None:
 
 @pytest.mark.parametrize(
     ("pattern", "text"),
-    [(b"a*" * 1000 + b"b", b"a" * 20_000), (b"*a" * 2000 + b"b", b"a" * 5000), (b"*?" * 50_000, b"a" * 49_999)],
+    [
+        (b"a*" * 1000 + b"b", b"a" * 20_000),
+        (b"*a" * 2000 + b"b", b"a" * 5000),
+        (b"*?" * 50_000, b"a" * 49_999),
+        (b"[^a]" * 5000, b"a"),
+    ],
+    ids=lambda value: repr(value[:4]),
 )
 def test_hostile_patterns_take_bounded_time(pattern: bytes, text: bytes) -> None:
     started = thread_time()
