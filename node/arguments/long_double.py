@@ -11,7 +11,7 @@ from math import inf
 
 from ..errors import NotFloatError
 from ..native.binding import overridden_in_c
-from .numbers import DOUBLE_MAX_CHARS, float_or_none
+from .numbers import DECIMAL_FLOAT, DOUBLE_MAX_CHARS, HEXADECIMAL_FLOAT, float_or_none
 
 MANTISSA_BITS = 64
 BITS_MAX = 16_384
@@ -24,8 +24,6 @@ FRACTION_DIGITS = 17
 """Printed with %.17Lf, then without trailing zeros (Redis: LD_STR_HUMAN)."""
 
 _SCALE = 10**FRACTION_DIGITS
-_DECIMAL = re.compile(rb"([+-]?(?=\.?\d)\d*+)\.?(\d*+)(?:e([+-]?\d+))?", re.IGNORECASE)
-_HEXADECIMAL = re.compile(rb"([+-]?0x(?=\.?[\da-f])[\da-f]*+)\.?([\da-f]*+)(?:p([+-]?\d+))?", re.IGNORECASE)
 
 LongDouble = tuple[int, int]
 """(mantissa, exponent): the number is mantissa * 2**exponent."""
@@ -38,7 +36,7 @@ def parse_long_double(string: bytes | bytearray, message: str | None = None) -> 
         NotFloatError: If Redis's string2ld would reject the string. `message` overrides the error text.
     """
     if len(string) < DOUBLE_MAX_CHARS:
-        found = _DECIMAL.fullmatch(string) or _HEXADECIMAL.fullmatch(string)
+        found = DECIMAL_FLOAT.fullmatch(string) or HEXADECIMAL_FLOAT.fullmatch(string)
         if found is None and float_or_none(string) in (inf, -inf):
             return None
         if found is not None and (value := _from_match(found)) is not None:
@@ -50,7 +48,7 @@ def _from_match(found: re.Match[bytes]) -> LongDouble | None:
     """Return the nearest value, or None on overflow or underflow."""
     whole, fraction, exponent_digits = (group.decode() for group in found.groups(b""))
     exponent = int(Decimal(exponent_digits or 0))  # Python's own conversions stop at 4,300 digits.
-    if found.re is _DECIMAL:
+    if found.re is DECIMAL_FLOAT:
         number, base, exponent = int(Decimal(whole + fraction)), 10, exponent - len(fraction)
     else:
         number, base, exponent = int(whole + fraction, 16), 2, exponent - 4 * len(fraction)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from math import inf, isinf
+from math import isinf
 
 from ..errors import CommandError, NotFloatError, NotIntegerError
 from ..native.binding import overridden_in_c
@@ -26,9 +26,11 @@ SIMPLE_DECIMAL_MAX_CHARS = 300
 EXACT_DIGITS_MAX = 15
 """A double represents any integer with this many digits exactly."""
 
-_DECIMAL = re.compile(rb"([+-]?)(\d*+)\.?(\d*+)(?:[eE][+-]?\d+)?")
-_HEXADECIMAL = re.compile(rb"[+-]?0[xX](?=\.?[0-9a-fA-F])[0-9a-fA-F]*+\.?[0-9a-fA-F]*+(?:[pP][+-]?\d+)?")
-_INFINITY = re.compile(rb"([+-]?)inf(?:inity)?", re.IGNORECASE)
+DECIMAL_FLOAT = re.compile(rb"([+-]?(?=\.?\d)\d*+)\.?(\d*+)(?:e([+-]?\d+))?", re.IGNORECASE)
+HEXADECIMAL_FLOAT = re.compile(rb"([+-]?0x(?=\.?[\da-f])[\da-f]*+)\.?([\da-f]*+)(?:p([+-]?\d+))?", re.IGNORECASE)
+"""The groups of both are the whole part with its sign and prefix, the fraction and the exponent."""
+
+_INFINITY = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
 _CURSOR = re.compile(rb"(?:[+-]?\d+)?")
 
 
@@ -92,26 +94,15 @@ def float_or_none(string: bytes | bytearray) -> float | None:
         return float(string)
     if not string or len(string) >= DOUBLE_MAX_CHARS:
         return None
-    matched = _DECIMAL.fullmatch(string)
-    if matched is not None:
-        whole, fraction = matched.group(2), matched.group(3)
-        if not whole and not fraction:
-            return None
-        value = float(string)
-        if isinf(value) or (value == 0 and (whole.strip(b"0") or fraction.strip(b"0"))):
-            return None
-        return value
-    infinite = _INFINITY.fullmatch(string)
-    if infinite is not None:
-        return -inf if infinite.group(1) == b"-" else inf
-    if _HEXADECIMAL.fullmatch(string) is None:
-        return None
+    matched = DECIMAL_FLOAT.fullmatch(string) or HEXADECIMAL_FLOAT.fullmatch(string)
+    if matched is None:
+        return float(string) if _INFINITY.fullmatch(string) else None
     try:
-        value = float.fromhex(string.decode("ascii"))
+        value = float(string) if matched.re is DECIMAL_FLOAT else float.fromhex(string.decode("ascii"))
     except OverflowError:
         return None
-    digits = re.split(rb"[pP]", string[2:])[0]
-    return None if value == 0 and digits.strip(b"xX0.") else value
+    has_underflowed = value == 0 and (matched[1] + matched[2]).strip(b"+-0xX")
+    return None if isinf(value) or has_underflowed else value
 
 
 def parse_float(string: bytes | bytearray, message: str | None = None) -> float:

@@ -3,7 +3,6 @@
    Strings, hashes, sets, sorted sets and lists are supported. Python writes streams and hashes with field TTLs. */
 
 #include "rdb.h"
-#include <math.h>
 #include <stdlib.h>
 
 #define PART_BYTES (1 << 16) /* longer strings are written in several steps */
