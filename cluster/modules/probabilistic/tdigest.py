@@ -59,8 +59,10 @@ def compress(centroids: list[Centroid], compression: int) -> list[Centroid]:
 
 
 def _interpolate(low: float, high: float, fraction: float) -> float:
-    """Return a value from `low` to `high`, without overflowing or rounding beyond them."""
-    return min(max(low * (1 - fraction) + high * fraction, low), high)
+    """Return a value from `low` to `high`, which never decreases as `fraction` grows, despite rounding."""
+    if low < 0 < high:  # Their difference could overflow.
+        return low * (1 - fraction) + high * fraction
+    return min(low + (high - low) * fraction, high)
 
 
 class Distribution:

@@ -117,3 +117,13 @@ def test_tdigest_is_most_accurate_at_the_tails(draw: Callable[[Random], float], 
         low, high = bisect_left(ordered, value) / 10_000, bisect_right(ordered, value) / 10_000
         assert low - tolerance <= quantile <= high + tolerance
         assert low - tolerance <= float(node.ask("TDIGEST.CDF", "key", str(value))[0]) <= high + tolerance
+
+
+@pytest.mark.parametrize(("middle", "step"), [(0, 5e-324), (1.7, 2**-52), (0, 8e307)])
+def test_tdigest_quantiles_are_ordered_at_the_limits_of_precision(middle: float, step: float) -> None:
+    node, rng = Node(), Random(4)
+    node.ask("TDIGEST.CREATE", "key", "COMPRESSION", 5)
+    node.ask("TDIGEST.ADD", "key", *[str(middle + step * rng.randint(-2, 2)) for _ in range(500)])
+    values = [*map(float, node.ask("TDIGEST.QUANTILE", "key", *[str(rank / 500) for rank in range(501)]))]
+    assert values == sorted(values)
+    assert (values[0], values[-1]) == (middle - 2 * step, middle + 2 * step)
