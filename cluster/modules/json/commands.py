@@ -165,10 +165,13 @@ def mget(key: list[ReadKey], path: bytes) -> list[str | None]:
         if document is None:
             return None
         values = _read(document, parsed, budget)
+        if parsed.is_legacy and not values:
+            return None
+        text = dump(values[0] if parsed.is_legacy else values)
         if each.name in seen:
-            budget.spend_bytes(measure(values))
+            budget.spend_bytes(max(measure(values), len(text)))
         seen.add(each.name)
-        return dump(values) if not parsed.is_legacy else dump(values[0]) if values else None
+        return text
 
     return [*map(get_one, key)]
 
