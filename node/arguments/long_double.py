@@ -17,8 +17,8 @@ MANTISSA_BITS = 64
 BITS_MAX = 16_384
 """A number with more bits is infinite."""
 
-BITS_MIN = -16_445
-"""A number with fewer bits before the point underflows to zero."""
+UNDERFLOW_EXPONENT = -16_446
+"""A magnitude of up to this power of two, half of the smallest subnormal, rounds to zero."""
 
 FRACTION_DIGITS = 17
 """Printed with %.17Lf, then without trailing zeros (Redis: LD_STR_HUMAN)."""
@@ -54,10 +54,13 @@ def _from_match(found: re.Match[bytes]) -> LongDouble | None:
         number, base, exponent = int(whole + fraction, 16), 2, exponent - 4 * len(fraction)
     if not number:
         return 0, 0
-    if abs(exponent) > number.bit_length() - BITS_MIN:  # Far out of range, so do not compute the power.
+    if abs(exponent) > number.bit_length() - UNDERFLOW_EXPONENT:  # Far out of range, so do not compute the power.
         return None
-    value = from_ratio(number * base ** max(exponent, 0), base ** max(-exponent, 0))
-    return value if BITS_MIN <= value[0].bit_length() + value[1] <= BITS_MAX else None
+    numerator, denominator = number * base ** max(exponent, 0), base ** max(-exponent, 0)
+    if denominator >> -UNDERFLOW_EXPONENT >= abs(numerator):
+        return None
+    value = from_ratio(numerator, denominator)
+    return None if overflows(value) else value
 
 
 def add(first: LongDouble, second: LongDouble) -> LongDouble:

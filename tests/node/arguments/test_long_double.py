@@ -30,6 +30,7 @@ def total(first: bytes, second: bytes) -> bytes:
         (b"18446744073709551615", b"2", b"18446744073709551616"),
         (b"-0x1.8p1", b".5", b"-2.5"),
         (b"0x1111111111111111", b"0", b"1229782938247303441"),
+        (b"-0x1.1p-16446", b"2e-4951", b"0"),
         (b"1e0000000001", b"0x1p-2000", b"10"),
     ],
 )
@@ -50,7 +51,20 @@ def test_doubles_survive_unchanged(value: float) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", [b"", b".", b"nan", b"1 ", b" 1", b"1e5000", b"1e-5000", b"1e99999999999", b"9" * 5000, b"1.19e4932"]
+    "text",
+    [
+        b"",
+        b".",
+        b"nan",
+        b"1 ",
+        b" 1",
+        b"1e5000",
+        b"0x1p-16446",
+        b"1e-5000",
+        b"1e99999999999",
+        b"9" * 5000,
+        b"1.19e4932",
+    ],
 )
 def test_invalid_numbers_are_rejected(text: bytes) -> None:
     with pytest.raises(CommandError, match=r"^ERR value is not a valid float$"):
