@@ -17,6 +17,7 @@ PATTERN_MAX_BYTES = 256 * 1024
 
 CACHED_PATTERN_MAX_BYTES = 1024
 CACHED_PATTERNS_MAX = 256
+CACHED_LONG_PATTERNS_MAX = 16
 
 Matcher = Callable[[bytes], object]
 """Returns a true value if its argument matches."""
@@ -27,7 +28,7 @@ _UPPERCASE_MASK = ((1 << 26) - 1) << ord("A")
 
 
 def matcher(pattern: bytes, nocase: bool = False) -> Matcher:
-    r"""Compile a glob pattern. Short patterns and the latest long one are cached.
+    r"""Compile a glob pattern. Recent patterns are cached.
 
     The syntax is `*`, `?`, `[a-z]`, `[^a-z]` and `\x` for a literal x. As in Redis, the empty string matches only the
     empty pattern (not even `*`), an unclosed class ends with the pattern, and bytes above 127 are negative in ranges.
@@ -61,7 +62,7 @@ def _compile(pattern: bytes, nocase: bool) -> Matcher:
 
 
 _cached = lru_cache(CACHED_PATTERNS_MAX)(_compile)
-_cached_long = lru_cache(1)(_compile)
+_cached_long = lru_cache(CACHED_LONG_PATTERNS_MAX)(_compile)
 
 
 def _translate(pattern: bytes, nocase: bool) -> bytes:

@@ -7,7 +7,7 @@ from time import thread_time
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.arguments.glob import PATTERN_MAX_BYTES, matches
+from pyredis_cluster.node.arguments.glob import PATTERN_MAX_BYTES, matcher, matches
 from pyredis_cluster.node.errors import CommandError
 
 
@@ -115,6 +115,11 @@ def test_hostile_patterns_take_bounded_time(pattern: bytes, text: bytes) -> None
     started = thread_time()
     assert not matches(pattern, text)
     assert thread_time() - started < 5
+
+
+def test_long_patterns_used_in_turn_are_compiled_once() -> None:
+    compiled = {pattern: matcher(pattern) for pattern in (b"[a]" * 500, b"[b]" * 500)}
+    assert all(matcher(pattern) is first for pattern, first in compiled.items())
 
 
 def test_pattern_that_is_too_long_is_rejected() -> None:
