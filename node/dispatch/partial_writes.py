@@ -22,15 +22,18 @@ from .command import WRITING_KEY_FLAGS, Command
 log = logging.getLogger("pyredis")
 
 _NEVER_EMPTY = (COLLECTIONS - {Stream}) | {Array}
+_WHOLE_DATABASE_WRITES = ("flushall", "flushdb", "swapdb")
 
 
 def journal_written_keys(client: Client, command: Command, args: list[bytes]) -> None:
     """Journal each key that a failed write may have changed, in place of the command. O(n) in their size.
 
-    If that fails too, the process exits, as Redis does after any such error. The replicas and the AOF still have the
-    data from before the command.
+    If that fails too, or the write changes whole databases, the process exits, as Redis does after any such error. The
+    replicas and the AOF still have the data from before the command.
     """
     keyspace, journal = client.server.keyspace, client.server.journal
+    if journal.active and command.name in _WHOLE_DATABASE_WRITES:
+        panic(f"the command '{command.name}' may have been applied in part")
     accesses = command.key_accesses(args)
     # XREADGROUP changes keys that it declares as read-only.
     written = [each for each in accesses if not WRITING_KEY_FLAGS.isdisjoint(each[1].split())] or accesses

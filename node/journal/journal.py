@@ -19,6 +19,7 @@ from .term import Term
 
 _MULTI = bulk_array([b"MULTI"])
 _EXEC = bulk_array([b"EXEC"])
+_FAILURE = "a write cannot be journaled"
 _PARTIAL_AUX = b"pyredis-partial-transaction"
 _LOCAL_WRITES_AUX = b"pyredis-local-writes"
 
@@ -122,7 +123,7 @@ class Journal:
             for subscriber in self.subscribers:
                 subscriber.journal_entry(data, offset, database, args)
         except Exception:
-            panic("a write cannot be journaled")
+            panic(_FAILURE)
 
     def begin(self) -> None:
         """Start a transaction, which may be nested."""
@@ -137,10 +138,7 @@ class Journal:
         if self._depth == 0:
             entries, self.held = self.held, None
             if entries and self.active:
-                try:
-                    self._emit_all(entries)
-                except Exception:
-                    panic("a transaction cannot be journaled")
+                self._emit_all(entries)
 
     def discard(self) -> None:
         """Drop the entries of the open transaction, because the server is shutting down in the middle of it."""
@@ -149,30 +147,34 @@ class Journal:
 
     def _emit_all(self, entries: list[tuple[int, list[bytes]]]) -> None:
         if len(entries) > 1:
-            self._emit(_MULTI, self.database, [b"MULTI"])
+            self._emit(self.database, [b"MULTI"], _MULTI)
         for database, args in entries:
             self._select(database)
-            self._emit(bulk_array(args), database, args)
+            self._emit(database, args)
         if len(entries) > 1:
-            self._emit(_EXEC, self.database, [b"EXEC"])
+            self._emit(self.database, [b"EXEC"], _EXEC)
 
     def append_control(self, args: list[bytes]) -> None:
         """Append PING or REPLCONF GETACK, which need no SELECT."""
         if self.active:
-            self._emit(bulk_array(args), self.database, args)
+            self._emit(self.database, args)
 
     def append_raw(self, data: bytes) -> None:
         """Pass on a part of the primary's stream unchanged."""
         self.database = -1
-        self._emit(data, -1, [])
+        self._emit(-1, [], data)
 
     def _select(self, database: int) -> None:
         if database != self.database:
             self.database = database
-            args = [b"SELECT", b"%d" % database]
-            self._emit(bulk_array(args), database, args)
+            self._emit(database, [b"SELECT", b"%d" % database])
 
-    def _emit(self, data: bytes, database: int, args: list[bytes]) -> None:
-        self.offset += len(data)
-        for subscriber in self.subscribers:
-            subscriber.journal_entry(data, self.offset, database, args)
+    def _emit(self, database: int, args: list[bytes], data: bytes | None = None) -> None:
+        try:
+            if data is None:
+                data = bulk_array(args)
+            self.offset += len(data)
+            for subscriber in self.subscribers:
+                subscriber.journal_entry(data, self.offset, database, args)
+        except Exception:
+            panic(_FAILURE)

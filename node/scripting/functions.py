@@ -161,7 +161,7 @@ class Functions:
             self.libraries, self._functions = {}, {}
         try:
             self._link([self._build(code, replace=True, limited=limited) for code in codes], replace=replace)
-        except CommandError:
+        except Exception:
             self.libraries, self._functions = {}, {}
             self._link(before, replace=True)
             raise

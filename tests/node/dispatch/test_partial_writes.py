@@ -106,6 +106,27 @@ def test_lack_of_memory_never_deletes_a_value(
 def test_node_exits_if_it_cannot_journal_a_write(node: Node, exit_process: Mock, write: list[str]) -> None:
     node.server.journal.subscribe(Mock(journal_entry=Mock(side_effect=MemoryError)))
     node.ask(*write)
+    exit_process.assert_called_with(1)
+
+
+@pytest.mark.parametrize("write", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"])
+def test_node_exits_if_a_write_to_whole_databases_fails(node: Node, exit_process: Mock, write: str) -> None:
+    with failing_call(1):
+        node.ask(*write.split())
+    exit_process.assert_called_once_with(1)
+
+
+@pytest.mark.parametrize("policy", ["FLUSH", "REPLACE"])
+def test_failed_function_restore_keeps_the_libraries(node: Node, monkeypatch: pytest.MonkeyPatch, policy: str) -> None:
+    node.ask("FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 1 end)")
+    monkeypatch.setattr(ScriptRunner, "loading", Mock(side_effect=MemoryError))
+    assert "internal error" in node.error("FUNCTION", "RESTORE", node.ask("FUNCTION", "DUMP"), policy)
+    assert node.ask("FCALL", "f", 0) == 1
+
+
+def test_replica_exits_if_it_cannot_pass_on_the_stream(node: Node, exit_process: Mock) -> None:
+    node.server.journal.subscribe(Mock(journal_entry=Mock(side_effect=MemoryError)))
+    node.server.journal.append_raw(b"PING\r\n")
     exit_process.assert_called_once_with(1)
 
 
