@@ -402,6 +402,7 @@ def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_
     core.slot_map.hint(1 << slot, node, now_ms)
     core.emit(SlotMapChanged())
     if owner is core.myself:
+        core.leadership.on_slots_lost(1 << slot)
         core.roles.on_slots_changed(0, node)
 
 

@@ -69,7 +69,8 @@ class Roles:
     def _give_up_slots(self, lost: int, claimant: Node | None) -> None:
         core = self._core
         reopened = core.key_migration.reopen(lost)
-        core.leadership.on_slots_lost(lost)
+        # CLUSTER SETSLOT has reported the hinted slots, which this node stopped serving then.
+        core.leadership.on_slots_lost(lost & ~core.slot_map.hinted_slots())
         core.change_self(slots=core.myself.record.slots & ~lost)
         is_following = not core.myself.record.slots and self._follow_claimant(core.myself, claimant)
         if not is_following and lost != reopened:

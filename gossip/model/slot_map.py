@@ -57,7 +57,7 @@ class SlotMap:
         given_up = node.owned & ~claims
         contested = claims & ~node.owned
         if self.hints:
-            hinted = slot_set.mask_of(slot for slot, (owner, _) in self.hints.items() if owner is not None)
+            hinted = self.hinted_slots()
             given_up &= ~hinted
             if node is self.myself:
                 contested &= ~hinted
@@ -116,6 +116,10 @@ class SlotMap:
         until_ms = now_ms + (UNBOUND_HINT_MAX_MS if node is None else HINT_MAX_MS)
         for slot in slot_set.slots_of(slots):
             self.hints[slot] = (node, until_ms)
+
+    def hinted_slots(self) -> int:
+        """Return the slots that a hint assigns to a node."""
+        return slot_set.mask_of(slot for slot, (owner, _) in self.hints.items() if owner is not None)
 
     def expire_hints(self, now_ms: float, nodes: Iterable[Node]) -> int:
         """Drop expired hints, and return the slots whose owner changed."""

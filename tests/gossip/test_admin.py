@@ -7,10 +7,18 @@ from collections.abc import Callable
 import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.failover.voting import slots_digest
 from pyredis_cluster.gossip.membership.join import BLACKLIST_MS
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
-from pyredis_cluster.gossip.model.effects import BecomePrimary, BecomeReplica, DropData, Persist, SlotsLost
+from pyredis_cluster.gossip.model.effects import (
+    BecomePrimary,
+    BecomeReplica,
+    DiscardUncommitted,
+    DropData,
+    Persist,
+    SlotsLost,
+)
 from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
 from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.messages import MEET_PADDED_BYTES, Kind, RumorKind
@@ -486,3 +494,27 @@ def test_primary_that_may_have_been_replaced_changes_no_slots(operation: Operati
     for number in (2, 3):
         bench.hear_from(number)
     operation(bench.core)
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+@pytest.mark.parametrize("is_claim_first", [False, True])
+def test_giving_a_slot_away_discards_replies_only_under_an_unconfirmed_claim(
+    is_confirmed: bool, is_claim_first: bool
+) -> None:
+    bench = three()
+    core, claims = bench.core, bench.core.leadership.claims
+    core.durability.is_sync = True
+    claims.tick()
+    if is_confirmed:
+        bench.receive(2, Kind.CLAIM_ANSWER, 1, slots_digest(core.myself.owned), True)
+    steps = [
+        lambda: admin.set_slot_node(core, 99, B, keys=0, now_ms=NOW),
+        lambda: core.merge(record(2, slots=slot_set.range_mask(99, 199), config_epoch=3, version=9)),
+    ]
+    discards = []
+    for step in reversed(steps) if is_claim_first else steps:
+        claims.tick()
+        step()
+        discards.append(bool(of_type(bench.effects(), DiscardUncommitted)))
+    assert discards == [not is_confirmed, False]
+    assert core.myself.record.slots == slot_set.range_mask(0, 98)
