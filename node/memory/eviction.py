@@ -148,7 +148,7 @@ class Eviction:
         replicas_bytes = sum(buffer_bytes(each.out) for each in primary.links)
         if primary.backlog is not None:
             replicas_bytes += primary.backlog.excess_bytes
-        return replicas_bytes + server.migrations.buffered_bytes
+        return replicas_bytes + server.migrations.buffered_bytes + server.observation.recorder.used_bytes
 
     def _transient_bytes(self) -> int:
         """Return the memory that is about to be freed: pending replies, and requests that could never fit."""

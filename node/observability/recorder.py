@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
+from sys import getsizeof
 from typing import TYPE_CHECKING
 
 from ..dispatch.command import Command
 from ..networking.client import CLIENT_REPLICA, CLIENT_SCRIPT, CLIENT_TRUSTED, Client
+from ..process.allocated import block_bytes
+from ..resp.reply import array, bulk, integer
 from .command_log import truncate_args
 from .secrets import redacted
 
@@ -15,18 +18,28 @@ if TYPE_CHECKING:
 
 
 class Recorder:
-    """Records commands in `entries` as (Unix microseconds, arguments), oldest first."""
+    """Records commands in `entries`, oldest first. Each is a RESP array of Unix microseconds and the arguments."""
 
     def __init__(self, observation: Observation) -> None:
         self._observation = observation
         self._listener: Client | None = None
-        self.entries: deque[tuple[int, list[bytes]]] = deque(maxlen=0)
+        self.entries: deque[bytes] = deque(maxlen=0)
+        self._entries_bytes = 0
+
+    @property
+    def used_bytes(self) -> int:
+        """The memory of the recording, which does not count towards `maxmemory`."""
+        return self._entries_bytes + getsizeof(self.entries) if self.entries else 0
+
+    def clear(self) -> None:
+        self.entries.clear()
+        self._entries_bytes = 0
 
     def record(self, entries_max: int, listener: Client) -> None:
         """Start over, keeping the last `entries_max` commands of clients other than `listener`. 0 stops recording."""
         self._listener = listener if entries_max else None
         self._observation.unwatch(self)
-        self.entries = deque(maxlen=entries_max)
+        self.entries, self._entries_bytes = deque(maxlen=entries_max), 0
         if entries_max:
             self._observation.watch(self)
 
@@ -43,5 +56,10 @@ class Recorder:
             return
         if client.flags & (CLIENT_SCRIPT | CLIENT_TRUSTED | CLIENT_REPLICA) or client.blocked is not None:
             return  # Skip script calls, traffic between nodes and blocked commands that run again.
-        if command.is_data_command:
-            self.entries.append((client.server.clock.uncached_us(), truncate_args(redacted(command, args))))
+        if command.is_data_command and self.entries.maxlen:
+            words = truncate_args(redacted(command, args))
+            entry = array([integer(client.server.clock.uncached_us()), *map(bulk, words)])
+            if len(self.entries) == self.entries.maxlen:
+                self._entries_bytes -= block_bytes(getsizeof(self.entries.popleft()))
+            self.entries.append(entry)
+            self._entries_bytes += block_bytes(getsizeof(entry))

@@ -80,7 +80,12 @@ def allocator_stats() -> AllocatorStats:
 
 def buffer_bytes(buffer: bytearray) -> int:
     """Return the bytes allocated for a buffer, including spare capacity and allocator rounding."""
-    return buffer.__alloc__() if native is None else native.block_bytes(buffer.__alloc__())
+    return block_bytes(buffer.__alloc__())
+
+
+def block_bytes(size_bytes: int) -> int:
+    """Return the size of the block that the allocator uses for a request."""
+    return size_bytes if native is None else native.block_bytes(size_bytes)
 
 
 def _has_debug_allocator() -> bool:

@@ -475,8 +475,7 @@ def _record(client: Client, args: list[bytes]) -> bytes:
 @subcommand("RECORDED", 2)
 def _recorded(client: Client, args: list[bytes]) -> bytes:
     """Return each recorded command's time in microseconds and its arguments."""
-    entries = client.server.observation.recorder.entries
-    return array([array([integer(at_us), *map(bulk, words)]) for at_us, words in entries])
+    return array([*client.server.observation.recorder.entries])
 
 
 @subcommand("EMPTY", 2)
@@ -507,5 +506,5 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
             other.connection.close("DEBUG EMPTY")
     server.faults.end()
     server.info.reset()
-    server.observation.recorder.entries.clear()
+    server.observation.recorder.clear()
     return array([*map(bulk, commands_run)])

@@ -331,6 +331,16 @@ def test_local_node_is_a_standalone_server() -> None:
         assert "is not running" not in node.describe()
 
 
+def test_commands_seen_does_not_count_towards_maxmemory() -> None:
+    with LocalNode(settings={"maxmemory": "8mb"}) as node, redis.Redis.from_url(node.url) as client:
+        for _ in range(11_000):
+            client.sadd("set", *["x" * 120] * 10)
+        assert client.info("memory")["used_memory"] > 8 << 20
+        with pytest.raises(OutOfMemoryError):
+            for number in range(90):
+                client.set(f"key:{number}", "x" * 100_000)
+
+
 def test_slow_node_delays_clients_independently() -> None:
     with LocalNode() as node, redis.Redis.from_url(node.url) as client:
         client.ping()
