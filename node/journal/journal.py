@@ -146,13 +146,16 @@ class Journal:
             self.held = []
 
     def _emit_all(self, entries: list[tuple[int, list[bytes]]]) -> None:
-        if len(entries) > 1:
-            self._emit(self.database, [b"MULTI"], _MULTI)
-        for database, args in entries:
-            self._select(database)
-            self._emit(database, args)
-        if len(entries) > 1:
-            self._emit(self.database, [b"EXEC"], _EXEC)
+        try:
+            if len(entries) > 1:
+                self._emit(self.database, [b"MULTI"], _MULTI)
+            for database, args in entries:
+                self._select(database)
+                self._emit(database, args)
+            if len(entries) > 1:
+                self._emit(self.database, [b"EXEC"], _EXEC)
+        except Exception:  # An allocation can also fail between two entries.
+            panic(_FAILURE)
 
     def append_control(self, args: list[bytes]) -> None:
         """Append PING or REPLCONF GETACK, which need no SELECT."""

@@ -103,10 +103,14 @@ def test_lack_of_memory_never_deletes_a_value(
 
 
 @pytest.mark.parametrize("write", [["INCR", "k"], ["EVAL", "redis.call('INCR', 'k')", "0"]])
-def test_node_exits_if_it_cannot_journal_a_write(node: Node, exit_process: Mock, write: list[str]) -> None:
-    node.server.journal.subscribe(Mock(journal_entry=Mock(side_effect=MemoryError)))
+@pytest.mark.parametrize("failing_entry", ["SELECT", "INCR"])
+def test_node_exits_if_it_cannot_journal_a_write(
+    node: Node, exit_process: Mock, write: list[str], failing_entry: str
+) -> None:
+    outcomes = [MemoryError if entry == failing_entry else None for entry in ("SELECT", "INCR")]
+    node.server.journal.subscribe(Mock(journal_entry=Mock(side_effect=outcomes)))
     node.ask(*write)
-    exit_process.assert_called_with(1)
+    exit_process.assert_called_once_with(1)
 
 
 @pytest.mark.parametrize("write", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"])
