@@ -78,6 +78,8 @@ class Eviction:
         self._is_checking = False
         self._input_bytes = 0
         """The total input from clients at the last measurement."""
+        self._dirty = 0
+        """The keyspace's change counter at the last measurement."""
         self.evicted_keys = 0
         self._exceeded_since_ms = 0
         self._exceeded_ms = 0
@@ -165,7 +167,7 @@ class Eviction:
     def _measure(self) -> None:
         server, began_ns = self._server, perf_counter_ns()
         limit_bytes = server.config.maxmemory
-        self._input_bytes = server.stats.net_input_bytes
+        self._input_bytes, self._dirty = server.stats.net_input_bytes, server.keyspace.dirty
         server.reclaimer.defragmenter.release()
         over_bytes = server.allocated.measure() - limit_bytes if limit_bytes else 0
         self._excluded_bytes = self.not_counted_bytes() + self._transient_bytes() if over_bytes > 0 else 0
@@ -217,12 +219,14 @@ class Eviction:
         limit_bytes = self._server.config.maxmemory
         if not limit_bytes or size_bytes < LARGE_BYTES or client.flags & CLIENT_TRUSTED or not self._applies():
             return
-        over_bytes = self._server.allocated.latest() + more_bytes - limit_bytes
-        is_full = over_bytes > 0 and over_bytes > self.not_counted_bytes()
-        if size_bytes >= limit_bytes or (is_full and self._may_evict() and not self._has_candidates()):
+        if size_bytes >= limit_bytes:
             raise CommandError(OOM.message, OOM.code)
-        if is_full:
-            self._set_admission_check(True)
+        allocated, allowed_bytes = self._server.allocated, limit_bytes + self.not_counted_bytes() - more_bytes
+        if allocated.latest() <= allowed_bytes:
+            return
+        if self._may_evict() and not self._has_candidates() and allocated.measure() > allowed_bytes:
+            raise CommandError(OOM.message, OOM.code)
+        self._set_admission_check(True)
 
     # Evicting
 
@@ -339,7 +343,9 @@ class Eviction:
             return None
         if self.check_request_size(command, args) is not None:
             return OOM
-        if self._may_measure():
+        # A command must not fail on a measurement that was taken before a deletion.
+        may_have_shrunk = self._excess_bytes > 0 and self._dirty != self._server.keyspace.dirty
+        if self._may_measure() or (may_have_shrunk and not self._has_candidates()):
             self._measure()
         if self._excess_bytes <= 0 or (self._may_evict() and self._free_memory(self._step_ns())):
             return None

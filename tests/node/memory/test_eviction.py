@@ -87,6 +87,23 @@ def test_oom_rejects_write_before_any_change(full: Node) -> None:
     assert full.ask("SET", "key:0", "w") == b"OK"
 
 
+@pytest.mark.parametrize("is_pipelined", [False, True])
+def test_deleted_keys_make_room_at_once(full: Node, monkeypatch: pytest.MonkeyPatch, is_pipelined: bool) -> None:
+    monkeypatch.setattr("pyredis_cluster.node.memory.eviction.MEASUREMENT_INTERVAL_FACTOR", 1 << 30)
+    full.ask("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", KEY_BYTES * 9)
+    assert full.ask("DEL", "key:1", "key:2") == 2
+    if not is_pipelined:
+        full.server.eviction.evict_if_needed()
+    assert full.ask("SET", "key:0", "w") == b"OK"
+
+
+def test_large_value_is_not_rejected_on_an_outdated_measurement(node: Node) -> None:
+    node.server.allocated = memory = FakeMemory(lambda: 0)  # type: ignore[assignment]
+    node.ask("CONFIG", "SET", "maxmemory", 4 << 20)
+    memory.latest = lambda: 3 << 20
+    assert node.ask("SETRANGE", "k", (2 << 20) - 1, "v") == 2 << 20
+
+
 def test_value_larger_than_maxmemory_evicts_nothing(full: Node) -> None:
     full.ask("CONFIG", "SET", "maxmemory", KEY_BYTES * 9)
     assert full.error("SET", "large", "v" * KEY_BYTES * 9).startswith("OOM")
