@@ -17,6 +17,7 @@ from .model.effects import DropData, SlotMapChanged
 from .model.errors import AnswerPending, ClusterError, StaleEpoch
 from .model.member import BEHIND, CAN_SYNC, LEARNER, NEVER, PROMOTION_MASK, Node, NodeRecord, random_id
 from .model.nodes_conf import BUS_PORT_OFFSET
+from .model.slot_map import drop_moves
 
 _KEY_MIGRATION_RISK = "MIGRATE is not atomic across a failover, unlike CLUSTER MIGRATESLOTS"
 
@@ -266,7 +267,7 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
         mask |= 1 << slot
     if core.durability.is_sync and any(node.record.slots & mask for node in core.nodes.values()):
         raise ClusterError("A node still claims these slots. Run CLUSTER DELSLOTS on it first, or forget it")
-    _drop_moves(core.slot_map.importing, mask)
+    drop_moves(core.slot_map.importing, mask)
     core.change_self(slots=core.myself.record.slots | mask)
     core.unsharded_databases.establish()
     core.durability.establish()
@@ -289,9 +290,8 @@ def _unassign(core: ClusterCore, mask: int) -> None:
     _require_async(core, "Another node could claim these slots without their keys")
     if mask & core.myself.record.slots:
         _require_current_role(core)
-    _drop_moves(core.slot_map.importing, mask)
-    _drop_moves(core.slot_map.migrating, mask & core.myself.owned)
-    _drop_moves(core.key_migration.imported, mask)
+    drop_moves(core.slot_map.importing, mask)
+    drop_moves(core.key_migration.imported, mask)
     foreign = mask & ~core.myself.owned
     core.slot_map.hint(foreign, None, core.now_ms)
     if foreign:
@@ -306,11 +306,6 @@ def flush_slots(core: ClusterCore, *, has_keys: bool, now_ms: float) -> None:
     if has_keys:
         raise ClusterError("DB must be empty to perform CLUSTER FLUSHSLOTS.")
     _unassign(core, core.myself.owned)
-
-
-def _drop_moves(moves: dict[int, Node], mask: int) -> None:
-    for slot in [slot for slot in moves if mask >> slot & 1]:
-        del moves[slot]
 
 
 def set_slot_migrating(core: ClusterCore, slot: int, node_id: str) -> None:
@@ -383,27 +378,33 @@ def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_
         raise ClusterError(
             f"Can't assign hashslot {slot} to a different node while I still hold keys for this hash slot."
         )
-    if not keys:
-        core.slot_map.migrating.pop(slot, None)
     if node is core.myself:
-        importing = core.slot_map.importing.get(slot)
-        if importing is None and owner not in (None, core.myself):
-            _require_async(core, "Another node has the keys of this slot")
-        if importing is not None or owner not in (None, core.myself):
-            _require_settled(core)
-            core.roles.bump_without_consensus()
-        if importing is not None:
-            core.key_migration.imported[slot] = core.slot_map.importing.pop(slot)
-        core.slot_map.assign(1 << slot, core.myself)
-        core.change_self(slots=core.myself.record.slots | 1 << slot)
-        core.emit(SlotMapChanged())  # `change_self` saw no change, because the slot was already assigned.
+        _take_slot(core, slot, keys)
         return
     core.key_migration.imported.pop(slot, None)
     core.slot_map.hint(1 << slot, node, now_ms)
     core.emit(SlotMapChanged())
     if owner is core.myself:
+        # If the claim never arrives, the slot falls back to this shard, which must not report its keys as missing.
+        core.slot_map.migrating[slot] = node
+        core.persist()
         core.leadership.on_slots_lost(1 << slot)
         core.roles.on_slots_changed(0, node)
+
+
+def _take_slot(core: ClusterCore, slot: int, keys: int) -> None:
+    slot_map = core.slot_map
+    if slot in slot_map.importing or slot_map.owners[slot] not in (None, core.myself):
+        _require_async(core, "Another node may have keys of this slot")
+        _require_settled(core)
+        core.roles.bump_without_consensus()
+    if slot in slot_map.importing:
+        core.key_migration.imported[slot] = slot_map.importing.pop(slot)
+    if not keys or not slot_map.owned[slot]:
+        slot_map.migrating.pop(slot, None)
+    slot_map.assign(1 << slot, core.myself)
+    core.change_self(slots=core.myself.record.slots | 1 << slot)
+    core.emit(SlotMapChanged())  # `change_self` saw no change, because the slot was already assigned.
 
 
 def reserve_epoch(core: ClusterCore, node_id: str, now_ms: float) -> int:
@@ -434,7 +435,8 @@ def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> Non
             _require_uncontested(core, node)
         if (node.owned & slots or node is core.myself) and node.config_epoch >= epoch:
             raise StaleEpoch(f"{node.id} has a configEpoch above {epoch}")
-    _drop_moves(core.slot_map.importing, slots)
+    drop_moves(core.slot_map.importing, slots)
+    drop_moves(core.slot_map.migrating, slots)
     # A recent SETSLOT NODE that gave one of these slots away must not override the claim.
     core.slot_map.hints = {slot: hint for slot, hint in core.slot_map.hints.items() if not slots >> slot & 1}
     core.roles.raise_epoch(epoch, slots)
@@ -444,7 +446,6 @@ def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> Non
 def apply_claim(core: ClusterCore, record: NodeRecord, now_ms: float) -> None:
     """Merge the record with which a migration target has claimed slots of this node."""
     core.advance(now_ms)
-    _drop_moves(core.slot_map.migrating, record.slots)
     core.merge(record)
 
 

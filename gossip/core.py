@@ -40,7 +40,7 @@ from .model.member import CAN_SYNC, NEVER, Address, Node, NodeRecord
 from .model.member_index import MemberIndex
 from .model.messages import Kind, Message, Rumor, RumorKind
 from .model.nodes_conf import SavedState, snapshot
-from .model.slot_map import SlotMap
+from .model.slot_map import SlotMap, drop_moves
 from .model.stats import BusStats
 
 LATE_MS: Final = 100
@@ -520,7 +520,8 @@ class ClusterCore:
         self._history.record_change(before, self.myself.record)
         self.myself.delta = self._history.delta(self.myself.record)
         self.announce(self.myself, origin=True)
-        if changed:
+        has_ended_migration = drop_moves(self.slot_map.migrating, given_up)
+        if changed or has_ended_migration:
             self.emit(SlotMapChanged())
         return changed
 

@@ -64,7 +64,7 @@ def describe(core: ClusterCore, node: Node, wall: Callable[[float], int], *, tls
     primary = core.nodes.get(node.primary_id) if node.primary_id else None
     epoch = node.config_epoch if primary is None else primary.config_epoch
     prefix = f"{node.id} {address} {flags} {node.primary_id or '-'} {ping_ms} {pong_ms}"
-    return f"{prefix} {epoch} {link}{_ranges_text(node.owned)}{_moves_text(core) if is_own else ''}"
+    return f"{prefix} {epoch} {link}{_ranges_text(node.owned)}{_moves_text(core, node.owned) if is_own else ''}"
 
 
 def _state(core: ClusterCore, node: Node) -> str:
@@ -91,9 +91,10 @@ def _ranges_text(slots: int) -> str:
     return "".join(f" {first}" if first == last else f" {first}-{last}" for first, last in slot_set.ranges(slots))
 
 
-def _moves_text(core: ClusterCore) -> str:
-    """Render the migrating and importing slots, which appear in this node's own line."""
-    migrating, importing = core.slot_map.migrating, core.slot_map.importing
+def _moves_text(core: ClusterCore, owned: int) -> str:
+    """Render the importing slots, and the migrating ones among `owned`, for this node's own line."""
+    migrating = {slot: target for slot, target in core.slot_map.migrating.items() if owned >> slot & 1}
+    importing = core.slot_map.importing
     return "".join(
         f" [{slot}->-{migrating[slot].id}]" if slot in migrating else f" [{slot}-<-{importing[slot].id}]"
         for slot in sorted({**migrating, **importing})
@@ -117,8 +118,10 @@ def dump(core: ClusterCore) -> str:
 
 def snapshot(core: ClusterCore) -> Callable[[], str]:
     """Capture the current state, and return a function that renders it as nodes.conf."""
-    lines = [_saved_line(core, node) for node in core.nodes.values()]
-    return partial(_render, lines, _moves_text(core), core.current_epoch, core.last_vote_epoch, _optional_vars(core))
+    owned = core.slot_map.owned_without_hints(core.nodes.values())  # A saved hint would be loaded as a claim.
+    lines = [_saved_line(core, node, slots) for node, slots in owned.items()]
+    moves = _moves_text(core, owned[core.myself])
+    return partial(_render, lines, moves, core.current_epoch, core.last_vote_epoch, _optional_vars(core))
 
 
 def _optional_vars(core: ClusterCore) -> str:
@@ -168,10 +171,10 @@ def _render(lines: list[SavedLine], moves: str, current_epoch: int, last_vote_ep
     return text + optional_vars + "\n"
 
 
-def _saved_line(core: ClusterCore, node: Node) -> SavedLine:
+def _saved_line(core: ClusterCore, node: Node, owned: int) -> SavedLine:
     line = node.saved_line
-    if line is None or line.record is not node.record or line.failed != node.failed or line.owned != node.owned:
-        node.saved_line = line = SavedLine(node.record, node is core.myself, node.failed, node.owned)
+    if line is None or line.record is not node.record or line.failed != node.failed or line.owned != owned:
+        node.saved_line = line = SavedLine(node.record, node is core.myself, node.failed, owned)
     return line
 
 

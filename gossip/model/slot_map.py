@@ -7,7 +7,7 @@ short time, in which the owner's own announcement should arrive.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from . import slot_set
 from .member import Node
@@ -24,7 +24,7 @@ class SlotMap:
     Attributes:
         owners: The owner of each slot, or None.
         owned: 1 for each slot of this node.
-        migrating: The target of each slot marked with CLUSTER SETSLOT MIGRATING.
+        migrating: The target of each slot marked with CLUSTER SETSLOT MIGRATING, until this node stops claiming it.
         importing: The source of each slot marked with CLUSTER SETSLOT IMPORTING.
         unreleased: The slots that this node has claimed, but their previous owner may still serve.
     """
@@ -45,6 +45,7 @@ class SlotMap:
         """Restore the saved migrating and importing slots, except for those whose peer is unknown."""
         for saved, moves in ((migrating, self.migrating), (importing, self.importing)):
             moves.update((slot, nodes[other]) for slot, other in saved.items() if other in nodes)
+        drop_moves(self.migrating, ~self.myself.record.slots)
 
     def update(self, node: Node, nodes: Iterable[Node]) -> int:
         """Apply a new record of `node`, and return the slots whose owner changed. `nodes` are all members.
@@ -70,10 +71,8 @@ class SlotMap:
 
     def recompute(self, slots: int, nodes: Iterable[Node]) -> int:
         """Give each of `slots` to its strongest claimant, if any, and return those whose owner changed."""
-        claimants = [node for node in nodes if node.is_primary and node.record.slots & slots]
         changed, left = 0, slots
-        for node in sorted(claimants, key=lambda node: (-node.config_epoch, node.id)):
-            taken = node.record.slots & left
+        for node, taken in _strongest_claims(slots, nodes).items():
             changed |= taken & ~node.owned
             self.assign(taken, node)
             left &= ~taken
@@ -121,6 +120,14 @@ class SlotMap:
         """Return the slots that a hint assigns to a node."""
         return slot_set.mask_of(slot for slot, (owner, _) in self.hints.items() if owner is not None)
 
+    def owned_without_hints(self, nodes: Collection[Node]) -> dict[Node, int]:
+        """Return the slots that each node would own if all hints expired now."""
+        if not self.hints:
+            return {node: node.owned for node in nodes}
+        hinted = slot_set.mask_of(self.hints)
+        claims = _strongest_claims(hinted, nodes)
+        return {node: node.owned & ~hinted | claims.get(node, 0) for node in nodes}
+
     def expire_hints(self, now_ms: float, nodes: Iterable[Node]) -> int:
         """Drop expired hints, and return the slots whose owner changed."""
         due = slot_set.mask_of(slot for slot, (_, until_ms) in self.hints.items() if until_ms <= now_ms)
@@ -147,6 +154,24 @@ class SlotMap:
                 assert self.owners[slot] is node
         assert seen ^ self.unassigned == slot_set.ALL_SLOTS
         assert self.owned == bytes(owner is self.myself for owner in self.owners)
+
+
+def drop_moves(moves: dict[int, Node], slots: int) -> bool:
+    """Remove `slots` from a table of migrating or importing slots, and return whether it had any."""
+    dropped = [slot for slot in moves if slots >> slot & 1]
+    for slot in dropped:
+        del moves[slot]
+    return bool(dropped)
+
+
+def _strongest_claims(slots: int, nodes: Iterable[Node]) -> dict[Node, int]:
+    """Divide `slots` among their strongest claimants."""
+    claimants = [node for node in nodes if node.is_primary and node.record.slots & slots]
+    claims = {}
+    for node in sorted(claimants, key=lambda node: (-node.config_epoch, node.id)):
+        claims[node] = node.record.slots & slots
+        slots &= ~claims[node]
+    return claims
 
 
 def beats(claimant: Node, owner: Node) -> bool:

@@ -22,6 +22,7 @@ from pyredis_cluster.gossip.model.effects import (
 from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
 from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.messages import MEET_PADDED_BYTES, Kind, RumorKind
+from pyredis_cluster.gossip.model.slot_map import HINT_MAX_MS
 
 from tests.support.cores import Bench, address, of_type, record
 
@@ -354,6 +355,28 @@ def test_source_stops_serving_a_slot_and_drops_it_after_the_targets_claim() -> N
     assert not core.myself.record.slots >> 5 & 1
     assert of_type(bench.effects(), SlotsLost) == [SlotsLost(1 << 5)]
     assert 5 not in core.slot_map.migrating
+
+
+@pytest.mark.parametrize("was_migrating", [False, True])
+@pytest.mark.parametrize("repeats", [1, 2])
+def test_slot_that_its_target_never_claims_is_still_migrating(was_migrating: bool, repeats: int) -> None:
+    core = three().core
+    if was_migrating:
+        admin.set_slot_migrating(core, 5, B)
+    for _ in range(repeats):
+        admin.set_slot_node(core, 5, B, keys=0, now_ms=NOW)
+    core.tick(NOW + HINT_MAX_MS)
+    assert core.slot_map.owners[5] is core.myself
+    assert core.slot_map.migrating == {5: core.nodes[B]}
+
+
+def test_slot_that_is_imported_back_before_its_targets_claim_is_closed() -> None:
+    core = three().core
+    admin.set_slot_node(core, 5, B, keys=0, now_ms=NOW)
+    admin.set_slot_importing(core, 5, B)
+    admin.set_slot_node(core, 5, A, keys=1, now_ms=NOW)
+    assert core.slot_map.owners[5] is core.myself
+    assert not core.slot_map.migrating
 
 
 def test_deleting_a_foreign_slot_and_adding_it_with_a_bump_takes_it_over() -> None:

@@ -343,6 +343,29 @@ def test_target_does_not_take_a_slot_while_the_source_has_keys_in_it(processes: 
         assert link.pipeline([("SELECT", database), ("GET", "{tag}left")])[1] == b"behind"
 
 
+@pytest.mark.parametrize("event", ["failover", "restart"])
+def test_source_that_is_notified_first_keeps_redirecting(processes: Processes, event: str) -> None:
+    migration = Migration(processes, appendonly="yes")
+    source, target = migration.source, migration.target
+    if event == "failover":
+        migration.add_replica(source)
+    migration.move_some_keys()
+    source.call("MIGRATE", "127.0.0.1", target.port, "", 0, 10_000, "KEYS", *KEYS)
+    source.call("CLUSTER", "SETSLOT", SLOT, "NODE", node_id(target))
+    assert open_slots(source) == []
+    if event == "failover":
+        migration.fail_over_to(source := migration.spare)
+    else:
+        source.stop()
+        source.start()
+        migration.wait_until_ok()
+    with pytest.raises(ResponseError, match=f"ASK {SLOT} 127.0.0.1:{target.port}"):
+        source.call("GET", KEYS[0])
+    assert CliRunner().invoke(cli, ["fix", "--cluster", f"127.0.0.1:{target.port}", "--yes"]).exit_code == 0
+    assert target.call("MGET", *KEYS) == KEYS
+    assert open_slots(source) == []
+
+
 def test_target_does_not_take_a_slot_from_a_source_that_does_not_answer(processes: Processes) -> None:
     migration = Migration(processes, cluster_node_timeout="30000")
     migration.move_some_keys()
