@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from pyredis_cluster.client.protocol.resp import to_bytes
 
@@ -201,8 +201,8 @@ class LocalCluster(Lifecycle):
         """Keep a key's slot half-migrated for the duration of a `with` block, then finish the migration.
 
         Inside the block, `key` is on the target and the slot's other keys are on the source. The source answers ASK for
-        `key` and for new keys, and TRYAGAIN for commands with keys on both nodes. In sync mode,
-        `cluster-allow-data-loss` is set meanwhile.
+        `key` and for new keys, and TRYAGAIN for commands with keys on both nodes. Either shard may fail over meanwhile.
+        In sync mode, `cluster-allow-data-loss` is set while keys are moved.
 
         Args:
             key: The key to migrate first.
@@ -222,8 +222,22 @@ class LocalCluster(Lifecycle):
             open_slot(slot, source, target)
             source.link.call("SELECT", database)
             migrate(slot, [to_bytes(key)], database, source, target, replace=False)
-            source.link.call("SELECT", 0)
+        try:
             yield
+        except Exception:
+            with suppress(OperatorError):  # The block's own error is the one to report.
+                self._finish_move(slot)
+            raise
+        self._finish_move(slot)
+
+    def _finish_move(self, slot: int) -> None:
+        """Finish the migration of an open slot between the current primaries of its two shards."""
+        self.wait_until_ok()
+        with self._topology() as topology, allowing_data_loss(topology.primaries):
+            source = next((each for each in topology.primaries if slot in each.myself.migrating), None)
+            target = next((each for each in topology.primaries if slot in each.myself.importing), None)
+            if source is None or target is None:
+                raise OperatorError(f"cannot finish moving slot {slot}: it is no longer open on both primaries")
             others = [primary for primary in topology.primaries if primary not in (source, target)]
             finish_slot(slot, source, target, others, False, lambda count: None)
 

@@ -326,9 +326,9 @@ class Lifecycle(ABC):
     def commands_seen(self) -> list[list[str]]:
         """The commands that clients have sent since the last start or reset, such as `[["SET", "cart:7", "x"]]`.
 
-        Housekeeping commands such as PING and CLUSTER SLOTS are omitted, as are rejected and redirected commands. Long
-        arguments are truncated and secrets are hidden. Each node keeps its last 10,000 commands, and loses them if it
-        is killed.
+        Housekeeping commands such as PING, CLUSTER SLOTS and MIGRATE are omitted, as are rejected and redirected
+        commands. Long arguments are truncated and secrets are hidden. Each node keeps its last 10,000 commands, and
+        loses them if it is killed.
         """
         return self._group.recorded()
 

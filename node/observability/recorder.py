@@ -52,7 +52,7 @@ class Recorder:
             self._append(client, command, args)
 
     def _append(self, client: Client, command: Command, args: list[bytes]) -> None:
-        if client is self._listener:
+        if client is self._listener or command.name in ("migrate", "restore-asking"):
             return
         if client.flags & (CLIENT_SCRIPT | CLIENT_TRUSTED | CLIENT_REPLICA) or client.blocked is not None:
             return  # Skip script calls, traffic between nodes and blocked commands that run again.

@@ -142,9 +142,36 @@ def test_replica_has_the_same_keys_after_evictions(cluster: LocalCluster) -> Non
     assert replica.call("DEBUG", "DIGEST") == primary.call("DEBUG", "DIGEST")
 
 
+def key_of_other_shard(cluster: LocalCluster) -> str:
+    return next(key for key in "abcdef" if cluster.primary_for(key) is not cluster.primary_for(KEY))
+
+
+def test_open_slot_cannot_be_taken_in_a_transaction(cluster: LocalCluster) -> None:
+    primary, _, _ = roles(cluster)
+    target = cluster.primary_for(key_of_other_shard(cluster))
+    primary.call("SET", f"{KEY}left", "kept")
+    with cluster.moving_slot(KEY, target), redis.Redis.from_url(target.url) as client:
+        take = ("SETSLOT", target.call("CLUSTER", "KEYSLOT", KEY), "NODE", target.call("CLUSTER", "MYID"))
+        with pytest.raises(redis.ResponseError, match="cluster-allow-data-loss"):
+            client.pipeline().execute_command("CLUSTER", *take).execute()
+    assert target.call("GET", f"{KEY}left") == b"kept"
+
+
+def test_moving_slot_finishes_after_failovers_and_an_exception(cluster: LocalCluster) -> None:
+    primary, _, _ = roles(cluster)
+    other_key = key_of_other_shard(cluster)
+    primary.call("MSET", KEY, 1, f"{KEY}left", 2)
+    with pytest.raises(KeyError), cluster.moving_slot(KEY, cluster.primary_for(other_key)):
+        cluster.failover(KEY)
+        cluster.failover(other_key)
+        raise KeyError
+    assert cluster.primary_for(other_key).call("MGET", KEY, f"{KEY}left") == [b"1", b"2"]
+    assert not {"MIGRATE", "RESTORE-ASKING"} & {args[0] for args in cluster.commands_seen}
+
+
 def test_slot_can_be_moved_key_by_key(cluster: LocalCluster) -> None:
     primary, _, _ = roles(cluster)
-    target = next(cluster.primary_for(key) for key in "abcdef" if cluster.primary_for(key) is not primary)
+    target = cluster.primary_for(key_of_other_shard(cluster))
     primary.call("SET", KEY, "moved")
     cluster.move_slot(KEY, target)
     assert target.call("GET", KEY) == b"moved"
