@@ -58,6 +58,12 @@ def compress(centroids: list[Centroid], compression: int) -> list[Centroid]:
     return [*merged, (mean, weight)]
 
 
+def _position(fraction: float, total: int) -> float:
+    """Return `fraction * total` without the rounding error that would put 0.55 * 100 past the 55th observation."""
+    nearest = round(fraction * total)
+    return nearest if nearest / total == fraction else fraction * total
+
+
 def _interpolate(low: float, high: float, fraction: float) -> float:
     """Return a value from `low` to `high`, which never decreases as `fraction` grows, despite rounding."""
     if low < 0 < high:  # Their difference could overflow.
@@ -105,7 +111,7 @@ class Distribution:
         return _interpolate(self.positions[after - 1], self.positions[after], (value - low) / (high - low))
 
     def quantile(self, fraction: float) -> float:
-        return self.value_at(fraction * self.total)
+        return self.value_at(_position(fraction, self.total))
 
     def cdf(self, value: float) -> float:
         return self.position_of(value) / self.total
@@ -180,8 +186,8 @@ class TDigest(Value):
 
         if not self.total:
             return nan
-        first = min(floor(low * self.total), self.total - 1)
-        stop = min(max(ceil(high * self.total), first + 1), self.total)
+        first = min(floor(_position(low, self.total)), self.total - 1)
+        stop = min(max(ceil(_position(high, self.total)), first + 1), self.total)
         result, start = Fraction(), 0
         for mean, weight in compress(self.centroids(), self.compression):
             result += Fraction(mean) * max(0, min(start + weight, stop) - max(start, first))

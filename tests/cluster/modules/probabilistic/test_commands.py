@@ -270,3 +270,13 @@ def test_bloom_filter_stops_growing_at_its_limits(node: Node, capacity: int, exp
     node.ask("BF.RESERVE", "key", "1e-9", capacity, "EXPANSION", expansion)
     assert str(node.ask("BF.MADD", "key", *range(capacity * layers + 1))[-1]) == "ERR Maximum expansions reached"
     assert node.ask("BF.INFO", "key", "FILTERS") == [layers]
+
+
+def test_percentiles_of_an_exact_digest_fall_between_observations(node: Node) -> None:
+    node.ask("TDIGEST.CREATE", "k", "COMPRESSION", 1000)
+    node.ask("TDIGEST.ADD", "k", *range(1, 101))
+    for percent in range(1, 100):
+        fraction = str(percent / 100)
+        assert float(node.ask("TDIGEST.TRIMMED_MEAN", "k", 0, fraction)) == (1 + percent) / 2
+        assert float(node.ask("TDIGEST.TRIMMED_MEAN", "k", fraction, 1)) == (101 + percent) / 2
+        assert float(node.ask("TDIGEST.QUANTILE", "k", fraction)[0]) == percent + 1
