@@ -123,7 +123,7 @@ class _IncrexOptions(TimeOptions):
         delta, low, high = change
         before = arithmetic.read(b"0" if value is None else value, f"value is {arithmetic.invalid}")
         if isinstance(before, float):
-            raise CommandError("value or increment would produce Infinity")
+            raise CommandError("value cannot be Infinity")
         if (self.nx and value is not None) or (self.xx and value is None):
             return before, None
         after = arithmetic.rounded(before + delta)
