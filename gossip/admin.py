@@ -339,7 +339,7 @@ def set_slot_stable(core: ClusterCore, slot: int) -> None:
 
 
 def require_all_keys_imported(core: ClusterCore, slot: int, now_ms: float) -> None:
-    """Check that the owner of an importing slot has no keys left in it, which this node's claim would make it delete.
+    """Check that a slot's owner has no keys left in it, which this node's claim would cut off from clients.
 
     redis-cli leaves such keys behind, because it migrates only database 0. A failed or older owner is not asked.
 
@@ -347,19 +347,18 @@ def require_all_keys_imported(core: ClusterCore, slot: int, now_ms: float) -> No
         AnswerPending: Until the owner has answered.
     """
     core.advance(now_ms)
-    owner = core.slot_map.owners[slot]
-    if slot not in core.slot_map.importing or owner is None or owner is core.myself:
-        return
-    if owner.failed or not owner.record.flags & CAN_SYNC:
-        return
-    keys = core.key_migration.count_keys_at(owner, slot)
-    if keys is None:
-        raise AnswerPending(f"Node {owner.id} has not confirmed that hash slot {slot} is empty, try again later")
-    if keys:
-        raise ClusterError(
-            f"Can't take hashslot {slot} while node {owner.id} still holds {keys} keys for it. Migrate the keys of all "
-            "databases, for example with `pyredis-cluster fix`"
-        )
+    for node, claimed in core.slot_map.owned_without_hints(core.nodes.values()).items():
+        may_have_keys = node is not core.myself and (claimed | node.owned) >> slot & 1
+        if not may_have_keys or node.failed or not node.record.flags & CAN_SYNC:
+            continue
+        keys = core.key_migration.count_keys_at(node, slot)
+        if keys is None:
+            raise AnswerPending(f"Node {node.id} has not confirmed that hash slot {slot} is empty, try again later")
+        if keys:
+            raise ClusterError(
+                f"Can't take hashslot {slot} while node {node.id} still holds {keys} keys for it. Migrate the keys of "
+                "all databases, for example with `pyredis-cluster fix`"
+            )
 
 
 def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_ms: float) -> None:

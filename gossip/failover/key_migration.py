@@ -1,8 +1,8 @@
 """Keep a migration with CLUSTER SETSLOT and MIGRATE from losing keys at its end, or when either side fails over.
 
 The operator's tool moves the keys, and the target then claims the slot without a vote. Whichever side loses the slot
-deletes the keys that it has left. So the target claims it only once the source has none, and keeps claiming it until
-the source has released it.
+deletes the keys that it has left, unless it marks the slot as importing. So the target claims it only once the source
+has none, and keeps claiming it until the source has released it.
 """
 
 from __future__ import annotations
@@ -95,6 +95,22 @@ class KeyMigration:
                 slot_map.importing[slot] = owner
                 reopened |= 1 << slot
         return reopened
+
+    def keep_unmoved_keys(self, lost: int) -> int:
+        """Mark the `lost` slots that were taken halfway through their migration as importing, and return them.
+
+        `redis-cli --cluster fix` forces a slot over to the side with more keys, and moves the rest afterwards. A node
+        that has been out of contact keeps nothing, because its successor may have moved the same keys.
+        """
+        core, kept = self._core, 0
+        for slot in core.slot_map.migrating if core.health.ok else ():
+            owner = core.slot_map.owners[slot]
+            if not lost >> slot & 1 or owner is None or owner.record.shard_id == core.myself.record.shard_id:
+                continue
+            if core.replication.count_keys(slot):
+                core.slot_map.importing[slot] = owner
+                kept |= 1 << slot
+        return kept
 
     def finish_imports(self) -> None:
         """Claim the importing slots whose first claim was overridden, or was made by this node's predecessor."""

@@ -68,7 +68,7 @@ class Roles:
 
     def _give_up_slots(self, lost: int, claimant: Node | None) -> None:
         core = self._core
-        reopened = core.key_migration.reopen(lost)
+        reopened = core.key_migration.reopen(lost) | core.key_migration.keep_unmoved_keys(lost)
         # CLUSTER SETSLOT has reported the hinted slots, which this node stopped serving then.
         core.leadership.on_slots_lost(lost & ~core.slot_map.hinted_slots())
         core.change_self(slots=core.myself.record.slots & ~lost)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from itertools import islice
 
 from pyredis_cluster.gossip import admin
+from pyredis_cluster.gossip.model.errors import ClusterError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...arguments.numbers import integer_or_none, parse_integer
@@ -263,8 +264,8 @@ def flush_slots(client: Client, args: list[bytes]) -> bytes:
 def set_slot(client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SETSLOT slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> -> OK
 
-    Binds a hash slot to a node. An importing node does not take the slot while its owner has keys in it, except inside
-    MULTI, where it cannot wait for the owner's answer.
+    Binds a hash slot to a node. A node does not take the slot while its owner has keys in it, or inside MULTI, where it
+    cannot wait for the owner's answer.
 
     Complexity: O(1)
     """
@@ -305,7 +306,9 @@ def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
 
 def _assign_slot(client: Client, slot: int, node_id: str) -> None:
     core, now_ms = client.server.cluster.core, client.server.cluster.bus.now_ms()
-    if node_id == core.myself.id and client.may_block:
+    if node_id == core.myself.id:
+        if not client.may_block and core.slot_map.owners[slot] not in (None, core.myself):
+            raise ClusterError(f"Can't take hashslot {slot} inside MULTI, because its owner must be asked for its keys")
         admin.require_all_keys_imported(core, slot, now_ms)
     admin.set_slot_node(core, slot, node_id, keys=client.server.keyspace.count_in_slot(slot), now_ms=now_ms)
 

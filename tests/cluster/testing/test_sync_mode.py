@@ -11,7 +11,7 @@ from select import select
 import pytest
 import redis
 from pyredis_cluster.client.protocol.resp import encode_commands
-from pyredis_cluster.errors import NodeRefused
+from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster, Node
 
@@ -152,9 +152,17 @@ def test_open_slot_cannot_be_taken_in_a_transaction(cluster: LocalCluster) -> No
     primary.call("SET", f"{KEY}left", "kept")
     with cluster.moving_slot(KEY, target), redis.Redis.from_url(target.url) as client:
         take = ("SETSLOT", target.call("CLUSTER", "KEYSLOT", KEY), "NODE", target.call("CLUSTER", "MYID"))
-        with pytest.raises(redis.ResponseError, match="cluster-allow-data-loss"):
+        with pytest.raises(redis.ResponseError, match="inside MULTI"):
             client.pipeline().execute_command("CLUSTER", *take).execute()
     assert target.call("GET", f"{KEY}left") == b"kept"
+
+
+def test_taking_an_empty_open_slot_needs_the_override(cluster: LocalCluster) -> None:
+    source = cluster.primary_for("empty")
+    target = next(node for node in map(cluster.primary_for, "abcdef") if node is not source)
+    slot = target.call("CLUSTER", "KEYSLOT", "empty")
+    with cluster.moving_slot("empty", target), pytest.raises(NodeRefused, match="cluster-allow-data-loss"):
+        target.call("CLUSTER", "SETSLOT", slot, "NODE", target.call("CLUSTER", "MYID"))
 
 
 def test_moving_slot_finishes_after_failovers_and_an_exception(cluster: LocalCluster) -> None:
@@ -162,6 +170,8 @@ def test_moving_slot_finishes_after_failovers_and_an_exception(cluster: LocalClu
     other_key = key_of_other_shard(cluster)
     primary.call("MSET", KEY, 1, f"{KEY}left", 2)
     with pytest.raises(KeyError), cluster.moving_slot(KEY, cluster.primary_for(other_key)):
+        with pytest.raises(OperatorError, match="already being moved"):
+            cluster.move_slot(KEY, cluster.primary_for(other_key))
         cluster.failover(KEY)
         cluster.failover(other_key)
         raise KeyError

@@ -20,6 +20,8 @@ SLOT = key_slot(b"{tag}")
 TARGET_SLOT = SLOT_COUNT - 1
 KEYS = [b"{tag}%d" % number for number in range(4)]
 MOVED_KEYS = KEYS[:2]
+FORCED_CLAIM = [("CLUSTER", "DELSLOTS", SLOT), ("CLUSTER", "ADDSLOTS", SLOT), ("CLUSTER", "BUMPEPOCH")]
+"""How `redis-cli --cluster fix` makes a node take the slot."""
 
 
 def node_id(node: ServerProcess) -> bytes:
@@ -311,8 +313,7 @@ def test_successor_finishes_an_import_that_its_isolated_predecessor_has_claimed(
     with Connection("127.0.0.1", target.port) as link:
         cut_off = ("DEBUG", "CUT-OFF", migration.source.port, replica.port)
         replica.call("DEBUG", "CUT-OFF", target.port)
-        claim = ("CLUSTER", "SETSLOT", SLOT, "NODE", node_id(target))
-        assert link.pipeline([("MULTI",), cut_off, claim, ("EXEC",)])[-1] == [b"OK", b"OK"]
+        assert link.pipeline([("MULTI",), cut_off, *FORCED_CLAIM, ("EXEC",)])[-1][:3] == [b"OK"] * 3
     wait_until(lambda: is_primary(replica) and info(replica)["cluster_state"] == "ok", "the replica has taken over")
     with Connection("127.0.0.1", replica.port) as link:
         assert link.pipeline([("ASKING",), ("SET", KEYS[0], "new")]) == [b"OK", b"OK"]
@@ -364,6 +365,35 @@ def test_source_that_is_notified_first_keeps_redirecting(processes: Processes, e
     assert CliRunner().invoke(cli, ["fix", "--cluster", f"127.0.0.1:{target.port}", "--yes"]).exit_code == 0
     assert target.call("MGET", *KEYS) == KEYS
     assert open_slots(source) == []
+
+
+def test_node_does_not_take_a_slot_with_keys_that_it_never_imported(processes: Processes) -> None:
+    migration = Migration(processes)
+    for supposed_owner in (migration.source, migration.spare):
+        migration.target.call("CLUSTER", "SETSLOT", SLOT, "NODE", node_id(supposed_owner))
+        with pytest.raises(ResponseError, match="still holds 4 keys"):
+            migration.target.call("CLUSTER", "SETSLOT", SLOT, "NODE", node_id(migration.target))
+    assert migration.source.call("MGET", *KEYS) == KEYS
+
+
+@pytest.mark.parametrize("event", ["none", "failover", "restart"])
+def test_source_keeps_its_keys_when_the_target_takes_the_slot_by_force(processes: Processes, event: str) -> None:
+    migration = Migration(processes, appendonly="yes")
+    source, target = migration.source, migration.target
+    if event == "failover":
+        migration.add_replica(source)
+    migration.move_some_keys()
+    with Connection("127.0.0.1", target.port) as link:
+        link.pipeline([("MULTI",), *FORCED_CLAIM, ("EXEC",)])
+    wait_until(lambda: open_slots(source) == [b"[%d-<-%b]" % (SLOT, node_id(target))], "the source has lost the slot")
+    if event == "failover":
+        migration.fail_over_to(migration.spare)
+    elif event == "restart":
+        source.stop()
+        source.start()
+        migration.wait_until_ok()
+    assert CliRunner().invoke(cli, ["fix", "--cluster", f"127.0.0.1:{target.port}", "--yes"]).exit_code == 0
+    assert target.call("MGET", *KEYS) == KEYS
 
 
 def test_target_does_not_take_a_slot_from_a_source_that_does_not_answer(processes: Processes) -> None:
