@@ -432,8 +432,10 @@ class ScriptRunner:
 
         self._dispatcher.add_admission_check("busy", CHECK_ANY, _BUSY_RANK, reject)
         # Earlier commands' replies reach the commit barrier first. It lets the replies after them pass.
-        self._server.reactor.serve_others(lambda handler: True)
-        self.is_busy = True
+        try:
+            self._server.reactor.serve_others(lambda handler: True)
+        finally:
+            self.is_busy = True  # Otherwise the admission check would outlive the script.
 
     def _leave_busy_state(self) -> None:
         self._dispatcher.remove_admission_check("busy")

@@ -81,6 +81,13 @@ def test_no_key_expires_during_a_script(node: Any) -> None:
     assert node.ask("EVAL", script, 0) == [b"v", 1]
 
 
+def test_node_is_not_left_busy_by_an_error_while_it_serves_others(node: Any) -> None:
+    node.ask("CONFIG", "SET", "busy-reply-threshold", 1)
+    node.server.reactor._poller.close()
+    node.ask("EVAL", "for i = 1, 1e7 do end", 0)
+    assert node.ask("SET", "k", "v") == b"OK"
+
+
 def test_blocked_client_is_served_after_the_script(node: Any) -> None:
     waiting = node.connect()
     assert node.run(b"BLPOP", b"l", b"0", client=waiting) == b""
