@@ -37,7 +37,8 @@ Examples:
 def _configure_process(server: Server, supervision: Supervision) -> None:
     """Apply the process-wide settings of a dedicated server process."""
     config = server.config
-    server.allocated.enable(lambda: server.scripting.evals.memory_bytes + server.scripting.calls.memory_bytes)
+    scripting, heap = server.scripting, server.heap
+    server.allocated.enable(lambda: scripting.evals.memory_bytes + scripting.calls.memory_bytes + heap.held_bytes)
     server.eviction.review()
     server.garbage_collector.disable()
     _collect_garbage_of_modules(server)

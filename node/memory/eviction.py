@@ -78,8 +78,8 @@ class Eviction:
         self._is_checking = False
         self._input_bytes = 0
         """The total input from clients at the last measurement."""
-        self._dirty = 0
-        """The keyspace's change counter at the last measurement."""
+        self._measured_marker = (0, False)
+        """The result of `_deletion_marker` at the last measurement."""
         self.evicted_keys = 0
         self._exceeded_since_ms = 0
         self._exceeded_ms = 0
@@ -167,7 +167,7 @@ class Eviction:
     def _measure(self) -> None:
         server, began_ns = self._server, perf_counter_ns()
         limit_bytes = server.config.maxmemory
-        self._input_bytes, self._dirty = server.stats.net_input_bytes, server.keyspace.dirty
+        self._input_bytes, self._measured_marker = server.stats.net_input_bytes, self._deletion_marker()
         server.reclaimer.defragmenter.release()
         over_bytes = server.allocated.measure() - limit_bytes if limit_bytes else 0
         self._excluded_bytes = self.not_counted_bytes() + self._transient_bytes() if over_bytes > 0 else 0
@@ -217,16 +217,25 @@ class Eviction:
             CommandError: OOM if it could never fit, or if memory is full and no key can be evicted.
         """
         limit_bytes = self._server.config.maxmemory
-        if not limit_bytes or size_bytes < LARGE_BYTES or client.flags & CLIENT_TRUSTED or not self._applies():
+        if not limit_bytes or client.flags & CLIENT_TRUSTED or not self._applies():
             return
-        if size_bytes >= limit_bytes:
+        if size_bytes >= LARGE_BYTES and (size_bytes >= limit_bytes or not self._make_room(more_bytes)):
             raise CommandError(OOM.message, OOM.code)
-        allocated, allowed_bytes = self._server.allocated, limit_bytes + self.not_counted_bytes() - more_bytes
-        if allocated.latest() <= allowed_bytes:
-            return
-        if self._may_evict() and not self._has_candidates() and allocated.measure() > allowed_bytes:
-            raise CommandError(OOM.message, OOM.code)
-        self._set_admission_check(True)
+        self._server.allocated.expect(more_bytes)
+
+    def _make_room(self, more_bytes: int) -> bool:
+        """Return whether `more_bytes` may be allocated. If they exceed the limit, later commands evict for them."""
+        server = self._server
+        allowed_bytes = server.config.maxmemory + self.not_counted_bytes() - more_bytes
+        if server.allocated.latest() <= allowed_bytes:
+            return True
+        if not self._may_evict() or self._has_candidates():
+            self._set_admission_check(True)
+            return True
+        while server.allocated.measure() > allowed_bytes:
+            if not server.reclaimer.free_now():
+                return False
+        return True
 
     # Evicting
 
@@ -343,13 +352,21 @@ class Eviction:
             return None
         if self.check_request_size(command, args) is not None:
             return OOM
-        # A command must not fail on a measurement that was taken before a deletion.
-        may_have_shrunk = self._excess_bytes > 0 and self._dirty != self._server.keyspace.dirty
-        if self._may_measure() or (may_have_shrunk and not self._has_candidates()):
+        if self._may_measure():
             self._measure()
         if self._excess_bytes <= 0 or (self._may_evict() and self._free_memory(self._step_ns())):
             return None
-        return None if self._has_candidates() else OOM
+        if self._has_candidates():
+            return None
+        reclaimer = self._server.reclaimer
+        # A command must not fail because of data that has already been deleted.
+        while self._excess_bytes > 0 and (reclaimer.free_now() or self._deletion_marker() != self._measured_marker):
+            self._measure()
+        return OOM if self._excess_bytes > 0 else None
+
+    def _deletion_marker(self) -> tuple[int, bool]:
+        """Return a value that changes when a command deletes data, and when the last of it has been freed."""
+        return self._server.keyspace.dirty, self._server.reclaimer.lazy_free.is_busy
 
     # Statistics
 

@@ -72,6 +72,8 @@ class Heap:
         self._library: ctypes.PyDLL | None = None
         self._scan: Iterator[None] | None = None
         """The scan in progress."""
+        self.held_bytes = 0
+        """The size of the free blocks that the scan holds, which malloc reports as used."""
         self._took_ns = 0
         self._next_scan_ms = 0
         self._was_free = False
@@ -156,7 +158,7 @@ class Heap:
     def _release_free_blocks(self, library: ctypes.PyDLL, activity: object) -> Iterator[None]:
         """Measure the free memory, and release it if two scans in a row found at least FREE_MIN_BYTES."""
         free_bytes = 0
-        for taken_bytes in _free_blocks(library):
+        for taken_bytes in self._free_blocks(library):
             free_bytes += taken_bytes
             if free_bytes >= FREE_MIN_BYTES:
                 break
@@ -169,32 +171,35 @@ class Heap:
         if is_free:
             for database in self._keyspace.databases:
                 yield from database.drop_empty_slots()
-            for _ in _free_blocks(library, drop_pages=True):
+            for _ in self._free_blocks(library, drop_pages=True):
                 yield
 
+    def _free_blocks(self, library: ctypes.PyDLL, *, drop_pages: bool = False) -> Iterator[int]:
+        """Allocate the heap's free blocks and yield their sizes, then free them, yielding 0 for each.
 
-def _free_blocks(library: ctypes.PyDLL, *, drop_pages: bool = False) -> Iterator[int]:
-    """Allocate the heap's free blocks and yield their sizes, then free them, yielding 0 for each.
-
-    The blocks are also freed if the generator is closed early.
-    """
-    blocks: list[int] = []
-    try:
-        for size in PROBE_SIZES_BYTES:
-            while True:
-                end = library.sbrk(0)
-                address = library.malloc(size)
-                blocks.append(address)
-                if not address < end == library.sbrk(0):
-                    break
-                if drop_pages:
-                    first = -(-address // mmap.PAGESIZE) * mmap.PAGESIZE
-                    last = (address + size) // mmap.PAGESIZE * mmap.PAGESIZE
-                    library.madvise(first, last - first, mmap.MADV_DONTNEED)
-                yield size
-        while blocks:
-            library.free(blocks.pop())
-            yield 0
-    finally:
-        for address in blocks:
-            library.free(address)
+        The blocks are also freed if the generator is closed early.
+        """
+        blocks: list[tuple[int, int]] = []
+        try:
+            for size in PROBE_SIZES_BYTES:
+                while True:
+                    end = library.sbrk(0)
+                    address = library.malloc(size)
+                    blocks.append((address, size))
+                    self.held_bytes += size
+                    if not address < end == library.sbrk(0):
+                        break
+                    if drop_pages:
+                        first = -(-address // mmap.PAGESIZE) * mmap.PAGESIZE
+                        last = (address + size) // mmap.PAGESIZE * mmap.PAGESIZE
+                        library.madvise(first, last - first, mmap.MADV_DONTNEED)
+                    yield size
+            while blocks:
+                address, size = blocks.pop()
+                library.free(address)
+                self.held_bytes -= size
+                yield 0
+        finally:
+            for address, size in blocks:
+                library.free(address)
+                self.held_bytes -= size

@@ -86,10 +86,11 @@ class Reclaimer:
         returning = not freeing and self._server.heap.step(self._budget(LAZY_FREE_NS))
         return self._pack(has_time) or evicting or freeing or expiring or returning
 
-    def free_now(self) -> None:
-        """Do a few milliseconds of pending lazy freeing, before memory use is reported."""
-        if self.lazy_free.is_busy:
+    def free_now(self) -> bool:
+        """Do a few milliseconds of pending lazy freeing, and return whether there was any."""
+        if was_busy := self.lazy_free.is_busy:
             self.lazy_free.step(self._budget(LAZY_FREE_NOW_NS))
+        return was_busy
 
     def _budget(self, duration_ns: int) -> Callable[[], bool]:
         """Return a function that is true until `duration_ns` has passed."""

@@ -104,19 +104,26 @@ class Allocated:
         """The usage at startup."""
         self._last_bytes = 0
 
-    def enable(self, lua_bytes: Callable[[], int]) -> None:
-        """Start counting from the current usage, excluding Lua's memory. Only for a dedicated server process."""
+    def enable(self, excluded_bytes: Callable[[], int]) -> None:
+        """Start counting from the current usage. Only for a dedicated server process.
+
+        `excluded_bytes` returns how much of malloc's memory does not count, such as Lua's.
+        """
         if native is not None and not _has_debug_allocator() and native.install_allocator():
             self._read, self.is_current = native.allocated, True
             return
         with suppress(AttributeError):
-            self._baseline_bytes = _allocated_bytes() - lua_bytes()
-            self._read = lambda: _allocated_bytes() - lua_bytes()
+            self._baseline_bytes = _allocated_bytes() - excluded_bytes()
+            self._read = lambda: _allocated_bytes() - excluded_bytes()
 
     def measure(self) -> int:
         """Return the bytes in use, at least USED_MIN_BYTES. O(1) if `is_current`, otherwise O(memory)."""
         self._last_bytes = max(USED_MIN_BYTES, self._read() - self._baseline_bytes)
         return self._last_bytes
+
+    def expect(self, more_bytes: int) -> None:
+        """Include an imminent allocation in `latest` until the next `measure`."""
+        self._last_bytes += more_bytes
 
     def latest(self) -> int:
         """Return the bytes in use: now if `is_current`, otherwise at the last `measure`."""

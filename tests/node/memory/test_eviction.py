@@ -6,10 +6,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import pytest
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES
 
 if TYPE_CHECKING:
     from tests.support.node import Node
+    from tests.support.processes import Processes
 
 KEY_BYTES = 1000
 KEYS = 10
@@ -22,6 +24,9 @@ class FakeMemory:
 
     def __init__(self, measure: Callable[[], int]) -> None:
         self.measure = self.latest = measure
+
+    def expect(self, more_bytes: int) -> None:
+        """Do nothing, because `latest` is exact."""
 
 
 @pytest.fixture
@@ -95,6 +100,25 @@ def test_deleted_keys_make_room_at_once(full: Node, monkeypatch: pytest.MonkeyPa
     if not is_pipelined:
         full.server.eviction.evict_if_needed()
     assert full.ask("SET", "key:0", "w") == b"OK"
+
+
+@pytest.mark.parametrize("deletion", [("FLUSHALL",), ("DEL", "set")])
+def test_data_that_is_freed_lazily_causes_no_oom(processes: Processes, deletion: tuple[str, ...]) -> None:
+    writes = [("SET", "k", 1), ("SETRANGE", "k", 2 << 20, 1), ("EVAL", "return redis.call('SET', 'k', 1)", 0)]
+    with Connection("127.0.0.1", processes.node().port) as link:
+        for write in writes:
+            link.pipeline([("CONFIG", "SET", "maxmemory", 0), ("FLUSHALL",)])
+            link.call("SADD", "set", *(b"%0200d" % number for number in range(60_000)))
+            link.call("CONFIG", "SET", "maxmemory", "6mb")
+            before, _, after = link.pipeline([write, deletion, write])
+            assert "OOM" in str(before)
+            assert not isinstance(after, Exception)
+
+
+def test_short_requests_for_large_values_stay_within_the_limit(processes: Processes) -> None:
+    with Connection("127.0.0.1", processes.node(maxmemory="16mb").port) as link:
+        link.pipeline([("SETRANGE", number, 2_000_000, "v") for number in range(50)])
+        assert 4 <= link.call("DBSIZE") <= 8
 
 
 def test_large_value_is_not_rejected_on_an_outdated_measurement(node: Node) -> None:

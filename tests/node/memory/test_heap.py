@@ -43,3 +43,21 @@ def test_memory_purge_releases_memory_immediately(full: Any) -> None:
         return resident_bytes(full) < full.empty_bytes + KEPT_MAX_BYTES
 
     wait_until(purged, "what was flushed is free")
+
+
+def test_scan_does_not_count_as_used_memory(processes: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYREDIS_NO_SPEEDUPS", "1")
+    processes.forks_nodes = False
+    server = processes.node(enable_debug_command="yes")
+    empty_bytes = resident_bytes(server)
+    server.call("DEBUG", "POPULATE", KEYS, "key", VALUE_BYTES)
+    server.call("FLUSHALL", "SYNC")
+    server.call("CONFIG", "SET", "maxmemory", "10mb")
+    server.call("SET", "k", "v")  # This waits until enough has been freed.
+
+    def is_released() -> bool:
+        for _ in range(100):
+            assert int(server.info("memory")["used_memory"]) < 11 << 20
+        return resident_bytes(server) < empty_bytes + KEPT_MAX_BYTES
+
+    wait_until(is_released, "the memory is given back")
