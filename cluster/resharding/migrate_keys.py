@@ -72,24 +72,45 @@ def collect_keys(slot: int, source: Member, owner: Member, replace: bool, on_key
     announce_owner([slot], owner.node_id, [source])
     # With the slot open, the node runs MIGRATE instead of redirecting it.
     source.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", owner.node_id)
-    move_keys(slot, source, owner, replace, on_keys_moved)
+    move_keys(slot, source, owner, replace, on_keys_moved, is_stray=True)
     source.link.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
 
-def move_keys(slot: int, source: Member, target: Member, replace: bool, on_keys_moved: KeysMovedCallback) -> None:
+def move_keys(
+    slot: int,
+    source: Member,
+    target: Member,
+    replace: bool,
+    on_keys_moved: KeysMovedCallback,
+    *,
+    is_stray: bool = False,
+) -> None:
     """MIGRATE keys until the source has none left in the slot."""
     for database in each_database(source.link, target.link):
         while keys := source.link.call("CLUSTER", "GETKEYSINSLOT", slot, KEYS_PER_MIGRATE):
-            migrate(slot, keys, database, source, target, replace)
+            migrate(slot, keys, database, source, target, replace, is_stray=is_stray)
             on_keys_moved(len(keys))
 
 
-def migrate(slot: int, keys: Sequence[bytes], database: int, source: Member, target: Member, replace: bool) -> None:
-    """MIGRATE the given keys. Keys that no longer exist are skipped."""
+def migrate(
+    slot: int,
+    keys: Sequence[bytes],
+    database: int,
+    source: Member,
+    target: Member,
+    replace: bool,
+    *,
+    is_stray: bool = False,
+) -> None:
+    """MIGRATE the given keys. Keys that no longer exist are skipped.
+
+    An interrupted MIGRATE can leave a key on both nodes. If the values are equal, the copy that clients use is kept,
+    with its TTL. That is the target's if `is_stray`, and otherwise the source's.
+    """
     reply = _migrate_once(keys, database, source, target, replace)
     if isinstance(reply, ResponseError) and "BUSYKEY" in reply.message:
-        # An interrupted MIGRATE can leave a key on both nodes. If the copies are equal, one can be dropped.
-        different = [key for key in keys if not _is_conflict_free(key, source.link, target.link)]
+        duplicates = _compare_duplicates(keys, source.link, target.link)
+        different = [key for key, is_equal in duplicates.items() if not is_equal]
         if different:
             shown = ", ".join(repr(key) for key in different[:5])
             raise MigrationFailed(
@@ -97,7 +118,9 @@ def migrate(slot: int, keys: Sequence[bytes], database: int, source: Member, tar
                 f"{target.address}: {shown}. Resolve them manually, or use --replace to keep the values from "
                 f"{source.address}"
             )
-        reply = _migrate_once(keys, database, source, target, replace=True)
+        for key in duplicates if is_stray else ():
+            source.link.pipeline([("ASKING",), ("DEL", key)])
+        reply = _migrate_once(keys, database, source, target, replace=not is_stray)
     if isinstance(reply, ResponseError):
         raise NodeRefused(source.address, f"MIGRATE of slot {slot} to {target.address}", reply.message)
 
@@ -125,11 +148,15 @@ def _credentials(access: Access) -> list[str]:
     return ["AUTH2", access.username, access.password]
 
 
-def _is_conflict_free(key: bytes, source: NodeLink, target: NodeLink) -> bool:
-    """Return whether a key has the same value on both nodes, or exists on only one."""
-    ours = source.pipeline([("ASKING",), ("DUMP", key)])[1]
-    # The failed MIGRATE still moved the keys without a conflict. A migrating source answers ASK for those.
-    if ours is None or isinstance(ours, AskError):
-        return True
-    theirs = target.pipeline([("ASKING",), ("DUMP", key)])[1]
-    return theirs is None or (ours == theirs and not isinstance(ours, ResponseError))
+def _compare_duplicates(keys: Sequence[bytes], source: NodeLink, target: NodeLink) -> dict[bytes, bool]:
+    """Return whether the values are equal, for each key that both nodes have."""
+    duplicates = {}
+    for key in keys:
+        ours = source.pipeline([("ASKING",), ("DUMP", key)])[1]
+        # The failed MIGRATE still moved the keys without a conflict. A migrating source answers ASK for those.
+        if ours is None or isinstance(ours, AskError):
+            continue
+        theirs = target.pipeline([("ASKING",), ("DUMP", key)])[1]
+        if theirs is not None:
+            duplicates[key] = ours == theirs and not isinstance(ours, ResponseError)
+    return duplicates

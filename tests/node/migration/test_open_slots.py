@@ -396,6 +396,21 @@ def test_source_keeps_its_keys_when_the_target_takes_the_slot_by_force(processes
     assert target.call("MGET", *KEYS) == KEYS
 
 
+@pytest.mark.parametrize("is_aborted", [False, True])
+def test_fix_keeps_the_ttl_of_the_copy_that_clients_use(processes: Processes, is_aborted: bool) -> None:
+    migration = Migration(processes)
+    source, target, key = migration.source, migration.target, KEYS[-1]
+    migration.move_some_keys()
+    source.call("EXPIRE", key, 1000)
+    source.call("MIGRATE", "127.0.0.1", target.port, key, 0, 10_000, "COPY")
+    source.call("PERSIST", key)
+    if is_aborted:
+        migration.abort()
+    assert CliRunner().invoke(cli, ["fix", "--cluster", f"127.0.0.1:{target.port}", "--yes"]).exit_code == 0
+    owner = source if is_aborted else target
+    assert (owner.call("MGET", *KEYS), owner.call("TTL", key)) == (KEYS, -1)
+
+
 def test_target_does_not_take_a_slot_from_a_source_that_does_not_answer(processes: Processes) -> None:
     migration = Migration(processes, cluster_node_timeout="30000")
     migration.move_some_keys()
