@@ -166,6 +166,16 @@ def plan_repairs(topology: Topology, with_unreachable: bool = False) -> list[Slo
     return plan_fix(in_parallel(read_primary_state, topology.primaries), elsewhere)
 
 
+def find_stalled_slots(topology: Topology) -> set[int]:
+    """Return the slots that are migrating to an unreachable node. Closing them would hide the keys that it has."""
+    return {
+        slot
+        for primary in topology.primaries
+        for slot, target_id in primary.myself.migrating.items()
+        if target_id in topology.unreachable
+    }
+
+
 def read_primary_state(member: Member) -> PrimaryState:
     """Read a primary's owned slots, open slots and key count per slot."""
     return PrimaryState(

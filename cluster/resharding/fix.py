@@ -35,6 +35,8 @@ def fix_slots(
     The first failure raises OperatorError. Finished repairs are kept, so running `fix` again resumes.
     """
     outcome = FixOutcome()
+    for repair in repairs:
+        _protect_stray_keys(topology, repair)
     for owner_id, batch in _assignments(repairs):
         owner = topology.members[owner_id]
         slots = [repair.slot for repair in batch]
@@ -45,6 +47,20 @@ def fix_slots(
         outcome.slots_fixed += 1
         on_repaired(repair)
     return outcome
+
+
+def _protect_stray_keys(topology: Topology, repair: SlotRepair) -> None:
+    """Mark a slot as importing wherever it has stray keys.
+
+    Otherwise a node that loses its last slot in an earlier repair would become a replica and drop them.
+    """
+    sources = dict.fromkeys(repair.collect_from, repair.owner)
+    if repair.finish_from is not None:
+        sources[repair.owner] = repair.finish_from
+    for node_id, source_id in sources.items():
+        holder = topology.members[node_id]
+        if repair.slot not in holder.myself.slots:
+            holder.link.call("CLUSTER", "SETSLOT", repair.slot, "IMPORTING", source_id)
 
 
 def _assignments(repairs: Sequence[SlotRepair]) -> Iterator[tuple[str, list[SlotRepair]]]:

@@ -15,7 +15,7 @@ from ...admin.durability import allowing_data_loss, describe_replica_shortage, o
 from ...admin.plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
 from ...admin.topology import Topology
 from ...admin.waiting import wait_for
-from ...diagnostics.check import find_outage, format_slots, plan_repairs
+from ...diagnostics.check import find_outage, find_stalled_slots, format_slots, plan_repairs
 from ...diagnostics.render import format_bytes
 from ...errors import ClusterUnready, OperatorError, PlanError
 from ...resharding.fix import fix_slots
@@ -269,6 +269,11 @@ def fix(
     Exits with 1 if some slots are still not served afterwards.
     """
     with target.read() as topology:
+        if not with_unreachable_primaries and (stalled := find_stalled_slots(topology)):
+            raise OperatorError(
+                f"slots {format_slots(sorted(stalled))} are migrating to an unreachable node. Start it, or give up the "
+                "keys that it has with --with-unreachable-primaries"
+            )
         with operator.console.status("checking all slots"):
             repairs = plan_repairs(topology, with_unreachable_primaries)
         if not repairs:

@@ -7,7 +7,7 @@ import socket
 from unittest.mock import patch
 
 import pytest
-from click.testing import CliRunner
+from click.testing import CliRunner, Result
 from pyredis_cluster.cli.main import cli
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.transport.connection import Connection
@@ -30,6 +30,10 @@ def node_id(node: ServerProcess) -> bytes:
 
 def open_slots(node: ServerProcess) -> list[bytes]:
     return [word for word in node.call("CLUSTER", "NODES").split() if word.startswith(b"[")]
+
+
+def fix(node: ServerProcess) -> Result:
+    return CliRunner().invoke(cli, ["fix", "--cluster", f"127.0.0.1:{node.port}", "--yes"])
 
 
 class Migration:
@@ -362,7 +366,7 @@ def test_source_that_is_notified_first_keeps_redirecting(processes: Processes, e
         migration.wait_until_ok()
     with pytest.raises(ResponseError, match=f"ASK {SLOT} 127.0.0.1:{target.port}"):
         source.call("GET", KEYS[0])
-    assert CliRunner().invoke(cli, ["fix", "--cluster", f"127.0.0.1:{target.port}", "--yes"]).exit_code == 0
+    assert fix(target).exit_code == 0
     assert target.call("MGET", *KEYS) == KEYS
     assert open_slots(source) == []
 
@@ -392,7 +396,7 @@ def test_source_keeps_its_keys_when_the_target_takes_the_slot_by_force(processes
         source.stop()
         source.start()
         migration.wait_until_ok()
-    assert CliRunner().invoke(cli, ["fix", "--cluster", f"127.0.0.1:{target.port}", "--yes"]).exit_code == 0
+    assert fix(target).exit_code == 0
     assert target.call("MGET", *KEYS) == KEYS
 
 
@@ -406,9 +410,32 @@ def test_fix_keeps_the_ttl_of_the_copy_that_clients_use(processes: Processes, is
     source.call("PERSIST", key)
     if is_aborted:
         migration.abort()
-    assert CliRunner().invoke(cli, ["fix", "--cluster", f"127.0.0.1:{target.port}", "--yes"]).exit_code == 0
+    assert fix(target).exit_code == 0
     owner = source if is_aborted else target
     assert (owner.call("MGET", *KEYS), owner.call("TTL", key)) == (KEYS, -1)
+
+
+def test_fix_does_not_close_a_slot_whose_target_is_down(processes: Processes) -> None:
+    migration = Migration(processes, appendonly="yes")
+    migration.move_some_keys()
+    migration.target.stop()
+    assert "migrating to an unreachable node" in fix(migration.source).output
+    migration.target.start()
+    migration.wait_until_ok()
+    assert_all_keys_are_served(migration.source, migration.target)
+
+
+def test_fix_collects_stray_keys_from_a_node_whose_last_slot_it_moves(processes: Processes) -> None:
+    migration = Migration(processes)
+    source, target = migration.source, migration.target
+    for slot, sides in ((0, (source, target)), (TARGET_SLOT, (target, source))):
+        assert migration.migrate_atomically(slot, *sides)[b"state"] == b"success"
+    migration.move_some_keys()
+    migration.abort()
+    source.call("CLUSTER", "SETSLOT", 0, "IMPORTING", node_id(target))
+    target.call("CLUSTER", "SETSLOT", 0, "MIGRATING", node_id(source))
+    assert fix(source).exit_code == 0
+    assert source.call("MGET", *KEYS) == KEYS
 
 
 def test_target_does_not_take_a_slot_from_a_source_that_does_not_answer(processes: Processes) -> None:
