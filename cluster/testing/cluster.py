@@ -210,7 +210,7 @@ class LocalCluster(Lifecycle):
             database: The key's database. The default is that of `primary_for`.
 
         Raises:
-            OperatorError: If `to` already owns the slot, or the slot is already being moved.
+            OperatorError: If `to` already owns the slot, or the slot is already being moved to another node.
         """
         self._group.is_tainted = True
         owner = self.primary_for(key, database)
@@ -219,8 +219,8 @@ class LocalCluster(Lifecycle):
         with self._topology() as topology, allowing_data_loss(topology.primaries):
             database, slot = self._locate(topology, key, database)
             source, target = topology.find(str(owner.port)), topology.find(str(to.port))
-            if slot in source.myself.migrating:
-                raise OperatorError(f"slot {slot} of key {key!r} is already being moved")
+            if source.myself.migrating.get(slot) not in (None, target.node_id):
+                raise OperatorError(f"slot {slot} of key {key!r} is already being moved to another node")
             open_slot(slot, source, target)
             source.link.call("SELECT", database)
             migrate(slot, [to_bytes(key)], database, source, target, replace=False)

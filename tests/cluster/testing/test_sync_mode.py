@@ -11,7 +11,7 @@ from select import select
 import pytest
 import redis
 from pyredis_cluster.client.protocol.resp import encode_commands
-from pyredis_cluster.errors import NodeRefused, OperatorError
+from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster, Node
 
@@ -170,8 +170,6 @@ def test_moving_slot_finishes_after_failovers_and_an_exception(cluster: LocalClu
     other_key = key_of_other_shard(cluster)
     primary.call("MSET", KEY, 1, f"{KEY}left", 2)
     with pytest.raises(KeyError), cluster.moving_slot(KEY, cluster.primary_for(other_key)):
-        with pytest.raises(OperatorError, match="already being moved"):
-            cluster.move_slot(KEY, cluster.primary_for(other_key))
         cluster.failover(KEY)
         cluster.failover(other_key)
         raise KeyError

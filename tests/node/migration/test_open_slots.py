@@ -11,7 +11,9 @@ from click.testing import CliRunner, Result
 from pyredis_cluster.cli.main import cli
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.testing import LocalCluster
 
 from tests.node.cluster.test_cluster_processes import in_sync, info
 from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, is_primary, wait_until
@@ -481,3 +483,12 @@ def test_add_node_gives_the_node_the_functions_and_databases_of_the_cluster(proc
     assert "cluster-databases 4" in CliRunner().invoke(cli, [*command, f"127.0.0.1:{small.port}"]).output
     assert CliRunner().invoke(cli, [*command, f"127.0.0.1:{new.port}"]).exit_code == 0
     assert new.call("FUNCTION", "LIST") == []
+
+
+def test_fixture_does_not_move_a_slot_to_two_targets() -> None:
+    with (
+        LocalCluster(3, 0) as cluster,
+        cluster.moving_slot("a", cluster.primary_for("b")),
+        pytest.raises(OperatorError, match="already being moved"),
+    ):
+        cluster.move_slot("a", cluster.primary_for("c"))
