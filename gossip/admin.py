@@ -292,12 +292,11 @@ def _unassign(core: ClusterCore, mask: int) -> None:
         _require_current_role(core)
     drop_moves(core.slot_map.importing, mask)
     drop_moves(core.key_migration.imported, mask)
-    foreign = mask & ~core.myself.owned
-    core.slot_map.hint(foreign, None, core.now_ms)
-    if foreign:
-        core.emit(SlotMapChanged())
     if mask & core.myself.record.slots:
         core.change_self(slots=core.myself.record.slots & ~mask)
+    if foreign := mask & ~core.slot_map.unassigned:  # This includes slots that have just fallen to a weaker claimant.
+        core.slot_map.hint(foreign, None, core.now_ms)
+        core.emit(SlotMapChanged())
 
 
 def flush_slots(core: ClusterCore, *, has_keys: bool, now_ms: float) -> None:

@@ -81,7 +81,10 @@ class SlotMap:
         return changed
 
     def assign(self, slots: int, node: Node | None) -> None:
-        """Assign `slots` to `node`, or unassign them if it is None, and drop their hints."""
+        """Assign `slots` to `node`, or unassign them if it is None.
+
+        Their hints lose their owner but still expire, because they may have hidden a stronger claim.
+        """
         if not slots:
             return
         for owner in self.owners_of(slots):
@@ -96,7 +99,7 @@ class SlotMap:
             self.unassigned &= ~slots
             node.owned |= slots
         for slot in [slot for slot in self.hints if slots >> slot & 1]:
-            del self.hints[slot]
+            self.hints[slot] = (None, self.hints[slot][1])
 
     def owners_of(self, slots: int) -> list[Node]:
         """Return the owners of a set of slots, in slot order. O(owners)."""

@@ -22,7 +22,7 @@ from pyredis_cluster.gossip.model.effects import (
 from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
 from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.messages import MEET_PADDED_BYTES, Kind, RumorKind
-from pyredis_cluster.gossip.model.slot_map import HINT_MAX_MS
+from pyredis_cluster.gossip.model.slot_map import HINT_MAX_MS, UNBOUND_HINT_MAX_MS
 
 from tests.support.cores import Bench, address, of_type, record
 
@@ -386,6 +386,29 @@ def test_deleting_a_foreign_slot_and_adding_it_with_a_bump_takes_it_over() -> No
     assert admin.bump_epoch(bench.core, NOW)
     bench.core.merge(record(2, version=2, slots=slot_set.range_mask(100, 199), config_epoch=2))
     assert bench.core.slot_map.owners[150] is bench.core.myself
+
+
+@pytest.mark.parametrize("command", ["addslots", "setslot"])
+def test_foreign_slot_that_is_taken_without_a_bump_returns_to_its_owner(command: str) -> None:
+    core = three().core
+    admin.del_slots(core, [150], NOW)
+    if command == "addslots":
+        admin.add_slots(core, [150], NOW)
+    else:
+        admin.set_slot_node(core, 150, A, keys=0, now_ms=NOW)
+    core.tick(NOW + UNBOUND_HINT_MAX_MS)
+    assert core.slot_map.owners[150] is core.nodes[B]
+    assert not core.myself.record.slots >> 150 & 1
+
+
+def test_slot_with_a_weaker_claimant_can_be_deleted_and_added_again() -> None:
+    core = three().core
+    admin.bump_epoch(core, NOW)
+    core.merge(record(2, version=2, slots=SOURCE_SLOTS | 1 << 5, config_epoch=2))
+    admin.del_slots(core, [5], NOW)
+    admin.add_slots(core, [5], NOW)
+    core.tick(NOW + UNBOUND_HINT_MAX_MS)
+    assert core.slot_map.owners[5] is core.myself
 
 
 def test_bumpepoch_keeps_the_greatest_epoch() -> None:
