@@ -168,12 +168,13 @@ def plan_repairs(topology: Topology, with_unreachable: bool = False) -> list[Slo
 
 def find_stalled_slots(topology: Topology) -> set[int]:
     """Return the slots that are migrating to an unreachable node. Closing them would hide the keys that it has."""
-    return {
-        slot
-        for primary in topology.primaries
-        for slot, target_id in primary.myself.migrating.items()
-        if target_id in topology.unreachable
-    }
+    stalled: set[int] = set()
+    for primary in topology.primaries:
+        stalled.update(slot for slot, target in primary.myself.migrating.items() if target in topology.unreachable)
+        # A source that got the final CLUSTER SETSLOT NODE first is the only node to know where the slot went.
+        for node_id in topology.unreachable.keys() & primary.views.keys():
+            stalled.update(slot for slot in primary.views[node_id].slots if slot not in topology.owners)
+    return stalled
 
 
 def read_primary_state(member: Member) -> PrimaryState:

@@ -52,15 +52,16 @@ def fix_slots(
 def _protect_stray_keys(topology: Topology, repair: SlotRepair) -> None:
     """Mark a slot as importing wherever it has stray keys.
 
-    Otherwise a node that loses its last slot in an earlier repair would become a replica and drop them.
+    Otherwise a node would drop them when it loses that slot, or loses its last one and becomes a replica.
     """
     sources = dict.fromkeys(repair.collect_from, repair.owner)
     if repair.finish_from is not None:
         sources[repair.owner] = repair.finish_from
     for node_id, source_id in sources.items():
         holder = topology.members[node_id]
-        if repair.slot not in holder.myself.slots:
-            holder.link.call("CLUSTER", "SETSLOT", repair.slot, "IMPORTING", source_id)
+        if repair.slot in holder.myself.slots:  # A node cannot import its own slot.
+            holder.link.pipeline([("CLUSTER", "DELSLOTS", repair.slot)])
+        holder.link.call("CLUSTER", "SETSLOT", repair.slot, "IMPORTING", source_id)
 
 
 def _assignments(repairs: Sequence[SlotRepair]) -> Iterator[tuple[str, list[SlotRepair]]]:

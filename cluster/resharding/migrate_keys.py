@@ -65,13 +65,8 @@ def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Memb
 
 
 def collect_keys(slot: int, source: Member, owner: Member, replace: bool, on_keys_moved: KeysMovedCallback) -> None:
-    """Move a slot's stray keys from `source` to the slot's owner."""
-    if slot in source.myself.slots:
-        # A node refuses to reassign its own slot while it has keys in it.
-        source.link.pipeline([("CLUSTER", "DELSLOTS", slot)])
+    """Move a slot's stray keys to its owner. `source` must be importing the slot, or it would redirect MIGRATE."""
     announce_owner([slot], owner.node_id, [source])
-    # With the slot open, the node runs MIGRATE instead of redirecting it.
-    source.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", owner.node_id)
     move_keys(slot, source, owner, replace, on_keys_moved, is_stray=True)
     source.link.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
@@ -116,10 +111,11 @@ def migrate(
             raise MigrationFailed(
                 f"{len(different)} keys of slot {slot} have different values on {source.address} and "
                 f"{target.address}: {shown}. Resolve them manually, or use --replace to keep the values from "
-                f"{source.address}"
+                f"{source.address}. Clients currently get those from {(target if is_stray else source).address}"
             )
         for key in duplicates if is_stray else ():
-            source.link.pipeline([("ASKING",), ("DEL", key)])
+            if isinstance(deleted := source.link.pipeline([("ASKING",), ("DEL", key)])[1], ResponseError):
+                raise NodeRefused(source.address, f"DEL of its stray copy of {key!r}", deleted.message)
         reply = _migrate_once(keys, database, source, target, replace=not is_stray)
     if isinstance(reply, ResponseError):
         raise NodeRefused(source.address, f"MIGRATE of slot {slot} to {target.address}", reply.message)

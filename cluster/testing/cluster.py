@@ -182,7 +182,7 @@ class LocalCluster(Lifecycle):
                 _cut_off(node, [])
 
     def move_slot(self, key: str | bytes, to: Node, database: int | None = None) -> None:
-        """Migrate a key's slot to another primary. Clients with an old slot map then get MOVED.
+        """Migrate a key's slot to another primary, key by key. Clients with an old slot map then get MOVED.
 
         Args:
             key: Any key in the slot.
