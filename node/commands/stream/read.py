@@ -314,7 +314,8 @@ def _read_live(
     if client.server.journal.active:
         if request.needs_ack:
             propagated += [claim_command(name, request.group, group, entry_id, entry_id) for entry_id in entries[0]]
-        else:
+        # On a Redis replica, XCLAIM does not advance `entries-read`. SETID does, but only up to `entries-added`.
+        if not request.needs_ack or group.entries_read <= stream.entries_added:
             propagated.append(setid_command(name, request.group, group))
     if claims is None:
         return entries_array(entries)

@@ -148,6 +148,7 @@ def test_xreadgroup_is_propagated_as_xclaim(filled: Node) -> None:
     claim = [b"XCLAIM", b"s", b"g", b"a", b"0", b"1-1", b"TIME", NOW, b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID"]
     assert filled.propagated() == [
         [*claim, b"LASTID", b"1-1"],
+        [b"XGROUP", b"SETID", b"s", b"g", b"1-1", b"ENTRIESREAD", b"1"],
         [b"XGROUP", b"CREATECONSUMER", b"s", b"g", b"b"],
         [b"XGROUP", b"SETID", b"s", b"g", b"2-1", b"ENTRIESREAD", b"2"],
     ]
