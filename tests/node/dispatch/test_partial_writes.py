@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Iterator
@@ -41,11 +42,13 @@ def failing_call(number: int) -> Iterator[None]:
             if number < 0:
                 raise MemoryError
 
+    gc.disable()  # A collection's callbacks and finalizers would look like calls of the handler.
     sys.setprofile(profile)
     try:
         yield
     finally:
         sys.setprofile(None)
+        gc.enable()
 
 
 @pytest.fixture(autouse=True)
