@@ -226,7 +226,9 @@ class Eviction:
     def _make_room(self, more_bytes: int) -> bool:
         """Return whether `more_bytes` may be allocated. If they exceed the limit, later commands evict for them."""
         server = self._server
-        allowed_bytes = server.config.maxmemory + self.not_counted_bytes() - more_bytes
+        allowed_bytes = server.config.maxmemory - more_bytes
+        if server.allocated.latest() > allowed_bytes:
+            allowed_bytes += self.not_counted_bytes()  # This walks the backlog, so it is skipped while there is room.
         if server.allocated.latest() <= allowed_bytes:
             return True
         if not self._may_evict() or self._has_candidates():
