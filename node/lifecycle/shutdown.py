@@ -82,9 +82,12 @@ class Shutdown:
 
     def _ask_replica_to_take_over(self) -> bool:
         server = self._server
+        if not server.config.cluster_enabled:
+            return False
         # Any link counts, because a replica can be in sync slightly before its primary has seen the transfer end.
-        has_replica = bool(server.replication.primary.links)
-        return server.config.cluster_enabled and has_replica and server.cluster.request_failover()
+        # During the pause none is needed, because the winner closes its link before this node hears that it has won.
+        has_replica = bool(server.replication.primary.links) or server.cluster.core.election.pause.is_active
+        return has_replica and server.cluster.request_failover()
 
     def _catch_up(self, options: ShutdownOptions) -> bool:
         server = self._server

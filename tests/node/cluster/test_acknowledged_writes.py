@@ -353,6 +353,23 @@ def test_shutdown_failover_redirects_clients_before_it_exits(processes: Processe
     assert shard.primary.process is not None and shard.primary.process.wait(START_TIMEOUT_S) == 0
 
 
+def test_shutdown_failover_outlasts_the_link_of_the_winning_replica(processes: Processes) -> None:
+    processes.forks_nodes = False  # The exit status is checked.
+    shard = Shard(processes, shutdown_on_sigterm="failover", cluster_node_timeout="5000")
+    primary, replica = shard.primary, shard.replica
+    assert primary.process is not None
+    replica.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 6)  # votes
+    primary.process.terminate()
+    wait_until(lambda: "Manual failover requested" in primary.log(), "writes are paused")
+    primary.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -2)  # everything
+    replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+    wait_until(lambda: primary.info("replication")["connected_slaves"] == "0", "the link is closed")
+    assert primary.call("XREAD", "BLOCK", 300, "STREAMS", "none", "$") is None  # The cron runs meanwhile.
+    primary.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1)
+    assert primary.process.wait(START_TIMEOUT_S) == 0
+    assert "No replica took over" not in primary.log()
+
+
 def test_stopping_all_nodes_does_not_wait_for_a_failover(processes: Processes) -> None:
     processes.forks_nodes = False  # The exit status is checked.
     shard = Shard(processes, shutdown_on_sigterm="failover")
