@@ -24,11 +24,12 @@ class Context:
     A command receives it if its first parameter has this type.
     """
 
-    __slots__ = ("_args", "_caller")
+    __slots__ = ("_args", "_call_number", "_caller")
 
     def __init__(self, caller: Client, args: list[bytes]) -> None:
         self._caller = caller
         self._args = args
+        self._call_number = caller.module_calls
 
     @property
     def protocol(self) -> int:
@@ -67,7 +68,7 @@ class Context:
             CommandError: If the command fails or is not allowed.
         """
         caller = self._caller
-        check_is_running(caller)
+        check_is_running(caller, self._call_number)
         dispatcher = caller.server.dispatcher
         request = [*map(_encode_argument, args)]
         command = dispatcher.table.resolve(request)

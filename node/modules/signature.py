@@ -186,6 +186,7 @@ class Signature:
 
     def call(self, client: Client, args: list[bytes]) -> Any:
         """Parse a request whose arity has been checked, and call the function. Raise CommandError if it is invalid."""
+        client.module_calls += 1
         count = len(args)
         if count <= self._unconverted_max and (
             count == self._args_min or self._by_keyword.keys().isdisjoint(map(bytes.upper, args[self._args_min :]))

@@ -52,11 +52,12 @@ class Key(Generic[V]):
         name: The key's name.
     """
 
-    __slots__ = ("_box", "_client", "name")
+    __slots__ = ("_box", "_call_number", "_client", "name")
 
     def __init__(self, box: type[Box] | None, client: Client, name: bytes) -> None:
         self._box = box
         self._client = client
+        self._call_number = client.module_calls
         self.name = name
 
     def get(self) -> V | None:
@@ -65,8 +66,8 @@ class Key(Generic[V]):
         Raises:
             WrongTypeError: If the key holds another type.
         """
-        stored = self._client.db.lookup_read(self.name)
-        return self._unbox(stored)
+        check_is_running(self._client, self._call_number)
+        return self._unbox(self._client.db.lookup_read(self.name))
 
     def _unbox(self, stored: object) -> V | None:
         if self._box is None:
@@ -86,6 +87,7 @@ class WritableKey(Key[V]):
 
     def get(self) -> V | None:
         """Like `Key.get`. Pass the value to `set` after changing it."""
+        check_is_running(self._client, self._call_number)
         return self._unbox(self._client.db.lookup_write(self.name))
 
     def set(self, value: V) -> None:
@@ -95,7 +97,7 @@ class WritableKey(Key[V]):
             CommandError: With the code OOM, if the value is larger than `maxmemory`. An in-place command must call
                 `Context.check_memory` instead.
         """
-        check_is_running(self._client)
+        check_is_running(self._client, self._call_number)
         box, server = self._find_box(value), self._client.server
         if server.config.maxmemory:
             server.eviction.admit(self._client, value.size_bytes(), 0)
@@ -109,7 +111,7 @@ class WritableKey(Key[V]):
 
     def delete(self) -> bool:
         """Delete the key, and return whether it existed."""
-        check_is_running(self._client)
+        check_is_running(self._client, self._call_number)
         database = self._client.db
         if database.lookup_write(self.name) is None:
             return False
@@ -142,6 +144,7 @@ class InPlaceWritableKey(WritableKey[V]):
         return stored.value if type(stored) is self._box else self._unbox(stored)
 
     def set(self, value: V) -> None:
+        check_is_running(self._client, self._call_number)
         database = self._client.db
         stored = database.get_raw(self.name)
         if type(stored) is self._box and stored.value is value:
@@ -157,9 +160,9 @@ class InPlaceWritableKey(WritableKey[V]):
         return None
 
 
-def check_is_running(client: Client) -> None:
-    """Raise RuntimeError if a module uses a `Context` or a key that it has kept from another client's command."""
-    if client.server.dispatcher.caller is not client:
+def check_is_running(client: Client, call_number: int) -> None:
+    """Raise RuntimeError if a module uses a `Context` or a key that it has kept from an earlier command."""
+    if client.server.dispatcher.caller is not client or client.module_calls != call_number:
         raise RuntimeError("A Context or a key cannot be used after its command has returned")
 
 

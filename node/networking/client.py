@@ -140,6 +140,7 @@ class Client:
         "last_interaction_ms",
         "lib_name",
         "lib_version",
+        "module_calls",
         "name",
         "no_evict",
         "out",
@@ -212,6 +213,8 @@ class Client:
         """Set for a gateway's connection to this node."""
         self.called_from: tuple[Client, list[bytes]] | None = None
         """For a call that a module makes: the client that is running the module's command, and its request."""
+        self.module_calls = 0
+        """The number of module commands started, which identifies the running one."""
 
     def push(self, message: bytes) -> None:
         """Send an out-of-band message: a published message, an invalidation or a MONITOR line."""

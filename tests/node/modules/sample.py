@@ -107,9 +107,15 @@ def keep(context: Context, key: WritableKey[Tally]) -> None:
 
 @module.command("sample.reuse", write=True)
 def reuse(method: str) -> Any:
-    """Writes through what `sample.keep` has kept."""
+    """Uses what `sample.keep` has kept."""
     context, key = _kept
-    return {"call": lambda: context.call("DEL", key), "set": lambda: key.set(Tally()), "delete": key.delete}[method]()
+    uses = {
+        "call": lambda: context.call("DEL", key),
+        "set": lambda: key.set(Tally()),
+        "get": key.get,
+        "delete": key.delete,
+    }
+    return uses[method]()
 
 
 @module.command("sample.recurse")

@@ -157,10 +157,11 @@ def test_rejected_call_changes_nothing(node: Node, request_: list[str], error: s
     assert node.ask("DBSIZE") == 0
 
 
-@pytest.mark.parametrize("method", ["call", "set", "delete"])
-def test_kept_context_or_key_cannot_write_for_another_client(node: Node, method: str) -> None:
+@pytest.mark.parametrize("method", ["call", "get", "set", "delete"])
+@pytest.mark.parametrize("is_same_client", [False, True])
+def test_context_and_key_expire_with_their_command(node: Node, method: str, is_same_client: bool) -> None:
     node.ask("TALLY.INCR", "k")
-    node.ask("SAMPLE.KEEP", "k", client=node.connect())
+    node.ask("SAMPLE.KEEP", "k", client=node.client if is_same_client else node.connect())
     assert "raised RuntimeError" in node.error("SAMPLE.REUSE", method)
     assert node.ask("TALLY.GET", "k") == 1
 
