@@ -57,6 +57,9 @@ class _Lexer(Lexer):
                 found.pop()
             elif token.kind == _DESCENDANT_NAME:
                 token.kind = tokens.TOKEN_NAME
+            elif previous == tokens.TOKEN_COMMA and token.kind == tokens.TOKEN_COLON:
+                # The parser looks two tokens ahead for a colon, and would take the 0 in `[0,:2]` for a slice's start.
+                found.append(tokens.Token(tokens.TOKEN_WHITESPACE, " ", token.index, path))
             found.append(token)
         return iter(found)
 

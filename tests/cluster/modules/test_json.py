@@ -318,6 +318,15 @@ def test_paths_match_what_the_library_finds(node: Node) -> None:
         assert json.loads(node.ask("JSON.GET", "k", path)) == expected, (path, value)
 
 
+@pytest.mark.parametrize("comma", [",", " ,", ", "])
+def test_union_concatenates_the_matches_of_its_selectors(node: Node, comma: str) -> None:
+    node.ask("JSON.SET", "k", "$", "[0,1,2]")
+    selectors = {"1": [1], "-1": [2], ":2": [0, 1], "1 :": [1, 2], "::-1": [2, 1, 0], "*": [0, 1, 2], "?@>1": [2]}
+    for first, first_matches in selectors.items():
+        for second, second_matches in selectors.items():
+            assert json.loads(node.ask("JSON.GET", "k", f"$[{first}{comma}{second}]")) == first_matches + second_matches
+
+
 def test_commands_leave_no_reference_cycles(node: Node) -> None:
     commands = [*random_commands(Random(0), 2000)]
     node.ask("JSON.GET", "k", "$..a")
