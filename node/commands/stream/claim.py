@@ -165,8 +165,10 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
     if when_ms is None or when_ms < 0 or (when_ms > now_ms and not is_replayed):
         when_ms = now_ms
     moved = options.last_id > group.last_id
-    if moved and client.flags & CLIENT_TRUSTED:
-        stream.advance(group, [options.last_id])  # the next entry was read on the primary
+    # XREADGROUP is replicated as a claim of the new last ID, which Redis 7.0 does not follow with XGROUP SETID.
+    looks_like_read = moved and options.last_id in ids
+    if looks_like_read and client.flags & CLIENT_TRUSTED:
+        stream.advance(group, [options.last_id])
     elif moved:
         group.last_id = options.last_id
     before = client.db.keyspace.dirty
@@ -175,7 +177,7 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
     for entry_id in ids:
         if not claims.drop_if_deleted(entry_id):
             claims.claim(entry_id, when_ms, deliveries, force=options.force)
-    if moved and not claims.changed:
+    if looks_like_read or (moved and not claims.changed):
         client.db.keyspace.dirty += 1
         claims.propagated.append(setid_command(args[1], args[2], group))
     if client.db.keyspace.dirty != before:

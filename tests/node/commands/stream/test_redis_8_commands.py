@@ -248,6 +248,21 @@ def test_replicas_copies_dumps_and_moved_slots_are_the_same(filled: Node, seed: 
         filled.propagated()
 
 
+@pytest.mark.parametrize("ids", ["1", "2", "2 FORCE", "2 FORCE JUSTID", "1 3 FORCE", "3 1 FORCE", "9 FORCE"])
+@pytest.mark.parametrize("last_id", [1, 2, 3, 9])
+def test_claim_with_last_id_is_not_replayed_as_a_read(node: Node, ids: str, last_id: int) -> None:
+    ask(node, "XGROUP CREATE s g 0 MKSTREAM")
+    for number in (1, 2, 3):
+        ask(node, f"XADD s {number} f v")
+    ask(node, "XREADGROUP GROUP g a COUNT 1 STREAMS s >")
+    ask(node, f"XCLAIM s g a 0 {ids} LASTID {last_id}")
+    replica = Node()
+    replica.client.flags = CLIENT_PRIMARY
+    for args in node.propagated():
+        replica.ask(*args)
+    assert replica.ask("XINFO", "GROUPS", "s") == node.ask("XINFO", "GROUPS", "s")
+
+
 def test_replicated_delivery_time_is_kept_when_the_replicas_clock_is_behind(node: Node) -> None:
     node.ask("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
     node.ask("XADD", "s", "1-0", "f", "v")
