@@ -380,6 +380,7 @@ class Server:
                 continue
             started_ns = perf_counter_ns()
             for hook in self.cron:
+                self.clock.update_if_stale()
                 run_logging_errors("cron hook", hook)
             self.reactor.cycles += 1
             self.reactor.busy_ns += perf_counter_ns() - started_ns

@@ -198,7 +198,7 @@ class Bus(LocalReplication):
         if link is None:
             return 0.0
         since_ms = link.last_io_ms if self.server.replication.link_up else link.down_since_ms
-        return float(max(0, self.server.clock.update() - since_ms))
+        return float(max(0, self.server.clock.uncached_us() // 1000 - since_ms))
 
     def count_keys(self, slot: int | None) -> int:
         keyspace = self.server.keyspace

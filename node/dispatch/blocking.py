@@ -242,6 +242,7 @@ class Blocking:
                     break
                 index, key = next(iter(ready))
                 del ready[index, key]
+                self._clock.update_if_stale()
                 self._serve_key(index, key)
         finally:
             self._serving = False

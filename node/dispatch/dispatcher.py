@@ -175,8 +175,7 @@ class Dispatcher:
 
         Replies are appended to `client.out`. Consecutive calls of one command are added to its statistics together.
         """
-        keyspace = self.keyspace
-        journal = self.journal
+        keyspace, journal, clock = self.keyspace, self.journal, self.keyspace.clock
         table = client.user.commands_in(client.db.index)
         all_commands = self.by_name
         out = client.out
@@ -189,6 +188,8 @@ class Dispatcher:
         client.running = True
         outer, self.caller = self.caller, client
         for args in commands:
+            if began_ns >= clock.stale_at_ns:
+                clock.update()
             command = table.get(args[0])
             if (
                 command is None

@@ -316,6 +316,7 @@ class Session:
         if name == "client|unblock" and (blocked := self._driver.find_blocked(parse_integer(args[2]))):
             return (yield from self._unblock(args, blocked))
         known_prefixes = {*client.tracking.prefixes} if client.tracking is not None else set()
+        client.server.clock.update_if_stale()
         client.running = True
         try:
             reply = self._dispatcher.call(client, command, args)

@@ -231,10 +231,11 @@ class Reactor:
 
         The node's clock does not advance.
         """
-        handlers, working, now_ms = self._handlers, self._working, self.clock.now_ms
+        handlers, clock = self._handlers, self.clock
+        saved = self._working, clock.now_ms, clock.stale_at_ns
         events = [event for event in self._poller.poll(0, EVENTS_PER_POLL) if not must_wait(handlers.get(event[0]))]
         self._drain(events)
-        self._working, self.clock.now_ms = working, now_ms
+        self._working, clock.now_ms, clock.stale_at_ns = saved
 
     def unschedule(self, handler: Flushable) -> None:
         """Cancel `schedule`."""

@@ -26,7 +26,7 @@ from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subco
 from ...keyspace.accesses import AccessMetric
 from ...keyspace.digest import dataset_digest, hexadecimal, value_digest
 from ...keyspace.field_expiry import shift_expiry_times
-from ...networking.client import CLIENT_SCRIPT, Client
+from ...networking.client import Client
 from ...observability.info.sections import LRU_CLOCK_MASK
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
 from ...security.protected import NOT_ALLOWED, is_allowed
@@ -281,8 +281,6 @@ def _sleep(client: Client, args: list[bytes]) -> bytes:
         time.sleep(max(0.0, seconds))  # Blocking the event loop is intended.
     except OverflowError:
         raise CommandError("timeout is out of range") from None
-    if not client.flags & CLIENT_SCRIPT:  # the clock is frozen during a script
-        client.server.clock.update()
     return OK
 
 

@@ -266,8 +266,23 @@ static bool is_reply(PyObject *reply) {
     return true;
 }
 
+/* Update the cached clock if its millisecond ended before the current command began. */
+static int update_stale_clock(const Batch *batch) {
+    static CachedInt stale_at_ns;
+    PyObject *clock = FIELD(batch->keyspace, keyspace, clock);
+    if (!IS(clock, clock) || batch->began < cached_int(&stale_at_ns, FIELD(clock, clock, stale_at_ns))) {
+        return 0;
+    }
+    PyObject *now_ms = native_call(clock, name_update, NULL, NULL);
+    Py_XDECREF(now_ms);
+    return now_ms == NULL ? -1 : 0;
+}
+
 /* Run one command. Returns 1 if the batch must stop, else 0. */
 static int step(Batch *batch, PyObject *args) {
+    if (update_stale_clock(batch) < 0) {
+        return -1;
+    }
     PyObject *dirty = FIELD(batch->keyspace, keyspace, dirty);
     Py_XINCREF(dirty); /* so that no other int can reuse its address */
     PyObject *command = PyList_CheckExact(args) && PyList_GET_SIZE(args) > 0 ? lookup_command(batch, args) : NULL;
