@@ -81,13 +81,8 @@ class Shutdown:
         self._phase, self.deadline_ms = phase, self._server.clock.now_ms + timeout_ms
 
     def _ask_replica_to_take_over(self) -> bool:
-        server = self._server
-        if not server.config.cluster_enabled:
-            return False
-        # Any link counts, because a replica can be in sync slightly before its primary has seen the transfer end.
-        # During the pause none is needed, because the winner closes its link before this node hears that it has won.
-        has_replica = bool(server.replication.primary.links) or server.cluster.core.election.pause.is_active
-        return has_replica and server.cluster.request_failover()
+        # A replica without a link counts too: it may be reconnecting, or have won and not announced it yet.
+        return self._server.config.cluster_enabled and self._server.cluster.request_failover()
 
     def _catch_up(self, options: ShutdownOptions) -> bool:
         server = self._server

@@ -370,6 +370,15 @@ def test_shutdown_failover_outlasts_the_link_of_the_winning_replica(processes: P
     assert "No replica took over" not in primary.log()
 
 
+def test_shutdown_failover_waits_for_a_replica_to_reconnect(processes: Processes) -> None:
+    shard = Shard(processes, save="")
+    with Connection("127.0.0.1", shard.primary.port) as link, suppress(ClientError):
+        commands = [("CLIENT", "KILL", "TYPE", "replica"), ("INCR", KEY), ("SHUTDOWN", "FAILOVER")]
+        link.pipeline(commands, START_TIMEOUT_S * 1000)
+    wait_until(lambda: is_primary(shard.replica), "the replica has taken over")
+    assert shard.replica.call("GET", KEY) == b"1"
+
+
 def test_stopping_all_nodes_does_not_wait_for_a_failover(processes: Processes) -> None:
     processes.forks_nodes = False  # The exit status is checked.
     shard = Shard(processes, shutdown_on_sigterm="failover")
