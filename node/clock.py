@@ -12,30 +12,34 @@ _NEVER_NS = (1 << 63) - 1
 
 
 class Clock:
-    """Caches the Unix time. The first `update` starts it.
+    """Caches the Unix time.
 
     Attributes:
-        now_ms: The Unix time in milliseconds, as of the last `update`.
-        stale_at_ns: The `perf_counter_ns` at which that millisecond ends.
+        now_ms: The Unix time in milliseconds, as of the last update.
+        stale_at_ns: The `perf_counter_ns` from which `now_ms` may be behind.
     """
 
     __slots__ = ("now_ms", "stale_at_ns")
 
     def __init__(self) -> None:
         self.now_ms = time_ns() // 1_000_000
-        self.stale_at_ns = _NEVER_NS
+        self.stale_at_ns = 0
 
     def update(self) -> int:
-        """Read the time into `now_ms` and return it."""
-        counter_ns = perf_counter_ns()  # Read first, so that being descheduled here makes `stale_at_ns` early.
-        self.now_ms, elapsed_ns = divmod(time_ns(), 1_000_000)
-        self.stale_at_ns = counter_ns + 1_000_000 - elapsed_ns
-        return self.now_ms
+        """Refresh `now_ms` and return it."""
+        self.now_ms = now_ms = time_ns() // 1_000_000
+        return now_ms
 
     def update_if_stale(self) -> None:
-        """Update a clock that has started, if its millisecond has ended."""
-        if perf_counter_ns() >= self.stale_at_ns:
-            self.update()
+        """Refresh `now_ms` if its millisecond may have ended."""
+        counter_ns = perf_counter_ns()
+        if counter_ns >= self.stale_at_ns:
+            self.now_ms, elapsed_ns = divmod(time_ns(), 1_000_000)
+            self.stale_at_ns = counter_ns + 1_000_000 - elapsed_ns
+
+    def freeze(self, now_ms: int) -> None:
+        """Set a time that never becomes stale, for tests. `update` still reads the real time."""
+        self.now_ms, self.stale_at_ns = now_ms, _NEVER_NS
 
     @staticmethod
     def uncached_us() -> int:

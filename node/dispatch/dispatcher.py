@@ -189,7 +189,7 @@ class Dispatcher:
         outer, self.caller = self.caller, client
         for args in commands:
             if began_ns >= clock.stale_at_ns:
-                clock.update()
+                clock.update_if_stale()
             command = table.get(args[0])
             if (
                 command is None

@@ -1,6 +1,6 @@
 """An in-process node for command tests, with a real keyspace, dispatcher and journal but no sockets.
 
-The clock only moves when a test advances it, and randomness is seeded.
+By default the clock only moves when a test advances it, and randomness is seeded.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Node:
     pollers: ClassVar[list[Poller]] = []
     """The pollers of the nodes that the current test created."""
 
-    def __init__(self, *modules: str, **directives: str) -> None:
+    def __init__(self, *modules: str, has_real_clock: bool = False, **directives: str) -> None:
         Node.made += 1
         if Node.made % NODES_BETWEEN_COLLECTIONS == 0:
             gc.collect()
@@ -49,7 +49,8 @@ class Node:
         config.modules = dict.fromkeys(modules)
         self.server = Server(config)
         self.pollers.append(self.server.reactor._poller)
-        self.server.clock.now_ms = START_MS
+        if not has_real_clock:
+            self.server.clock.freeze(START_MS)
         self.server.keyspace.rng = Random(SEED)
         self.recorder = Recorder()
         self.server.journal.subscribe(self.recorder)

@@ -170,7 +170,7 @@
 #define EACH_CALLED(X) \
     X(client, answer) \
     X(client, push) \
-    X(clock, update) \
+    X(clock, update_if_stale) \
     X(command, name) \
     X(command, track) \
     X(connection, _on_large_request) \

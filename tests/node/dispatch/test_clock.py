@@ -21,9 +21,7 @@ SLOW_REQUESTS = {"command": [SLEEP], "transaction": [["MULTI"], SLEEP, ["EXEC"]]
 
 @pytest.fixture(params=["0", "1"], ids=["never busy", "busy"])
 def node(request: pytest.FixtureRequest) -> Node:
-    node = Node(enable_debug_command="yes", busy_reply_threshold=request.param)
-    node.server.clock.update()
-    return node
+    return Node(has_real_clock=True, enable_debug_command="yes", busy_reply_threshold=request.param)
 
 
 def pipeline(node: Node, *commands: list[Any]) -> list[Any]:

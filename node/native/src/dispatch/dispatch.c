@@ -273,9 +273,9 @@ static int update_stale_clock(const Batch *batch) {
     if (!IS(clock, clock) || batch->began < cached_int(&stale_at_ns, FIELD(clock, clock, stale_at_ns))) {
         return 0;
     }
-    PyObject *now_ms = native_call(clock, name_update, NULL, NULL);
-    Py_XDECREF(now_ms);
-    return now_ms == NULL ? -1 : 0;
+    PyObject *returned = native_call(clock, name_update_if_stale, NULL, NULL);
+    Py_XDECREF(returned);
+    return returned == NULL ? -1 : 0;
 }
 
 /* Run one command. Returns 1 if the batch must stop, else 0. */
