@@ -308,7 +308,7 @@ class Client:
         """Switch users, with effect from the next command of the current batch."""
         if user is not self.user:
             self.user = user
-            self.flags |= CLIENT_USER_CHANGED
+            self.flags = self.flags & ~CLIENT_NO_LISTENERS | CLIENT_USER_CHANGED
 
     def end_transaction(self) -> None:
         """Discard the transaction and all watched keys."""

@@ -243,6 +243,14 @@ def test_listener_ignores_its_own_writes_and_the_checkpoints_of_an_import(tmp_pa
     assert node.ask("LRANGE", "keys", 0, -1) == [b"k"]
 
 
+def test_next_user_does_not_inherit_no_listeners(node: Node) -> None:
+    node.ask("ACL", "SETUSER", "writer", "on", "nopass", "~*", "+set")
+    client = node.connect()
+    for command in ("CLIENT NO-LISTENERS ON", "AUTH writer any", "SET {w}atched:1 1"):
+        assert node.ask(*command.split(), client=client) == b"OK"
+    assert events(node) == ["set {w}atched:1"]
+
+
 def test_admin_can_hide_writes_from_listeners(node: Node) -> None:
     node.ask("CLIENT", "NO-LISTENERS", "ON")
     node.ask("SET", "{w}atched:1", 1)
