@@ -37,6 +37,10 @@ class Clock:
             self.now_ms, elapsed_ns = divmod(time_ns(), 1_000_000)
             self.stale_at_ns = counter_ns + 1_000_000 - elapsed_ns
 
+    def monotonic_ms(self) -> int:
+        """Return a time for deadlines that a step of the wall clock must not move. A frozen clock returns `now_ms`."""
+        return self.now_ms if self.stale_at_ns == _NEVER_NS else perf_counter_ns() // 1_000_000
+
     def freeze(self, now_ms: int) -> None:
         """Set a time that never becomes stale, for tests. `update` still reads the real time."""
         self.now_ms, self.stale_at_ns = now_ms, _NEVER_NS

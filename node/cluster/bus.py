@@ -28,7 +28,7 @@ from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET, dump
 from pyredis_cluster.gossip.model.stats import Failover
 
 from ..config.kinds import ConfigError
-from ..dispatch.pausing import PausePurpose
+from ..dispatch.pausing import FOREVER_MS, PausePurpose
 from ..dispatch.replay import GENERATION
 from ..journal.open_slots import IMPORTING
 from ..networking.listeners import ListenError
@@ -499,6 +499,7 @@ class Bus(LocalReplication):
         self.router.refresh()
         self._first_write.cancel()
         self._resume_writes()
+        self.server.shutdown.on_demotion()
 
     def _start_generation(self, effect: effects.GenerationStarted) -> None:
         self.server.journal.append_control([b"REPLCONF", b"GETACK", b"*", GENERATION, b"%d" % effect.generation])
@@ -514,7 +515,9 @@ class Bus(LocalReplication):
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
         self.server.migrations.abort_for_role_change("a manual failover has started")
-        self.server.blocking.pause(PausePurpose.FAILOVER, self.wall_ms(effect.until_ms), writes_only=True)
+        # The core ends the final pause by its monotonic clock. The earlier ones only throttle writes.
+        until_ms = FOREVER_MS if self.core.election.pause.is_active else self.wall_ms(effect.until_ms)
+        self.server.blocking.pause(PausePurpose.FAILOVER, until_ms, writes_only=True)
 
     def _resume_writes(self) -> None:
         self.server.blocking.unpause(PausePurpose.FAILOVER)

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 import enum
 
+FOREVER_MS = 1 << 53
+"""The end of a pause that protects data. Its owner lifts it, so that a step of the wall clock cannot."""
+
 
 class PausePurpose(enum.Enum):
     """The reason for a pause. The values appear in INFO as `paused_reason`."""

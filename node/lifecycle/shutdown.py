@@ -1,6 +1,6 @@
 """SHUTDOWN and its signals: the failover, the wait for replicas and the final save (Redis: prepareForShutdown).
 
-No write is acknowledged once the wait for replicas has begun, so the replicas and the final save miss none.
+No write is acknowledged once a shutdown has begun, so the replicas and the final save miss none.
 """
 
 from __future__ import annotations
@@ -11,9 +11,8 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.gossip.failover.manual import MANUAL_TIMEOUT_MS
 
-from ..arguments.numbers import INT64_MAX
 from ..arguments.options import Options, flag
-from ..dispatch.pausing import PausePurpose
+from ..dispatch.pausing import FOREVER_MS, PausePurpose
 from ..errors import CommandError
 from ..networking.client import Client
 from ..resp.reply import NO_REPLY
@@ -30,7 +29,7 @@ REDIRECT_GRACE_MS = 200
 
 
 class _Phase(enum.Enum):
-    FAILOVER = "a replica has been asked to take over"
+    FAILOVER = "writes are paused, and a replica has been asked to take over"
     REDIRECTING = "a replica has taken over"
     CATCH_UP = "writes are paused until the replicas have acknowledged them all"
 
@@ -56,7 +55,7 @@ class Shutdown:
         self._options: ShutdownOptions | None = None
         self._phase = _Phase.CATCH_UP
         self.deadline_ms = 0
-        """The deadline of the current phase."""
+        """The deadline of the current phase, on `Clock.monotonic_ms`."""
         self._waiting: list[Client] = []
 
     @property
@@ -73,20 +72,27 @@ class Shutdown:
         self._options = options
         if options.failover and server.scripting.running is None and self._ask_replica_to_take_over():
             log.info("Failing over to a replica before shutting down.")
+            server.blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
             self._enter(_Phase.FAILOVER, MANUAL_TIMEOUT_MS)
             return True
         return self._catch_up(options)
 
     def _enter(self, phase: _Phase, timeout_ms: int) -> None:
-        self._phase, self.deadline_ms = phase, self._server.clock.now_ms + timeout_ms
+        self._phase, self.deadline_ms = phase, self._server.clock.monotonic_ms() + timeout_ms
 
     def _ask_replica_to_take_over(self) -> bool:
         # A replica without a link counts too: it may be reconnecting, or have won and not announced it yet.
         return self._server.config.cluster_enabled and self._server.cluster.request_failover()
 
+    def on_demotion(self) -> None:
+        """Redirect the paused clients, if this node was waiting for a replica to take over."""
+        if self.in_progress and self._phase is _Phase.FAILOVER:
+            self._enter(_Phase.REDIRECTING, REDIRECT_GRACE_MS)
+            self._server.blocking.unpause(PausePurpose.SHUTDOWN)
+
     def _catch_up(self, options: ShutdownOptions) -> bool:
         server = self._server
-        server.blocking.pause(PausePurpose.SHUTDOWN, INT64_MAX, writes_only=True)
+        server.blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
         timeout_ms = server.config.shutdown_timeout * 1000
         if options.now or not timeout_ms or self._are_replicas_caught_up():
             return self._finish(options)
@@ -127,10 +133,8 @@ class Shutdown:
         options = self._options
         if options is None:
             return
-        is_late = self._server.clock.now_ms >= self.deadline_ms
+        is_late = self._server.clock.monotonic_ms() >= self.deadline_ms
         match self._phase:
-            case _Phase.FAILOVER if self._server.is_replica:
-                self._enter(_Phase.REDIRECTING, REDIRECT_GRACE_MS)
             case _Phase.FAILOVER if is_late or not self._ask_replica_to_take_over():
                 log.warning("No replica took over%s. Shutting down anyway.", " (timed out)" if is_late else "")
                 self._catch_up(options)

@@ -54,9 +54,6 @@ HANDOFF_TIMEOUT_MS = 3_000
 VOTES_TIMEOUT_MS = 10_000
 """How long a job that is ready for the handoff waits for a reserved epoch."""
 
-PAUSE_MS = 24 * 3600 * 1000
-"""The duration of the write pause, which is renewed until the job ends. It must not run out during a stall."""
-
 
 class SlotExport:
     """An outgoing job, which owns a connection and subscribes to the journal. `on_end` is called once."""
@@ -238,7 +235,7 @@ class SlotExport:
         if is_near and self._reserve_epoch():
             job.transition(JobState.PAUSED, now_ms)
             self._paused_since_ms = now_ms
-            self._migrations.pause_writes(job, PAUSE_MS)
+            self._migrations.pause_writes(job)
         # Losing slots under an epoch that is not confirmed yet would disconnect the clients with held replies.
         if job.state is JobState.PAUSED and not behind_bytes and self._server.cluster.is_claim_confirmed():
             if not self._server.cluster.owns_all(job.slots):
@@ -285,8 +282,6 @@ class SlotExport:
         """Check the timeouts and advance the job."""
         server, job = self._server, self.job
         now_ms = server.clock.now_ms
-        if self._paused_since_ms:
-            self._migrations.pause_writes(job, PAUSE_MS)
         if job.state is JobState.HANDOFF and server.cluster.is_owned_by(job.slots, job.target_id):
             self._complete_handoff()
         elif self._take_back_reason:

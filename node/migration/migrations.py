@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..dispatch.pausing import PausePurpose
+from ..dispatch.pausing import FOREVER_MS, PausePurpose
 from ..errors import CommandError
 from ..networking.client import Client
 from ..resp.reply import NO_REPLY, OK
@@ -150,7 +150,7 @@ class Migrations:
         """The memory taken by data that outgoing jobs have not sent yet."""
         return sum(export.buffered_bytes for export in self._exports.values())
 
-    def pause_writes(self, job: Job, duration_ms: int) -> None:
+    def pause_writes(self, job: Job, duration_ms: int = FOREVER_MS) -> None:
         """Pause client writes for `duration_ms`, or until every job that paused them has resumed them."""
         self._pausing[job] = until_ms = self._server.clock.now_ms + duration_ms
         # A target that believes this node to have failed serves the slots without waiting for their release.

@@ -11,7 +11,7 @@ import enum
 import logging
 from typing import TYPE_CHECKING
 
-from ..dispatch.pausing import PausePurpose
+from ..dispatch.pausing import FOREVER_MS, PausePurpose
 from ..errors import CommandError
 
 if TYPE_CHECKING:
@@ -19,9 +19,6 @@ if TYPE_CHECKING:
     from .replica_link import ReplicaLink
 
 log = logging.getLogger("pyredis")
-
-PAUSE_ENDS_MS = 1 << 53
-"""Writes are paused indefinitely. FAILOVER ABORT ends the pause."""
 
 
 class FailoverState(enum.Enum):
@@ -77,7 +74,7 @@ class Failover:
         self._target = target
         self._force = force
         self._timeout_ends_ms = server.clock.now_ms + timeout_ms if timeout_ms else None
-        server.blocking.pause(PausePurpose.FAILOVER, PAUSE_ENDS_MS, writes_only=True)
+        server.blocking.pause(PausePurpose.FAILOVER, FOREVER_MS, writes_only=True)
         server.replication.primary.request_acks()
 
     def _find(self, target: tuple[str, int]) -> ReplicaLink | None:

@@ -31,7 +31,7 @@ _MIN_REPLICAS_RANK = 40
 FULL_SYNC_REASONS: Final = ("new", "history", "backlog")
 """The replica had no data, had another history, or needed more than the backlog holds."""
 _NOT_ENOUGH_REPLICAS = CommandError("Not enough good replicas to write.", "NOREPLICAS")
-_QUIET_PAUSES = frozenset({PausePurpose.FAILOVER.value, PausePurpose.SHUTDOWN.value})
+_QUIET_PAUSES = (PausePurpose.FAILOVER, PausePurpose.SHUTDOWN)
 """No PING is sent during these pauses, so that the replicas can reach the final offset."""
 
 
@@ -391,7 +391,7 @@ class PrimarySide:
 
     def _ping(self) -> None:
         """Send keepalives: PING in the stream, and a newline to replicas whose transfer has not begun."""
-        quiet = self.server.blocking.pauses.reason in _QUIET_PAUSES
+        quiet = any(map(self.server.blocking.pauses.has, _QUIET_PAUSES))
         if not self.server.replication.is_replica and not quiet:
             self.server.journal.append_control([b"PING"])
         to_file = self.full_sync is None or self.full_sync.marker is None

@@ -64,7 +64,7 @@ def server_fields(server: Server) -> Fields:
         "python_version": platform.python_version(),
     }
     if server.shutdown.in_progress:
-        fields["shutdown_in_milliseconds"] = max(0, server.shutdown.deadline_ms - server.clock.now_ms)
+        fields["shutdown_in_milliseconds"] = max(0, server.shutdown.deadline_ms - server.clock.monotonic_ms())
     ports = (("tcp", config.port), ("tls", config.tls_port))
     listeners = []
     addresses = "".join(f",bind={address}" for address in config.bind)

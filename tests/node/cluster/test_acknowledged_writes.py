@@ -379,6 +379,20 @@ def test_shutdown_failover_waits_for_a_replica_to_reconnect(processes: Processes
     assert shard.replica.call("GET", KEY) == b"1"
 
 
+def test_shutdown_failover_holds_writes_until_a_slow_replica_takes_over(processes: Processes) -> None:
+    shard = Shard(processes, save="")
+    primary = shard.primary
+    primary.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 8)  # the replica's request for a pause
+    with ThreadPoolExecutor(2) as pool:
+        pool.submit(call_patiently, primary, "SHUTDOWN", "FAILOVER")
+        wait_until(lambda: "Failing over" in primary.log(), "the shutdown has begun")
+        write = pool.submit(call_patiently, primary, "INCR", KEY)
+        wait_until(lambda: write.done() or primary.info("clients")["blocked_clients"] == "2", "the write has arrived")
+        primary.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1)
+        with pytest.raises(ResponseError, match=f"MOVED .*:{shard.replica.port}"):
+            write.result()
+
+
 def test_stopping_all_nodes_does_not_wait_for_a_failover(processes: Processes) -> None:
     processes.forks_nodes = False  # The exit status is checked.
     shard = Shard(processes, shutdown_on_sigterm="failover")

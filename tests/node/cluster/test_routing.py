@@ -7,10 +7,12 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import hiredis
 import pytest
 from pyredis_cluster.gossip import admin
+from pyredis_cluster.gossip.failover.manual import MANUAL_PAUSE_MS
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import NodeRecord
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
@@ -458,3 +460,15 @@ def test_cluster_reset_is_queued_in_a_transaction(node: ClusterNode) -> None:
     assert len(node.core.nodes) == 3
     assert node.ask("EXEC") == [b"OK", b"OK"]
     assert (len(node.core.nodes), node.core.myself.config_epoch) == (1, 7)
+
+
+def test_only_the_cores_clock_ends_a_failovers_pause(node: ClusterNode) -> None:
+    core, blocking = node.core, node.server.blocking
+    core.merge(NodeRecord("d" * 40, 1, "127.0.0.4", 7003, 17003, "", "", core.myself.record.shard_id, core.myself.id))
+    core.election.pause.on_start(core.nodes["d" * 40], Mock(body=(1,), offset=0))
+    node.cluster.bus.apply_effects()
+    blocking.expire(node.server.clock.now_ms + 1000 * MANUAL_PAUSE_MS)
+    assert blocking.pauses.active
+    core.tick(core.now_ms + MANUAL_PAUSE_MS)
+    node.cluster.bus.apply_effects()
+    assert not blocking.pauses.active

@@ -13,7 +13,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.dispatch.pausing import PausePurpose
 from pyredis_cluster.node.migration import export as export_module
 from pyredis_cluster.node.migration import migrations as migrations_module
-from pyredis_cluster.node.migration.export import HANDOFF_TIMEOUT_MS, PAUSE_MS, SILENCE_TIMEOUT_MS, VOTES_TIMEOUT_MS
+from pyredis_cluster.node.migration.export import HANDOFF_TIMEOUT_MS, SILENCE_TIMEOUT_MS, VOTES_TIMEOUT_MS
 from pyredis_cluster.node.migration.job import Job, JobState
 
 from .fakes import CLAIM, ME, OTHER, THIRD, FakeCluster, ScriptedTarget, with_cluster
@@ -356,8 +356,8 @@ def test_flush_that_ends_the_job_still_reaches_later_subscribers(node: Node, clu
 def test_writes_stay_paused_until_the_last_of_two_jobs_ends(node: Node, cluster: FakeCluster) -> None:
     migrations = node.server.migrations
     first, second = (Job(name, True, (SLOT,), ME, OTHER, 0, 0) for name in "xy")
-    migrations.pause_writes(first, PAUSE_MS)
-    migrations.pause_writes(second, PAUSE_MS)
+    migrations.pause_writes(first)
+    migrations.pause_writes(second)
     migrations.resume_writes(first)
     assert writes_are_held(node)
     migrations.resume_writes(second)
