@@ -76,10 +76,17 @@ def encode_text(text: str) -> bytes:
 
 
 def decode_reply(reply: bytes) -> Any:
-    """Decode a command's reply. An error becomes a `CommandError`, which is returned."""
+    """Decode a command's reply. An error becomes a `CommandError`, which is returned.
+
+    Raises:
+        CommandError: If the reply has a number beyond the range of a signed 64-bit integer or a double.
+    """
     reader = hiredis.Reader(replyError=_parse_error)
     reader.feed(reply)
-    return reader.gets()
+    try:
+        return reader.gets()
+    except hiredis.ProtocolError as error:
+        raise CommandError(f"The command ran, but the module cannot decode its reply: {error}") from None
 
 
 def _parse_error(line: str) -> CommandError:

@@ -166,6 +166,11 @@ def test_context_and_key_expire_with_their_command(node: Node, method: str, is_s
     assert node.ask("TALLY.GET", "k") == 1
 
 
+def test_call_reports_a_reply_that_is_out_of_range(node: Node) -> None:
+    assert "The command ran, but" in node.error("SAMPLE.WRITE", "k", "INCREX $ BYFLOAT 1e400")
+    assert node.ask("EXISTS", "k") == 1
+
+
 def test_call_does_not_block_and_wakes_others_afterwards(node: Node) -> None:
     blocked = wait(node, "BLPOP", "k", "0")
     assert node.ask("SAMPLE.WRITE", "k", "BLPOP $ 0", "RPUSH $ a b", "LPOP $") == [None, 2, b"a"]
