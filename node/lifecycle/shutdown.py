@@ -143,6 +143,11 @@ class Shutdown:
             case _Phase.CATCH_UP if is_late or self._are_replicas_caught_up():
                 self._finish(options)
 
+    def poll_during_script(self) -> None:
+        """Continue SHUTDOWN NOSAVE while a busy script keeps `cron` from running."""
+        if self._options is not None and self._options.no_save and self._phase is _Phase.CATCH_UP:
+            self.cron()
+
     def _announce_stop(self, *, is_stopped: bool) -> None:
         if self._server.config.cluster_enabled:
             self._server.cluster.set_stopped(is_stopped=is_stopped)

@@ -401,6 +401,7 @@ class ScriptRunner:
         if not self.is_busy:
             self._enter_busy_state()
         server.reactor.serve_others(self._must_wait)
+        server.shutdown.poll_during_script()
         if server.stopping:
             server.journal.discard()
             return b"ERR Script aborted because the server is shutting down"

@@ -106,3 +106,20 @@ def test_only_shutdown_nosave_stops_a_script_that_has_written(node: ServerProces
 def test_time_advances_once_a_script_is_busy(node: ServerProcess) -> None:
     script = "local start = redis.call('TIME')[2] while redis.call('TIME')[2] == start do end return 1"
     assert node.call("EVAL", script, 0) == 1
+
+
+def test_shutdown_times_out_during_a_busy_script(node: ServerProcess, processes: Processes) -> None:
+    node.call("CONFIG", "SET", "shutdown-timeout", 1, "repl-diskless-sync-delay", 0)
+    replica = processes.node()
+    replica.call("REPLICAOF", "127.0.0.1", node.port)
+    node.call("SET", "k", "replicated")
+    wait_until(lambda: replica.call("GET", "k") == b"replicated", "the replica has the key")
+    replica.call("CLIENT", "PAUSE", 60_000, "WRITE")
+    node.call("SET", "k", "not acknowledged")
+    running = Running(node, f"redis.call('set', 'k', 1) {FOREVER}")
+    wait_until(lambda: is_busy(node), "the node is busy")
+    with pytest.raises(ClientError):
+        node.call("SHUTDOWN", "NOSAVE")
+    assert node.process is not None and node.process.wait(10) == 0
+    assert "Waiting for replicas" in node.log()
+    running.end()
