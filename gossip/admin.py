@@ -173,6 +173,8 @@ def failover(core: ClusterCore, mode: str, now_ms: float) -> None:
     primary = core.my_primary()
     if primary is None:
         raise ClusterError("I'm a replica but my master is unknown to me")
+    if core.election.is_shutting_down:
+        raise ClusterError("This node is shutting down")
     if not mode and (primary.failed or primary.refused_at_ms != NEVER):
         raise ClusterError("Master is down or failed, please use CLUSTER FAILOVER FORCE")
     if mode == "takeover":

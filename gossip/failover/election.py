@@ -79,6 +79,8 @@ class Election:
     def __init__(self, core: ClusterCore) -> None:
         self._core = core
         self.pause = FailoverPause(core)
+        self.is_shutting_down = False
+        """Whether this node is about to exit, and so starts no manual failover."""
         self._candidacy: _Candidacy | None = None
         self._attempts = 0
         self._not_before_ms = 0.0
@@ -391,7 +393,7 @@ class Election:
         primary = core.my_primary()
         if primary is None or primary.id != primary_id or primary.config_epoch != config_epoch:
             return
-        if not self.is_busy and core.replication.in_sync():
+        if not self.is_busy and not self.is_shutting_down and core.replication.in_sync():
             core.log("notice", "Manual failover requested over the cluster bus.")
             self.start_manual(force=False)
 
@@ -400,10 +402,7 @@ class Election:
         primary = core.my_primary()
         if core.now_ms >= manual.deadline_ms or primary is None:
             core.log("warning", "Manual failover timed out.")
-            if primary is not None:
-                core.send_to(primary, Kind.MF_CANCEL, (manual.nonce,))
-            self._manual = None
-            self._abandon()
+            self.cancel_manual()
         elif manual.target_offset is not None and (
             primary.boot != manual.boot or primary.config_epoch > manual.config_epoch
         ):
@@ -419,6 +418,15 @@ class Election:
         elif core.now_ms >= manual.repeat_at_ms and core.leadership.may_fail_over():
             manual.repeat_at_ms = core.now_ms + MANUAL_REPEAT_MS
             core.send_to(primary, Kind.MF_START, (manual.nonce,))
+
+    def cancel_manual(self) -> None:
+        """Give up this replica's manual failover, if any, and let the primary resume writes."""
+        if self._manual is None:
+            return
+        if (primary := self._core.my_primary()) is not None:
+            self._core.send_to(primary, Kind.MF_CANCEL, (self._manual.nonce,))
+        self._manual = None
+        self._abandon()
 
     def _restart_manual(self, manual: _Manual) -> None:
         manual.ready, manual.target_offset = False, None

@@ -142,6 +142,13 @@ class Cluster:
             self.bus.apply_effects()
         return True
 
+    def set_shutting_down(self, *, is_shutting_down: bool) -> None:
+        """Keep this node from taking over in a manual failover while it is shutting down."""
+        self.core.election.is_shutting_down = is_shutting_down
+        if is_shutting_down:
+            self.core.election.cancel_manual()
+            self.bus.apply_effects()
+
     def set_stopped(self, *, is_stopped: bool) -> None:
         """Announce that a complete copy of this primary's data remains, so that no replica with less is elected."""
         self.core.advance(self.bus.now_ms())

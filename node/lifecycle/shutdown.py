@@ -70,6 +70,8 @@ class Shutdown:
             return True
         log.info("User requested shutdown...")
         self._options = options
+        if server.config.cluster_enabled:
+            server.cluster.set_shutting_down(is_shutting_down=True)
         if options.failover and server.scripting.running is None and self._ask_replica_to_take_over():
             log.info("Failing over to a replica before shutting down.")
             server.blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
@@ -118,6 +120,8 @@ class Shutdown:
 
     def _cancel(self) -> None:
         self._options = None
+        if self._server.config.cluster_enabled:
+            self._server.cluster.set_shutting_down(is_shutting_down=False)
         self._announce_stop(is_stopped=False)
         self._server.blocking.unpause(PausePurpose.SHUTDOWN)
         waiting, self._waiting = self._waiting, []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.failover.manual import CATCH_UP_LAG_BYTES, CATCH_UP_MS, MANUAL_PAUSE_MS, THROTTLE_PAUSE_MS
 from pyredis_cluster.gossip.failover.voting import EPOCH_STEP, slots_digest
@@ -315,6 +316,18 @@ def test_stale_or_disabled_replica_does_not_stand() -> None:
         fail_primary(bench)
         bench.pass_time(1000)
         assert not bench.core.stats.elections
+
+
+def test_replica_that_is_shutting_down_starts_no_manual_failover() -> None:
+    replica = members(2)
+    replica.core.election.is_shutting_down = True
+    with pytest.raises(admin.ClusterError, match="shutting down"):
+        admin.failover(replica.core, "", replica.now_ms)
+    replica.receive(1, Kind.MF_REQUEST, bytes.fromhex(P), 1)
+    assert not replica.sent(Kind.MF_START)
+    replica.core.election.is_shutting_down = False
+    replica.receive(1, Kind.MF_REQUEST, bytes.fromhex(P), 1)
+    assert replica.sent(Kind.MF_START)
 
 
 def test_a_manual_failover_pauses_the_primary_and_waits_for_its_offset() -> None:

@@ -16,6 +16,7 @@ import pytest
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.gossip.failover.manual import MANUAL_PAUSE_MS
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from tests.cluster.cli.test_cli import run
@@ -391,6 +392,16 @@ def test_shutdown_failover_holds_writes_until_a_slow_replica_takes_over(processe
         primary.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1)
         with pytest.raises(ResponseError, match=f"MOVED .*:{shard.replica.port}"):
             write.result()
+
+
+def test_replica_cancels_its_manual_failover_before_it_exits(processes: Processes) -> None:
+    shard = Shard(processes)
+    shard.replica.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 6)  # votes
+    shard.replica.call("CLUSTER", "FAILOVER")
+    wait_until(lambda: shard.primary.info("clients")["paused_reason"] != "none", "writes are paused")
+    shard.replica.kill(signal.SIGTERM)
+    with Connection("127.0.0.1", shard.primary.port) as link:
+        assert link.call("INCR", KEY, timeout_ms=MANUAL_PAUSE_MS // 2) == 1
 
 
 def test_stopping_all_nodes_does_not_wait_for_a_failover(processes: Processes) -> None:
