@@ -80,7 +80,7 @@ class Election:
         self._core = core
         self.pause = FailoverPause(core)
         self.is_shutting_down = False
-        """Whether this node is about to exit, and so starts no manual failover."""
+        """Whether this node is about to exit, and so must not become a primary."""
         self._candidacy: _Candidacy | None = None
         self._attempts = 0
         self._not_before_ms = 0.0
@@ -144,7 +144,7 @@ class Election:
     def _wants_election(self) -> bool:
         core = self._core
         primary = core.my_primary()
-        if primary is None or not core.roles.leads_shard(primary) or core.myself.is_learner:
+        if primary is None or not core.roles.leads_shard(primary) or core.myself.is_learner or self.is_shutting_down:
             return False
         is_allowed = core.leadership.may_fail_over() and not core.handoff.blocks_manual_failover(primary)
         manual = self._manual if is_allowed else None

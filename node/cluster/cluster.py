@@ -143,7 +143,7 @@ class Cluster:
         return True
 
     def set_shutting_down(self, *, is_shutting_down: bool) -> None:
-        """Keep this node from taking over in a manual failover while it is shutting down."""
+        """Keep this node from replacing its primary while it is shutting down."""
         self.core.election.is_shutting_down = is_shutting_down
         if is_shutting_down:
             self.core.election.cancel_manual()

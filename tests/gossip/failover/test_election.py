@@ -318,6 +318,15 @@ def test_stale_or_disabled_replica_does_not_stand() -> None:
         assert not bench.core.stats.elections
 
 
+@pytest.mark.parametrize("is_shutting_down", [False, True])
+def test_replica_stands_for_election_unless_it_is_shutting_down(is_shutting_down: bool) -> None:
+    replica = members(2)
+    replica.core.election.is_shutting_down = is_shutting_down
+    fail_primary(replica)
+    replica.pass_time(1000)
+    assert bool(replica.core.stats.elections) is not is_shutting_down
+
+
 def test_replica_that_is_shutting_down_starts_no_manual_failover() -> None:
     replica = members(2)
     replica.core.election.is_shutting_down = True
