@@ -114,7 +114,8 @@ class Arena:
 
     def remove(self, node: LaunchedNode) -> None:
         """Stop a node that has left the cluster, and release its directory and port."""
-        self.cluster.stop([node])
+        if node.process is not None:
+            processes.stop([node.process])
         self._report_exceptions(node.port)
         del self._log_offsets[node.port]
         self.cluster.remove_node(node)
@@ -225,7 +226,9 @@ class Injection:
         self.hit(*members)
         self.arena.stopped.update(member.address.port for member in members)
         history = self.arena.history
-        for node in self.arena.cluster.stop([self.local(member) for member in members]):
+        nodes = {node.process: node for node in map(self.local, members) if node.process is not None}
+        for killed in processes.stop(nodes):
+            node = nodes[killed]
             detail = f"{node.port} was killed {processes.STOP_TIMEOUT_S:.0f} s after SIGTERM"
             history.add(Incident("slow-shutdown", detail, history.now(), is_violation=False))
             self.allow_loss(self.topology.find(str(node.port)))

@@ -12,6 +12,7 @@ import secrets
 import shutil
 import socket
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
@@ -37,6 +38,7 @@ from ..errors import LaunchError, NodeRefused, NodeUnreachable
 from . import processes, registry
 from .certificates import Authority
 from .fork_server import ForkServer
+from .logs import Logs
 from .ports import BUS_PORT_OFFSET, GATEWAY_PORT_OFFSET, reachable_host, require_free_ports
 from .processes import ProcessHandle
 
@@ -60,6 +62,10 @@ NODE_ID_BYTES = 20
 START_TIMEOUT_S = 30.0
 _START_POLL_S = 0.01
 _START_CALL_TIMEOUT_MS = 1_000.0
+SHUTDOWN_TIMEOUT_S = 300.0
+SHUTDOWN_RETRY_S = 1.0
+SHUTDOWN_ATTEMPTS = 10
+_SHUTDOWN_REFUSED = "Errors trying to shut down the server"
 _LOG_TAIL_LINES = 12
 # The launcher sets these directives, so --set cannot.
 RESERVED_DIRECTIVES = frozenset(
@@ -380,11 +386,30 @@ class LaunchedCluster:
     def _tail(self, port: int) -> str:
         return processes.log_tail(self.log_path(port), _LOG_TAIL_LINES)
 
-    def stop(self, nodes: Iterable[LaunchedNode]) -> list[LaunchedNode]:
-        """Stop nodes, and return those that had to be killed after the timeout."""
-        stopping = [node for node in nodes if node.process is not None]
-        killed = processes.stop([node.process for node in stopping if node.process is not None])
-        return [node for node in stopping if node.process in killed]
+    def stop(self, nodes: Iterable[LaunchedNode]) -> None:
+        """Shut nodes down, and wait until they have saved their data and exited.
+
+        Raises:
+            LaunchError: If a node refuses to exit or exceeds SHUTDOWN_TIMEOUT_S. It is left running with its data.
+        """
+        handles = {node.port: node.process for node in nodes if node.process is not None}
+        logs = Logs({port: self.log_path(port) for port in handles})
+        logs.skip_existing()
+        waiting = [handle for handle in handles.values() if processes.terminate(handle)]
+        refusals: Counter[int] = Counter()
+        deadline = time.monotonic() + SHUTDOWN_TIMEOUT_S
+        while (waiting := processes.wait_until_gone(waiting, SHUTDOWN_RETRY_S)) and time.monotonic() < deadline:
+            # A refusal may be temporary, as while a replica writes its first AOF.
+            for port in {entry.port for entry in logs.read_existing() if _SHUTDOWN_REFUSED in entry.text}:
+                refusals[port] += 1
+                if refusals[port] < SHUTDOWN_ATTEMPTS:
+                    processes.terminate(handles[port])
+                elif handles[port] in waiting:
+                    waiting.remove(handles[port])
+        if ports := [port for port, handle in handles.items() if processes.is_alive(handle)]:
+            kill = format_command("kill", *ports, *directory_arguments(self.directory))
+            tails = "".join(f"node {port} is still running. Its log ends with:\n{self._tail(port)}\n" for port in ports)
+            raise LaunchError(f"{tails}Fix the cause and try again, or discard the unsaved data with `{kill}`.")
 
     def destroy(self) -> None:
         """Kill all nodes and delete the files that the launcher created."""

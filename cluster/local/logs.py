@@ -72,7 +72,7 @@ class Logs:
         self._logs = [_Log(port, path) for port, path in paths.items()]
 
     def read_existing(self) -> Iterator[Entry]:
-        """Yield all existing lines by time, keeping each node's lines in order."""
+        """Yield all unread lines by time, keeping each node's lines in order."""
         return heapq.merge(*(log.entries(float("inf")) for log in self._logs), key=lambda entry: entry.at)
 
     def skip_existing(self) -> None:

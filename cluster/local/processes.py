@@ -121,13 +121,16 @@ def wait_until_gone(processes: Iterable[ProcessHandle], timeout_s: float) -> lis
     return left
 
 
+def terminate(process: ProcessHandle) -> bool:
+    """Send SIGTERM, and return whether the process still existed. A frozen process is resumed to handle it."""
+    existed = send_signal(process, signal.SIGTERM)
+    send_signal(process, signal.SIGCONT)
+    return existed
+
+
 def stop(processes: Iterable[ProcessHandle], timeout_s: float = STOP_TIMEOUT_S) -> list[ProcessHandle]:
     """Send SIGTERM and wait. Kill and return the processes that are still alive after the timeout."""
-    running = [process for process in processes if send_signal(process, signal.SIGTERM)]
-    for process in running:
-        # A frozen process cannot handle SIGTERM until it is resumed.
-        send_signal(process, signal.SIGCONT)
-    survivors = wait_until_gone(running, timeout_s)
+    survivors = wait_until_gone([process for process in processes if terminate(process)], timeout_s)
     kill(survivors)
     return survivors
 

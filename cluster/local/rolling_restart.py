@@ -17,8 +17,11 @@ def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[
     """Restart replicas, then primaries after a failover. Wait for the cluster to be ready after each node.
 
     Raises:
-        OperatorError: Before any restart, if a primary that owns or imports slots has no replica to spare.
+        OperatorError: Before any restart, if a node is stopped or a primary that owns or imports slots has no replica
+            to spare.
     """
+    if stopped := [node.port for node in cluster.nodes if not node.alive]:
+        raise OperatorError(f"node {stopped[0]} is not running. Start it before a rolling restart.")
     cluster.wait_until_ready(access)
     with read_topology(cluster.addresses, access) as topology:
         for primary in topology.primaries:

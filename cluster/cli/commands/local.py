@@ -124,7 +124,10 @@ def _format_running(cluster: LaunchedCluster) -> str:
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @with_local
 def stop(operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...]) -> None:
-    """Stop nodes of a local cluster, keeping their data."""
+    """Stop nodes of a local cluster, keeping their data.
+
+    A node that cannot save its data within five minutes is left running, and the exit code is 1.
+    """
     selected = _select(cluster, nodes, access)
     _stop(operator, cluster, selected)
     operator.console.print(_format_running(cluster))
@@ -132,12 +135,7 @@ def stop(operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tu
 
 def _stop(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[LaunchedNode]) -> None:
     with operator.console.status(f"stopping {counted(len(nodes), 'node')}"):
-        killed = cluster.stop(nodes)
-    for node in killed:
-        operator.console.print(
-            f"node {node.port} did not stop within {processes.STOP_TIMEOUT_S:.0f} s and was killed",
-            style="yellow",
-        )
+        cluster.stop(nodes)
 
 
 @click.command()

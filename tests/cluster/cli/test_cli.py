@@ -295,6 +295,7 @@ def test_a_killed_node_is_found_by_check_and_started_again(directory: Path) -> N
     assert result.exit_code == 1
     assert f"127.0.0.1:{port} is unreachable" in result.output
     assert "is not running" in run("kill", port, "--dir", directory).output
+    assert f"node {port} is not running" in run("restart", "--rolling", "--dir", directory).output
     result = run("start", "--dir", directory)
     assert "1 node started, 6 of 6 run" in result.output
     wait_until(lambda: is_healthy(directory), "the cluster is whole after the start")

@@ -1,0 +1,76 @@
+"""`stop` and `restart` never kill a node that has not saved its data."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.local import launcher, processes
+from pyredis_cluster.local.launcher import LaunchedCluster
+
+from tests.support.processes import START_TIMEOUT_S, wait_until
+
+from .test_cli import run
+
+
+def call(cluster: LaunchedCluster, *args: str | int) -> object:
+    with Connection("127.0.0.1", cluster.nodes[0].port) as link:
+        return link.call(*args)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LaunchedCluster]:
+    """A single node with an unsaved key, which must survive the test and a restart."""
+    monkeypatch.setattr(launcher, "SHUTDOWN_RETRY_S", 0.02)
+    directory = tmp_path / "cluster"
+    assert run("create", "--nodes", 1, "--port", 0, "--dir", directory).exit_code == 0
+    try:
+        cluster = LaunchedCluster.load(directory)
+        call(cluster, "SET", "k", "unsaved")
+        yield cluster
+        assert run("start", "--dir", directory).exit_code == 0
+        assert call(cluster, "GET", "k") == b"unsaved"
+    finally:
+        LaunchedCluster.load(directory).destroy()
+
+
+def block_saves(cluster: LaunchedCluster) -> Path:
+    (obstacle := cluster.node_directory(cluster.nodes[0].port) / "dump.rdb").mkdir()
+    return obstacle
+
+
+@pytest.mark.parametrize("command", ["stop", "restart"])
+def test_node_that_cannot_save_is_left_running(cluster: LaunchedCluster, command: str) -> None:
+    obstacle = block_saves(cluster)
+    result = run(command, "--dir", cluster.directory)
+    assert result.exit_code == 1
+    assert "is still running" in result.output
+    obstacle.rmdir()
+    assert run(command, "--dir", cluster.directory).exit_code == 0
+
+
+def test_temporary_refusal_is_retried(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(launcher, "SHUTDOWN_ATTEMPTS", 1000)
+    obstacle = block_saves(cluster)
+    with ThreadPoolExecutor(1) as pool:
+        stopping = pool.submit(cluster.stop, cluster.nodes)
+        log = cluster.log_path(cluster.nodes[0].port)
+        wait_until(lambda: "Errors trying to shut down" in log.read_text(), "the node has refused")
+        obstacle.rmdir()
+        stopping.result()
+
+
+def test_shutdown_that_exceeds_the_timeout_continues(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(launcher, "SHUTDOWN_TIMEOUT_S", 0)
+    call(cluster, "CONFIG", "SET", "busy-reply-threshold", 1)
+    port = cluster.nodes[0].port
+    with socket.create_connection(("127.0.0.1", port)) as sock:
+        sock.sendall(b'EVAL "while true do end" 0\r\n')
+        wait_until(lambda: "Slow script" in cluster.log_path(port).read_text(), "the node is busy")
+        assert "is still running" in run("stop", "--dir", cluster.directory).output
+        call(cluster, "SCRIPT", "KILL")
+    assert not processes.wait_until_gone([node.process for node in cluster.nodes if node.process], START_TIMEOUT_S)
