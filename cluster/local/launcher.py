@@ -304,12 +304,14 @@ class LaunchedCluster:
         return format_config([*directives, *self.settings])
 
     def start(self, nodes: Iterable[LaunchedNode], access: Access) -> None:
-        """Start nodes in parallel and wait until each answers PING.
+        """Start nodes in parallel and wait until each has loaded its data.
 
         Raises:
-            LaunchError: If one exits or does not answer within START_TIMEOUT_S. All of `nodes` are then killed.
+            LaunchError: If one exits or is silent for START_TIMEOUT_S. New nodes are then killed. Restarted ones are
+                left running, because they may have accepted writes.
         """
         starting = list(nodes)
+        new = [node for node in starting if node.process is None]
         for node in starting:
             require_free_ports(self.bind, node.port, node.gateway_port)
         try:
@@ -318,12 +320,13 @@ class LaunchedCluster:
                     with interrupts.deferred():  # an unrecorded process could never be stopped
                         config_path = self.node_directory(node.port) / CONFIG_NAME
                         node.process = spawn([str(config_path)], self.log_path(node.port))
+                        if node not in new:
+                            self.save()
             self.save()
-            deadline = time.monotonic() + START_TIMEOUT_S
             for node in starting:
-                self._wait_until_serving(node, access, deadline)
+                self._wait_until_serving(node, access)
         except BaseException:
-            processes.kill([node.process for node in starting if node.process is not None])
+            processes.kill([node.process for node in new if node.process is not None])
             raise
 
     @contextmanager
@@ -338,7 +341,8 @@ class LaunchedCluster:
         except OSError as error:
             raise LaunchError(f"cannot run {self.command.argv[0]}: {error.strerror}") from error
 
-    def _wait_until_serving(self, node: LaunchedNode, access: Access, deadline: float) -> None:
+    def _wait_until_serving(self, node: LaunchedNode, access: Access) -> None:
+        deadline = time.monotonic() + START_TIMEOUT_S
         short = replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
         while True:
             link = NodeLink(Address(self.host, node.port), short)
@@ -347,6 +351,7 @@ class LaunchedCluster:
                     return
                 if not node.alive:
                     raise LaunchError(self._describe_failed_start(node.port))
+                deadline = time.monotonic() + START_TIMEOUT_S  # It is loading, which takes as long as its data needs.
             except NodeUnreachable:
                 if not node.alive:
                     raise LaunchError(self._describe_failed_start(node.port)) from None

@@ -1,18 +1,21 @@
-"""`stop` and `restart` never kill a node that has not saved its data."""
+"""`stop`, `start` and `restart` never kill a node that has not saved its data."""
 
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.local import launcher, processes
 from pyredis_cluster.local.launcher import LaunchedCluster
 
-from tests.support.processes import START_TIMEOUT_S, wait_until
+from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
 
 from .test_cli import run
 
@@ -74,3 +77,27 @@ def test_shutdown_that_exceeds_the_timeout_continues(cluster: LaunchedCluster, m
         assert "is still running" in run("stop", "--dir", cluster.directory).output
         call(cluster, "SCRIPT", "KILL")
     assert not processes.wait_until_gone([node.process for node in cluster.nodes if node.process], START_TIMEOUT_S)
+
+
+def test_start_waits_while_a_node_is_loading(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.stop(cluster.nodes)
+    is_serving, clock = LaunchedCluster._is_serving, Mock(monotonic=Mock(return_value=0.0), sleep=time.sleep)
+
+    def load_for_ten_minutes(*args: Any) -> bool:
+        clock.monotonic.return_value += 10 * is_serving(*args)
+        return clock.monotonic() >= 600
+
+    with monkeypatch.context() as patch:
+        patch.setattr(launcher, "time", clock)
+        patch.setattr(LaunchedCluster, "_is_serving", load_for_ten_minutes)
+        assert run("start", "--dir", cluster.directory).exit_code == 0
+
+
+def test_failed_start_leaves_the_other_nodes_running(cluster: LaunchedCluster) -> None:
+    assert run("add-node", "--port", free_port(), "--dir", cluster.directory).exit_code == 0
+    config = cluster.node_directory(LaunchedCluster.load(cluster.directory).nodes[1].port) / launcher.CONFIG_NAME
+    valid = config.read_text()
+    config.write_text("nonsense yes\n")
+    assert "exited during start-up" in run("restart", "--dir", cluster.directory).output
+    assert [node.alive for node in LaunchedCluster.load(cluster.directory).nodes] == [True, False]
+    config.write_text(valid)
