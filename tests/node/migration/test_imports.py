@@ -137,6 +137,12 @@ def test_claim_waits_for_another_handoff(node: Node, cluster: FakeCluster, sourc
     assert cluster.done == ["claim under 11"]
 
 
+def test_target_claims_nothing_after_its_final_save(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
+    node.server.stop(0)
+    source.finish(11)
+    assert cluster.done == []
+
+
 def test_claim_waits_for_a_commit(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
     cluster.durability.can_commit = False
     source.finish(11)
