@@ -138,7 +138,7 @@ class LaunchedCluster:
             description = json.loads(path.read_text())
             if description["version"] != DESCRIPTION_VERSION:
                 raise LaunchError(f"{path} has unsupported version {description['version']}")
-            return cls(
+            cluster = cls(
                 directory=directory.absolute(),
                 bind=description["bind"],
                 settings=[(name, value) for name, value in description["settings"]],
@@ -152,6 +152,21 @@ class LaunchedCluster:
             raise LaunchError(f"there is no cluster in {directory}. Run `{command_line}` to create one.") from None
         except (ValueError, KeyError, TypeError) as error:
             raise LaunchError(f"{path} is not a valid cluster description: {error!r}") from error
+        cluster._require_original()
+        return cluster
+
+    def _require_original(self) -> None:
+        """Reject a copy of a cluster's directory, whose files name the original's processes and data."""
+        for node in self.nodes:
+            with suppress(OSError, ValueError):
+                lines = (self.node_directory(node.port) / CONFIG_NAME).read_bytes().splitlines()
+                ((_, data_directory),) = (split_args(line) or [] for line in lines if line.startswith(b"dir "))
+                original = Path(os.fsdecode(data_directory)).parent
+                if (original / DESCRIPTION_NAME).exists() and not original.samefile(self.directory):
+                    raise LaunchError(
+                        f"{self.directory} is a copy of the cluster in {original}, and would use its nodes and data. "
+                        "Use `backup` and `restore` to copy a cluster."
+                    )
 
     def save(self) -> None:
         """Write cluster.json atomically."""
