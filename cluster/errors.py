@@ -15,6 +15,10 @@ class LaunchError(OperatorError):
     """A local node could not be started, stopped or found."""
 
 
+class DirectoryLocked(LaunchError):
+    """Another command is starting, stopping, adding or removing a local cluster's nodes."""
+
+
 class NodeUnreachable(OperatorError):
     """A node refused the connection, timed out or disconnected during a reply."""
 

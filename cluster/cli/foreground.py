@@ -11,7 +11,7 @@ import click
 from .._util import interrupts
 from .._util.invocation import format_command
 from ..diagnostics.render import shard_color
-from ..errors import LaunchError
+from ..errors import DirectoryLocked, LaunchError
 from ..local.launcher import LaunchedCluster, directory_arguments
 from ..local.logs import Entry, Logs
 
@@ -39,25 +39,33 @@ def attached(cluster: LaunchedCluster) -> Iterator[None]:
     paths = {node.port: cluster.log_path(node.port) for node in cluster.nodes}
     logs = Logs(paths)
     logs.skip_existing()
-    is_running = True
+    must_stop = True
     try:
         yield
-        show_log(logs.follow(lambda: any(node.alive for node in _reload(cluster).nodes)), [*paths])
-        is_running = False  # If `restart` is the cause, leave its new nodes alone.
+        show_log(logs.follow(lambda: _is_running(cluster)), [*paths])
+        must_stop = False
         raise LaunchError("all nodes have exited")
+    except DirectoryLocked:
+        must_stop = False  # The block has started nothing.
+        raise
     except (KeyboardInterrupt, SystemExit):
         pass
     finally:
-        if is_running:
-            with interrupts.ignored():
-                cluster.stop(_reload(cluster).nodes)
+        if must_stop:
+            with interrupts.ignored(), cluster.lock():
+                cluster.stop(cluster.nodes)
     command = format_command("start", "--foreground", *directory_arguments(cluster.directory))
     click.echo(f"\nThe nodes have stopped, and their data is kept. Run `{command}` to start them again.")
 
 
-def _reload(cluster: LaunchedCluster) -> LaunchedCluster:
-    """Return the current description, because other commands may have restarted or added nodes."""
+def _is_running(cluster: LaunchedCluster) -> bool:
+    """Return whether a node is running, or may be about to, as in the middle of a `restart`."""
+    if any(node.alive for node in cluster.nodes):
+        return True
     try:
-        return LaunchedCluster.load(cluster.directory, cluster.command)
+        with cluster.lock(wait=False):
+            return any(node.alive for node in cluster.nodes)
+    except DirectoryLocked:
+        return True
     except LaunchError:  # destroyed
-        return cluster
+        return False

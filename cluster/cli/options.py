@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -73,6 +74,16 @@ class Target:
     directory: Path
     local: LaunchedCluster | None
     database: int = 0
+
+    @contextmanager
+    def lock(self) -> Iterator[None]:
+        """Hold `LaunchedCluster.lock`, if the cluster is local."""
+        if self.local is None:
+            yield
+            return
+        with self.local.lock():
+            self.seeds = self.local.addresses
+            yield
 
     def running_seeds(self) -> list[Address]:
         """Return the seeds without stopped local nodes, or raise LaunchError if all are stopped."""

@@ -1,10 +1,8 @@
-"""Start and stop the node processes of a local cluster, which is described in DIR/cluster.json.
-
-A failed start leaves no process running.
-"""
+"""Start and stop the node processes of a local cluster, which is described in DIR/cluster.json."""
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import re
@@ -34,7 +32,7 @@ from ..admin.connections import Access, NodeLink, TlsFiles
 from ..admin.plan import Address, ShardLayout
 from ..admin.topology import Member
 from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_members
-from ..errors import LaunchError, NodeRefused, NodeUnreachable
+from ..errors import DirectoryLocked, LaunchError, NodeRefused, NodeUnreachable
 from . import processes, registry
 from .certificates import Authority
 from .fork_server import ForkServer
@@ -59,7 +57,10 @@ NODES_MAX = 1_000
 PORTS_TRIED_MAX = 100
 SECRET_BYTES = 32
 NODE_ID_BYTES = 20
+LOCK_TIMEOUT_S = 30.0
+_LOCK_POLL_S = 0.05
 START_TIMEOUT_S = 30.0
+LOAD_TIMEOUT_S = 3600.0
 _START_POLL_S = 0.01
 _START_CALL_TIMEOUT_MS = 1_000.0
 SHUTDOWN_TIMEOUT_S = 300.0
@@ -116,7 +117,10 @@ class LaunchedNode:
 
 @dataclass(slots=True)
 class LaunchedCluster:
-    """The node processes and files under one directory. Call `save` after each change."""
+    """The node processes and files under one directory.
+
+    If other processes know the directory, hold `lock` while starting, stopping, adding or removing nodes.
+    """
 
     directory: Path
     bind: str
@@ -129,6 +133,8 @@ class LaunchedCluster:
     """The server that forks the nodes. If None, each `start` uses a temporary one."""
     tls: bool = False
     """Whether the nodes accept only TLS, with the certificates in the TLS_NAME directory."""
+    id: str = field(default_factory=secrets.token_hex)
+    """Distinguishes this cluster from a later one in the same directory."""
 
     @classmethod
     def load(cls, directory: Path, command: NodeCommand | None = None) -> LaunchedCluster:
@@ -146,6 +152,7 @@ class LaunchedCluster:
                 command=command or NodeCommand(),
                 standalone=description.get("standalone", False),
                 tls=description.get("tls", False),
+                id=description.get("id", ""),
             )
         except FileNotFoundError:
             command_line = format_command("create", *directory_arguments(directory))
@@ -168,10 +175,26 @@ class LaunchedCluster:
                         "Use `backup` and `restore` to copy a cluster."
                     )
 
+    @contextmanager
+    def lock(self, *, wait: bool = True) -> Iterator[None]:
+        """Exclude other commands, and reload `nodes`, which they may have changed. The lock is not reentrant.
+
+        Raises:
+            DirectoryLocked: If another command holds the lock, with `wait` for longer than LOCK_TIMEOUT_S.
+            LaunchError: If the cluster has been destroyed.
+        """
+        with _lock_directory(self.directory, LOCK_TIMEOUT_S if wait else 0):
+            current = self.load(self.directory)
+            if current.id != self.id:
+                raise LaunchError(f"the cluster in {self.directory} was destroyed and replaced by another one")
+            self.nodes = current.nodes
+            yield
+
     def save(self) -> None:
         """Write cluster.json atomically."""
         description = {
             "version": DESCRIPTION_VERSION,
+            "id": self.id,
             "bind": self.bind,
             "settings": self.settings,
             "standalone": self.standalone,
@@ -257,7 +280,9 @@ class LaunchedCluster:
         return node
 
     def remove_node(self, node: LaunchedNode) -> None:
-        """Forget a stopped node and delete its directory."""
+        """Stop a node that has left the cluster, and delete its directory."""
+        if node.process is not None:
+            processes.stop([node.process])
         self.nodes.remove(node)
         shutil.rmtree(self.node_directory(node.port), ignore_errors=True)
         self.save()
@@ -322,8 +347,8 @@ class LaunchedCluster:
         """Start nodes in parallel and wait until each has loaded its data.
 
         Raises:
-            LaunchError: If one exits or is silent for START_TIMEOUT_S. New nodes are then killed. Restarted ones are
-                left running, because they may have accepted writes.
+            LaunchError: If one exits, is silent for START_TIMEOUT_S or loads for LOAD_TIMEOUT_S. New nodes are then
+                killed. Restarted ones are left running, because they may have accepted writes.
         """
         starting = list(nodes)
         new = [node for node in starting if node.process is None]
@@ -336,13 +361,21 @@ class LaunchedCluster:
                         config_path = self.node_directory(node.port) / CONFIG_NAME
                         node.process = spawn([str(config_path)], self.log_path(node.port))
                         if node not in new:
-                            self.save()
-            self.save()
+                            self._save_or_kill(node.process)
+            if new:
+                self.save()
             for node in starting:
                 self._wait_until_serving(node, access)
         except BaseException:
             processes.kill([node.process for node in new if node.process is not None])
             raise
+
+    def _save_or_kill(self, process: ProcessHandle) -> None:
+        try:
+            self.save()
+        except OSError as error:
+            processes.kill([process])
+            raise LaunchError(f"cannot write {self.directory / DESCRIPTION_NAME}: {error.strerror}") from error
 
     @contextmanager
     def _spawner(self) -> Iterator[Callable[[Sequence[str], Path], ProcessHandle]]:
@@ -357,22 +390,23 @@ class LaunchedCluster:
             raise LaunchError(f"cannot run {self.command.argv[0]}: {error.strerror}") from error
 
     def _wait_until_serving(self, node: LaunchedNode, access: Access) -> None:
-        deadline = time.monotonic() + START_TIMEOUT_S
+        started = answered = time.monotonic()
         short = replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
         while True:
             link = NodeLink(Address(self.host, node.port), short)
             try:
                 if self._is_serving(node, link):
                     return
-                if not node.alive:
-                    raise LaunchError(self._describe_failed_start(node.port))
-                deadline = time.monotonic() + START_TIMEOUT_S  # It is loading, which takes as long as its data needs.
+                answered = time.monotonic()
             except NodeUnreachable:
-                if not node.alive:
-                    raise LaunchError(self._describe_failed_start(node.port)) from None
+                pass
             finally:
                 link.close()
-            if time.monotonic() >= deadline:
+            if not node.alive:
+                raise LaunchError(self._describe_failed_start(node.port))
+            if answered - started >= LOAD_TIMEOUT_S:
+                raise LaunchError(f"the node on port {node.port} is still loading after {LOAD_TIMEOUT_S:.0f} s")
+            if time.monotonic() - answered >= START_TIMEOUT_S:
                 raise LaunchError(
                     f"the node on port {node.port} did not respond within {START_TIMEOUT_S:.0f} s. "
                     f"End of {self.log_path(node.port)}:\n{self._tail(node.port)}"
@@ -499,6 +533,29 @@ def prepare(
         cluster.destroy()
         raise
     return cluster
+
+
+@contextmanager
+def _lock_directory(directory: Path, timeout_s: float) -> Iterator[None]:
+    """Lock the directory itself, so that `destroy` has no lock file to delete while others wait for it."""
+    try:
+        fd = os.open(directory, os.O_RDONLY)
+    except OSError as error:
+        raise LaunchError(f"cannot use {directory}: {error.strerror}") from error
+    try:
+        deadline = time.monotonic() + timeout_s
+        while True:
+            with suppress(BlockingIOError):
+                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            if time.monotonic() >= deadline:
+                raise DirectoryLocked(
+                    f"another command is changing the nodes in {directory}. Wait for it or interrupt it, and try again."
+                )
+            time.sleep(_LOCK_POLL_S)
+        yield
+    finally:
+        os.close(fd)
 
 
 def _with_login(settings: Sequence[tuple[str, str]], login: Login) -> list[tuple[str, str]]:

@@ -84,6 +84,7 @@ def chaos(
     if runs is not None and calm_minutes is not None:
         raise click.UsageError("--runs and --calm-minutes cannot be combined")
     chosen = seed if seed is not None else random.randrange(SEED_MAX)
+    click.get_current_context().with_resource(cluster.lock())
     experiment = Experiment(Arena(cluster, access), random.Random(chosen), rate_per_s)
     if calm_minutes is not None:
         _check_without_faults(operator, experiment, calm_minutes, cpu_load=cpu_load, as_json=as_json)

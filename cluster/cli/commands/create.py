@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 
 import click
@@ -131,7 +131,7 @@ def create(
     require_no_cluster(place)
     # Validate the layout before starting anything.
     plan_layout([Address("127.0.0.1", number) for number in range(1, nodes + 1)], replicas)
-    with PortClaims(bind) as claims:
+    with PortClaims(bind) as claims, ExitStack() as stack:
         ports = _claim_ports(claims, port, nodes + witnesses, gateway_port)
         tls = access.tls is not None
         cluster = prepare(
@@ -139,6 +139,7 @@ def create(
         )
         registry.register(cluster.directory)
         try:
+            stack.enter_context(cluster.lock())
             access = local_access(cluster, access)
             shards = plan_layout(cluster.addresses[:nodes], replicas)
             cluster.lay_out(shards)

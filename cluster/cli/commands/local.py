@@ -101,8 +101,8 @@ def start(
     """Start the stopped nodes of a local cluster."""
     if foreground and nodes:
         raise click.UsageError("--foreground runs all nodes and takes no NODE arguments")
-    stopped = [node for node in _select(cluster, nodes, access) if not node.alive]
-    with attached(cluster) if foreground else nullcontext():
+    with attached(cluster) if foreground else nullcontext(), cluster.lock():
+        stopped = [node for node in _select(cluster, nodes, access) if not node.alive]
         _start(operator, cluster, stopped, access)
         operator.console.print(f"{counted(len(stopped), 'node')} started, {_format_running(cluster)}")
 
@@ -128,8 +128,8 @@ def stop(operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tu
 
     A node that cannot save its data within five minutes is left running, and the exit code is 1.
     """
-    selected = _select(cluster, nodes, access)
-    _stop(operator, cluster, selected)
+    with cluster.lock():
+        _stop(operator, cluster, _select(cluster, nodes, access))
     operator.console.print(_format_running(cluster))
 
 
@@ -146,14 +146,19 @@ def restart(
     operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...], rolling: bool
 ) -> None:
     """Restart nodes of a local cluster."""
-    if rolling:
-        if nodes:
-            raise click.UsageError("--rolling restarts all nodes and takes no NODE arguments")
-        rolling_restart(cluster, access, operator.console.print)
-        return
-    selected = _select(cluster, nodes, access)
-    _stop(operator, cluster, selected)
-    _start(operator, cluster, selected, access)
+    if rolling and nodes:
+        raise click.UsageError("--rolling restarts all nodes and takes no NODE arguments")
+    with cluster.lock():
+        if rolling:
+            rolling_restart(cluster, access, operator.console.print)
+            return
+        selected = _select(cluster, nodes, access)
+        try:
+            _stop(operator, cluster, selected)
+        except LaunchError:
+            cluster.start([node for node in selected if not node.alive], access)
+            raise
+        _start(operator, cluster, selected, access)
     operator.console.print(f"{counted(len(selected), 'node')} restarted, {_format_running(cluster)}")
 
 
@@ -172,6 +177,7 @@ def kill(
     operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...], signal_name: str
 ) -> None:
     """Send SIGKILL or another signal to nodes of a local cluster."""
+    # No lock is taken, so that this can end a node that another command is waiting for.
     signalled = []
     for node in _select(cluster, nodes, access):
         if node.process is None or not processes.send_signal(node.process, signal.Signals[f"SIG{signal_name}"]):
@@ -189,14 +195,15 @@ def destroy(operator: Operator, cluster: LaunchedCluster, access: Access, yes: b
     """Kill a local cluster and delete its data."""
     count = counted(len(cluster.nodes), "node")
     confirm(f"Remove {count} in {cluster.directory} and delete all data?", yes)
-    with interrupts.ignored():
+    with cluster.lock(), interrupts.ignored():
         cluster.destroy()
     operator.console.print(f"{count} removed")
 
 
 def _select(cluster: LaunchedCluster, names: Sequence[str], access: Access) -> list[LaunchedNode]:
-    """Return the named nodes, or all nodes if `names` is empty."""
-    return [local_node(cluster, name, access) for name in names] if names else list(cluster.nodes)
+    """Return the named nodes without duplicates, or all nodes if `names` is empty."""
+    named = [local_node(cluster, name, access) for name in names]
+    return [node for node in cluster.nodes if node in named or not names]
 
 
 def local_node(cluster: LaunchedCluster, name: str, access: Access) -> LaunchedNode:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import click
 
 from ..._util.invocation import format_command
@@ -14,8 +12,6 @@ from ...admin.membership import add_node, choose_primary, choose_successor, fail
 from ...admin.plan import Address
 from ...admin.topology import Member, Topology, read_member
 from ...errors import OperatorError
-from ...local import processes
-from ...local.launcher import LaunchedCluster, LaunchedNode
 from ..options import Operator, Target, address_value, allow_data_loss_option, with_target
 from .create import warn_of_unsaved_setting
 
@@ -40,7 +36,7 @@ def add_node_command(
     """
     if new_address is not None and port is not None:
         raise click.UsageError("--port is for a new local node and cannot be combined with HOST:PORT")
-    with target.read() as topology:
+    with target.lock(), target.read() as topology:
         if new_address is not None:
             member = _join(operator, target, topology, new_address, replica, replica_of)
         else:
@@ -69,7 +65,7 @@ def _start_and_join(
         address = Address(local.host, node.port)
         return _join(operator, target, topology, address, replica, replica_of)
     except BaseException:
-        _remove_local(local, node)
+        local.remove_node(node)
         raise
 
 
@@ -99,12 +95,6 @@ def _join(
         link.close()
 
 
-def _remove_local(local: LaunchedCluster, node: LaunchedNode) -> None:
-    if node.process is not None:
-        processes.stop([node.process])
-    local.remove_node(node)
-
-
 @click.command("del-node")
 @click.argument("name", metavar="NODE")
 @click.option("--keep-process", is_flag=True, help="Leave a local node running after it is reset.")
@@ -115,14 +105,13 @@ def del_node_command(operator: Operator, target: Target, name: str, keep_process
 
     A local node is also stopped, and its data is deleted.
     """
-    with target.read() as topology:
+    with target.lock(), target.read() as topology:
         node_id = topology.find_id(name)
         launched = target.local.find_node(node_id) if target.local is not None else None
         address = forget_node(topology, node_id, allow_data_loss=allow_data_loss)
-    operator.console.print(f"{address or node_id} was removed from the cluster")
-    if launched is not None and not keep_process:
-        with suppress(OperatorError):
-            _remove_local(target.require_local(), launched)
+        operator.console.print(f"{address or node_id} was removed from the cluster")
+        if launched is not None and not keep_process:
+            target.require_local().remove_node(launched)
 
 
 @click.command()

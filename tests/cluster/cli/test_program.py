@@ -152,6 +152,9 @@ def test_foreground_shows_logs_hides_the_password_and_stops_the_nodes(tmp_path: 
         assert program.wait(TIMEOUT_S) == 0
     with foreground("start", cwd=tmp_path) as (program, output):
         assert "1 node started" in output.read_text(), "SIGTERM had stopped it"
+        subprocess.run([*PROGRAM, "restart"], cwd=tmp_path, check=True, timeout=TIMEOUT_S)
+        wait_until(lambda: output.read_text().count("Ready to accept") == 2, "the restarted node's log is shown")
+        assert program.poll() is None
         LaunchedCluster.load(tmp_path / ".pyredis-cluster").destroy()
         assert program.wait(TIMEOUT_S) == 1
         assert "all nodes have exited" in output.read_text()

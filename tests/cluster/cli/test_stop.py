@@ -1,9 +1,11 @@
-"""`stop`, `start` and `restart` never kill a node that has not saved its data."""
+"""`stop`, `start` and `restart` never kill a node that has not saved its data, or lose track of one."""
 
 from __future__ import annotations
 
+import errno
 import shutil
 import socket
+import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -12,13 +14,16 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.errors import LaunchError
 from pyredis_cluster.local import launcher, processes
 from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
 
 from .test_cli import run
+from .test_program import PROGRAM
 
 
 def call(cluster: LaunchedCluster, *args: str | int) -> object:
@@ -110,3 +115,59 @@ def test_copied_directory_does_not_control_the_original(cluster: LaunchedCluster
         assert "is a copy" in run(*command, "--dir", copy).output
     (link := tmp_path / "link").symlink_to(cluster.directory)
     assert run("stop", "--dir", link).exit_code == 0
+
+
+def require_tracked(cluster: LaunchedCluster) -> None:
+    """Assert that cluster.json names the process that serves the first node's port."""
+    process = LaunchedCluster.load(cluster.directory).nodes[0].process
+    assert process is not None and f"process_id:{process.pid}\\r" in str(call(cluster, "INFO", "server"))
+
+
+@pytest.mark.parametrize("command", ["start", "restart"])
+def test_concurrent_commands_take_turns(cluster: LaunchedCluster, command: str) -> None:
+    cluster.stop(cluster.nodes)
+    programs = [subprocess.Popen([*PROGRAM, command, "--dir", cluster.directory]) for _ in range(2)]
+    assert [program.wait() for program in programs] == [0, 0]
+    require_tracked(cluster)
+
+
+def test_node_that_is_named_twice_starts_once(cluster: LaunchedCluster) -> None:
+    port = cluster.nodes[0].port
+    assert "1 node restarted" in run("restart", port, f"127.0.0.1:{port}", "--dir", cluster.directory).output
+    require_tracked(cluster)
+
+
+def test_lock_excludes_only_commands_that_change_nodes(
+    cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(launcher, "LOCK_TIMEOUT_S", 0)
+    port = cluster.nodes[0].port
+    with cluster.lock():
+        for line in ("start", "stop", "restart --rolling", "destroy --yes", "add-node", f"del-node {port}", "chaos"):
+            assert "another command" in run(*line.split(), "--dir", cluster.directory).output
+        for line in ("status", "logs", f"kill --signal CONT {port}"):
+            assert run(*line.split(), "--dir", cluster.directory).exit_code == 0
+
+
+def test_lock_rejects_a_later_cluster_in_the_same_directory(tmp_path: Path) -> None:
+    arguments: Any = (tmp_path / "cluster", [free_port()], "127.0.0.1", [], launcher.NodeCommand())
+    (first := launcher.prepare(*arguments)).destroy()
+    launcher.prepare(*arguments)
+    with pytest.raises(LaunchError, match="replaced"), first.lock():
+        pass
+
+
+def test_node_that_cannot_be_recorded_is_not_left_running(cluster: LaunchedCluster) -> None:
+    cluster.stop(cluster.nodes)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(launcher, "write_atomically", Mock(side_effect=OSError(errno.ENOSPC, "No space left")))
+        with pytest.raises(LaunchError, match="No space left"):
+            cluster.start(cluster.nodes, Access())
+    assert not cluster.nodes[0].alive
+
+
+def test_restart_that_cannot_stop_one_node_starts_the_others_again(cluster: LaunchedCluster) -> None:
+    assert run("add-node", "--port", free_port(), "--dir", cluster.directory).exit_code == 0
+    block_saves(cluster)
+    assert "is still running" in run("restart", "--dir", cluster.directory).output
+    assert all(node.alive for node in LaunchedCluster.load(cluster.directory).nodes)
