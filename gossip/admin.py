@@ -155,6 +155,7 @@ def replicate(core: ClusterCore, node_id: str, *, has_keys: bool, now_ms: float)
         raise ClusterError("To set a master the node must be empty and without assigned slots.")
     if node.record.shard_id != core.myself.record.shard_id:
         require_spare_replica(core)
+    core.election.cancel_manual()
     core.roles.set_primary(node)
 
 
@@ -226,6 +227,7 @@ def reset(core: ClusterCore, *, hard: bool, has_keys: bool, now_ms: float) -> No
     if core.myself.owned and not core.health.is_isolated:
         _require_current_role(core)
     if not core.myself.is_primary:
+        core.election.cancel_manual()
         core.roles.become_primary("")
         core.emit(DropData())
     core.election.reset()

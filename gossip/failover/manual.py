@@ -91,7 +91,7 @@ class FailoverPause:
                 return  # The replica will retry.
             self._paused = _Pause(sender.id, nonce, core.now_ms + MANUAL_PAUSE_MS)
             core.log("notice", f"Manual failover requested by replica {sender.label}.")
-            core.emit(PauseWrites(self._paused.until_ms))
+            core.emit(PauseWrites(self._paused.until_ms, is_final=True))
         offset = core.roles.offset()
         # A demotion would disconnect the clients whose replies are still waiting for a commit.
         if core.leadership.followers.acknowledged_offset(offset) == offset:

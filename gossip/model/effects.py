@@ -82,6 +82,8 @@ class PauseWrites:
     """Pause client writes for a manual failover, until `until_ms`, a role change or `ResumeWrites`."""
 
     until_ms: float
+    is_final: bool = False
+    """Whether the replica takes over during this pause, which the core then ends itself. Others throttle writes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -515,8 +515,8 @@ class Bus(LocalReplication):
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
         self.server.migrations.abort_for_role_change("a manual failover has started")
-        # The core ends the final pause by its monotonic clock. The earlier ones only throttle writes.
-        until_ms = FOREVER_MS if self.core.election.pause.is_active else self.wall_ms(effect.until_ms)
+        # A step of the wall clock must not end the final pause.
+        until_ms = FOREVER_MS if effect.is_final else self.wall_ms(effect.until_ms)
         self.server.blocking.pause(PausePurpose.FAILOVER, until_ms, writes_only=True)
 
     def _resume_writes(self) -> None:

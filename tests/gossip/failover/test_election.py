@@ -437,6 +437,17 @@ def test_failed_manual_failover_resumes_writes() -> None:
     assert of_type(primary.effects(), ResumeWrites)
 
 
+@pytest.mark.parametrize("command", ["replicate", "reset"])
+def test_replica_that_leaves_cancels_its_manual_failover(command: str) -> None:
+    replica = members(2)
+    admin.failover(replica.core, "", replica.now_ms)
+    if command == "replicate":
+        admin.replicate(replica.core, "4" * 40, has_keys=False, now_ms=replica.now_ms)
+    else:
+        admin.reset(replica.core, hard=False, has_keys=False, now_ms=replica.now_ms)
+    assert replica.sent(Kind.MF_CANCEL)
+
+
 def test_a_returning_primary_follows_its_successor() -> None:
     bench = members(1)
     bench.core.merge(record(2, version=9, slots=SLOTS, config_epoch=8, shard_id="1" * 40))
