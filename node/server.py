@@ -43,7 +43,16 @@ from .migration.migrations import Migrations
 from .modules.listeners import KeyspaceListeners
 from .modules.loader import Modules
 from .native.binding import bind, describe_extension
-from .networking.client import CLIENT_BLOCKED, CLIENT_FORWARDING, CLIENT_MONITOR, CLIENT_PUBSUB, CLIENT_REPLICA, Client
+from .networking.client import (
+    CLIENT_BLOCKED,
+    CLIENT_CLOSING,
+    CLIENT_FORWARDING,
+    CLIENT_MONITOR,
+    CLIENT_PRIMARY,
+    CLIENT_PUBSUB,
+    CLIENT_REPLICA,
+    Client,
+)
 from .networking.connection import Connection, Service, close_unanswered
 from .networking.cross_protocol import HttpRequests
 from .networking.handshakes import Handshakes, TlsConnection
@@ -95,6 +104,8 @@ class Server:
 
     cron_paused = False
     """Set by DEBUG PAUSE-CRON."""
+    stopping = False
+    """Whether `stop` has been called."""
     exit_status = 0
     _cluster: Cluster | None = None
     gateway: Gateway | Relay | None = None
@@ -108,7 +119,7 @@ class Server:
         self.run_id = secrets.token_hex(RUN_ID_BYTES)
         self.rng = Random(secrets.randbits(128))
         self.stats = Stats()
-        self._stop, self._timer_moved = trio.Event(), trio.Event()
+        self._serving, self._timer_moved = trio.CancelScope(), trio.Event()
         self._load_failure: LoadError | None = None
 
         # Data
@@ -356,14 +367,13 @@ class Server:
     # Running
 
     def stop(self, status: int = 0) -> None:
-        """Make `run` send the pending replies and return `status`."""
-        self.exit_status = status
-        self._stop.set()
-
-    @property
-    def stopping(self) -> bool:
-        """Whether `stop` has been called."""
-        return self._stop.is_set()
+        """Make `run` send the pending replies and return `status`. Clients' remaining commands do not run."""
+        self.stopping, self.exit_status = True, status
+        for client in self.clients.values():
+            if not client.flags & (CLIENT_PRIMARY | CLIENT_REPLICA):  # Their offsets must match what was applied.
+                client.flags |= CLIENT_CLOSING
+        self.reactor.ignore_events()
+        self._serving.cancel()
 
     def shutdown_on_signal(self, actions: tuple[str, ...] = ()) -> bool:
         """Start a shutdown with the options of shutdown-on-sigterm. Return False if it has already failed."""
@@ -380,6 +390,8 @@ class Server:
                 continue
             started_ns = perf_counter_ns()
             for hook in self.cron:
+                if self.stopping:
+                    return
                 self.clock.update_if_stale()
                 run_logging_errors("cron hook", hook)
             self.reactor.cycles += 1
@@ -400,9 +412,8 @@ class Server:
             await self.loader.load()
             self.append_only.open()
         except LoadError as error:
-            self.loader.reject_commands()  # Clients are served until the tasks have been cancelled.
             self._load_failure = error
-            self._stop.set()
+            self.stop(1)
             return
         for hook in self.after_loading:
             hook()
@@ -425,14 +436,13 @@ class Server:
         log.info(describe_extension())
         log.info("Server initialized")
         try:
-            async with trio.open_nursery() as nursery:
-                for loop in (self.reactor.run, self._run_cron, self._run_timer):
-                    nursery.start_soon(loop)
-                for task in self.tasks:
-                    nursery.start_soon(restart_on_error, task)
-                nursery.start_soon(self._load, on_ready)
-                await self._stop.wait()
-                nursery.cancel_scope.cancel()
+            with self._serving:
+                async with trio.open_nursery() as nursery:
+                    for loop in (self.reactor.run, self._run_cron, self._run_timer):
+                        nursery.start_soon(loop)
+                    for task in self.tasks:
+                        nursery.start_soon(restart_on_error, task)
+                    nursery.start_soon(self._load, on_ready)
         finally:
             self.listeners.close()
             for client in [*self.clients.values()]:

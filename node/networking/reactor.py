@@ -202,6 +202,11 @@ class Reactor:
         if self._handlers.pop(fd, None) is not None and not self._poller.closed:
             self._poller.unregister(fd)
 
+    def ignore_events(self) -> None:
+        """Call no handler from now on, even in the current iteration. Scheduled output is still sent."""
+        self._handlers.clear()
+        self.urgent = _nothing
+
     def handlers(self) -> list[Handler]:
         return [*self._handlers.values()]
 

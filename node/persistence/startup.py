@@ -48,9 +48,9 @@ class Loader:
         elif self._has_rdb_file():
             self.loading = self._file_load()
         if self.loading is not None:
-            self.reject_commands()
+            self._reject_commands()
 
-    def reject_commands(self) -> None:
+    def _reject_commands(self) -> None:
         """Answer commands that need data with LOADING."""
 
         def reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
@@ -172,7 +172,7 @@ class Loader:
         for subscriber in subscribers:  # They have already seen the commands that are replayed.
             journal.unsubscribe(subscriber)
         self.loading = load = AofLoad(server, server.append_only.files)
-        self.reject_commands()
+        self._reject_commands()
         try:
             server.keyspace.flush()
             server.scripting.functions.flush()

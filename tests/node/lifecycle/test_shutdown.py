@@ -19,7 +19,7 @@ def lagging(node: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def ended(node: Any) -> bool:
-    return bool(node.server._stop.is_set())
+    return bool(node.server.stopping)
 
 
 def cron(node: Any) -> None:
