@@ -393,7 +393,7 @@ class Election:
         primary = core.my_primary()
         if primary is None or primary.id != primary_id or primary.config_epoch != config_epoch:
             return
-        if not self.is_busy and not self.is_shutting_down and core.replication.in_sync():
+        if core.myself.electable and not self.is_busy and not self.is_shutting_down and core.replication.in_sync():
             core.log("notice", "Manual failover requested over the cluster bus.")
             self.start_manual(force=False)
 

@@ -339,6 +339,13 @@ def test_replica_that_is_shutting_down_starts_no_manual_failover() -> None:
     assert replica.sent(Kind.MF_START)
 
 
+def test_replica_with_priority_zero_ignores_a_request_based_on_stale_gossip() -> None:
+    replica = members(2)
+    replica.core.change_self(priority=0)
+    replica.receive(1, Kind.MF_REQUEST, bytes.fromhex(P), 1)
+    assert not replica.sent(Kind.MF_START)
+
+
 def test_a_manual_failover_pauses_the_primary_and_waits_for_its_offset() -> None:
     primary, replica = members(1), members(2)
     admin.failover(replica.core, "", replica.now_ms)
