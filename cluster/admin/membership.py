@@ -118,6 +118,11 @@ def _require_dispensable(topology: Topology, node_id: str, address: Address | No
         return
     primary = topology.members.get(view.primary_id)
     if not topology.is_sync:
+        if member is None and primary is None and view.primary_id in topology.owners.values():
+            raise OperatorError(
+                f"{address or node_id} and its primary are both unreachable, so it may have the shard's best copy. "
+                "Nothing was changed. Start them, or use --allow-data-loss to proceed anyway."
+            )
         if member is not None and (reason := describe_irreplaceable(topology, member)):
             raise OperatorError(
                 f"{reason}. Nothing was changed. "

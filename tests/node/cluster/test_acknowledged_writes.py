@@ -232,6 +232,15 @@ def test_replica_with_the_only_copy_is_not_removed(processes: Processes, is_back
     assert shard.replica.call("DBSIZE") == 1
 
 
+def test_stopped_replica_is_not_removed_while_its_primary_is_down(processes: Processes) -> None:
+    shard = Shard(processes)
+    shard.replica.kill(signal.SIGTERM)
+    shard.primary.kill()
+    command = ["del-node", f"127.0.0.1:{shard.replica.port}", "--cluster", f"127.0.0.1:{shard.voter.port}"]
+    assert "both unreachable" in run(*command).output
+    assert run(*command, "--allow-data-loss").exit_code == 0
+
+
 def test_reset_replica_restarts_empty_and_keeps_its_new_cluster(processes: Processes) -> None:
     shard = Shard(processes, appendonly="yes")
     node = shard.replica
