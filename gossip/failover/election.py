@@ -26,6 +26,8 @@ RANK_WAIT_MS = 60
 """How long a replica waits for its siblings' current offsets before it uses the last known ones."""
 RANK_DELAY_MS = 100
 """The delay of an election for each sibling that ranks higher."""
+YIELD_MS = 10_000
+"""How long a replica lets a sibling with more data try first. The sibling may be ineligible, so this is bounded."""
 JITTER_MS = 30
 RETRY_BASE_MS = 40
 RETRY_MAX_MS = 2000
@@ -84,6 +86,7 @@ class Election:
         self._candidacy: _Candidacy | None = None
         self._attempts = 0
         self._not_before_ms = 0.0
+        self._yielding_since_ms = NEVER
         self._manual: _Manual | None = None
         self._epoch_floor = 0
         self._pre_failure_epoch = 0
@@ -97,7 +100,7 @@ class Election:
     def is_idle(self) -> bool:
         """Return whether there is nothing for `tick` to do."""
         is_inactive = not self.pause.is_active and self._manual is None and self._candidacy is None
-        return is_inactive and not self._wants_election()
+        return is_inactive and not self._attempts and not self._wants_election()
 
     def deadline_ms(self) -> float:
         due = [self.pause.deadline_ms()]
@@ -120,7 +123,7 @@ class Election:
             self._tick_manual(self._manual)
         if not self._wants_election():
             self._abandon()
-            self._attempts = 0
+            self._attempts, self._yielding_since_ms = 0, NEVER
             return
         candidacy = self._candidacy
         if candidacy is None:
@@ -217,6 +220,33 @@ class Election:
         updated = all(node.offset_at_ms >= primary.failed_at_ms for node in self._siblings())
         return updated and self._rank() == 0
 
+    def _yield_to_siblings(self, primary: Node) -> bool:
+        """Return whether to wait for live siblings that may have more data. If so, ask for their current offsets.
+
+        The delay by rank is not enough, because a sibling's first attempts can fail.
+        """
+        core = self._core
+        if self._manual is not None or core.durability.set_of(core.myself) is not None:
+            return False
+        siblings, mine = self._siblings(), core.myself.data_rank(primary, core.roles.offset())
+        # A sibling that has restarted, or is still loading, can replace only a primary that is behind.
+        unknown = [node for node in siblings if node.offset_at_ms == NEVER and primary.is_behind]
+        ahead = [
+            node for node in siblings if node.offset_at_ms != NEVER and node.data_rank(primary, node.offset) > mine
+        ]
+        if not unknown and not ahead:
+            self._yielding_since_ms = NEVER
+            return False
+        reachable = sum(not voter.failed and not core.detector.evidence(voter) for voter in core.voters())
+        if self._yielding_since_ms == NEVER or reachable < core.majority():
+            self._yielding_since_ms = core.now_ms
+        self._yielding_since_ms = max([self._yielding_since_ms, *(node.heard_at_ms for node in unknown)])
+        if core.now_ms - self._yielding_since_ms >= YIELD_MS:
+            return False
+        for node in (*unknown, *ahead):
+            core.detector.probe(node)
+        return True
+
     def _schedule(self) -> None:
         core = self._core
         now_ms = core.now_ms
@@ -272,6 +302,9 @@ class Election:
         core = self._core
         primary = core.my_primary()
         assert primary is not None
+        if self._yield_to_siblings(primary):
+            candidacy.start_at_ms = core.now_ms + RANK_DELAY_MS
+            return
         candidacy.epoch = epoch = self._next_epoch(primary)
         candidacy.claim = slots_digest(primary.owned)
         core.current_epoch = max(core.current_epoch, epoch)
@@ -358,6 +391,9 @@ class Election:
             return
         if primary.config_epoch >= epoch or slots_digest(primary.owned) != candidacy.claim:
             self._retry_later("abandoned")  # The votes were for a different set of slots.
+            return
+        if self._yield_to_siblings(primary):
+            self._retry_later("abandoned")
             return
         core.log("notice", "Failover election won: I'm the new master.")
         core.stats.record_election_end("won", votes, core.now_ms)
@@ -477,4 +513,4 @@ class Election:
         self.pause.end()
         self._abandon()
         self._manual = None
-        self._attempts = 0
+        self._attempts, self._yielding_since_ms = 0, NEVER

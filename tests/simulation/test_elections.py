@@ -54,6 +54,22 @@ def test_restarted_cluster_waits_for_missing_primaries(nodes: int, replicas: int
     assert simulation.report.promotions == 0
 
 
+@pytest.mark.parametrize("seed", range(12))
+def test_best_replica_wins_when_the_rest_of_its_shard_restarts(seed: int) -> None:
+    simulation = created(seed, 3, 2)
+    (primary,) = primaries(simulation)
+    stale, best = [node for node in simulation.nodes if node is not primary][:: (-1) ** seed]
+    simulation.crash(stale)
+    simulation.run(1000)
+    simulation.crash(primary)
+    simulation.run(500 * seed)
+    simulation.restart(stale)
+    primary.lose_data()
+    simulation.restart(primary)
+    simulation.run_until(simulation.is_healthy, 15_000, "healthy")
+    assert primaries(simulation) == [best]
+
+
 def test_a_spare_replica_moves_to_the_primary_that_lost_its_only_one() -> None:
     simulation = created(6, nodes=7, replicas=1)
     counts = Counter(node.core.myself.primary_id for node in simulation.nodes if node.core)

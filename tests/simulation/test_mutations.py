@@ -312,6 +312,7 @@ def accept_replays(patch: Patch) -> None:
 
 def forget_the_offset_rank(patch: Patch) -> None:
     patch.setattr(Election, "_rank", lambda self: 0)
+    patch.setattr(Election, "_yield_to_siblings", lambda self, primary: False)
 
 
 def fail_over_without_a_pause(patch: Patch) -> None:

@@ -9,7 +9,7 @@ from pyredis_cluster.gossip.failover.voting import EPOCH_STEP, slots_digest
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import BecomePrimary, BecomeReplica, PauseWrites, Persist, ResumeWrites, Send
-from pyredis_cluster.gossip.model.member import LEARNER
+from pyredis_cluster.gossip.model.member import BEHIND, LEARNER
 from pyredis_cluster.gossip.model.messages import Kind, RumorKind
 from pyredis_cluster.gossip.model.nodes_conf import dump, load
 
@@ -269,14 +269,37 @@ def test_votes_for_other_epochs_or_from_non_voters_do_not_count() -> None:
     assert not of_type(bench.effects(), BecomePrimary)
 
 
-def test_the_replica_with_less_data_waits_for_the_other() -> None:
+def test_replica_with_less_data_waits_until_its_sibling_fails() -> None:
     bench = members(2)
     sibling = bench.core.nodes[S]
     fail_primary(bench)
     assert not bench.sent(Kind.AUTH_REQUEST)
     sibling.offset, sibling.offset_at_ms = 500, bench.now_ms
-    bench.pass_time(90)
+    bench.pass_time(1000)
     assert not bench.core.stats.elections
+    bench.core.mark_failed(sibling, origin=False)
+    bench.pass_time(300)
+    assert bench.core.stats.elections
+
+
+def test_winner_stands_down_if_a_sibling_has_reported_more_data_meanwhile() -> None:
+    bench = members(2)
+    fail_primary(bench)
+    bench.receive(3, Kind.GOSSIP)
+    assert bench.sent(Kind.AUTH_REQUEST)
+    bench.core.nodes[S].offset = 500
+    elect(bench, 4, 5)
+    assert not of_type(bench.effects(), BecomePrimary)
+
+
+def test_restarted_primary_is_not_replaced_while_a_sibling_is_loading() -> None:
+    bench = members(2)
+    bench.core.merge(record(1, version=9, slots=SLOTS, config_epoch=1, flags=BEHIND))
+    for _ in range(30):
+        bench.receive(3, Kind.GOSSIP, rumors=((int(RumorKind.LOADING),),))
+        bench.pass_time(500)
+    assert not bench.core.stats.elections
+    bench.receive(3, Kind.GOSSIP)
     bench.pass_time(300)
     assert bench.core.stats.elections
 
