@@ -156,10 +156,8 @@ class Health:
             if node.heard_at_ms != NEVER:
                 self._compare_until_ms = max(self._compare_until_ms, node.heard_at_ms + core.config.rejoin_delay_ms)
         in_time = core.now_ms < self._compare_until_ms
-        if core.roles.offset():
-            return in_time and any(not node.failed and node.refused_at_ms == NEVER for node in pending)
-        # A replica may hold the only copy, so a timeout is not enough. Nor is FAIL: it may predate the restart.
-        return any(in_time or not node.failed for node in pending)
+        # FAIL is not enough, because the replica may be starting too. Nor is a timeout, if it may have the only copy.
+        return any(in_time or not (node.failed or core.roles.offset()) for node in pending)
 
     def _unreachable(self) -> tuple[int, int]:
         """Return the numbers of unreachable voters and learners."""

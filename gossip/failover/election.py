@@ -87,6 +87,7 @@ class Election:
         self._attempts = 0
         self._not_before_ms = 0.0
         self._yielding_since_ms = NEVER
+        self._started_at_ms = core.now_ms
         self._manual: _Manual | None = None
         self._epoch_floor = 0
         self._pre_failure_epoch = 0
@@ -160,7 +161,9 @@ class Election:
         core = self._core
         if not primary.replaceable or not core.myself.record.priority or core.config.replica_no_failover:
             return False
-        if core.handoff.may_have_unseen_claim(primary) or core.replication.has_partial_transaction():
+        if core.replication.loading() or core.replication.has_partial_transaction():
+            return False
+        if core.handoff.may_have_unseen_claim(primary):
             return False
         if (sync_set := core.durability.set_of(core.myself)) is not None:
             return core.leadership.may_stand(primary, sync_set)
@@ -192,12 +195,14 @@ class Election:
         return self._core.roles.data_age_ms() - config.node_timeout_ms <= limit_ms
 
     def _siblings(self) -> list[Node]:
-        core = self._core
-        mine = core.myself.primary_id
+        """Return the other electable replicas that are alive, or may be starting together with this one."""
+        core, primary = self._core, self._core.my_primary()
+        assert primary is not None
+        is_starting = primary.is_behind and core.now_ms < self._started_at_ms + core.config.rejoin_delay_ms
         return [
             node
-            for node in core.nodes.values()
-            if node.primary_id == mine and node is not core.myself and not node.failed and node.electable
+            for node in core.member_index.replicas_of(primary.id)
+            if node is not core.myself and node.electable and (is_starting or not node.failed)
         ]
 
     def _rank(self) -> int:

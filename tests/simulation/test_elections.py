@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import permutations
 
 import pytest
 from pyredis_cluster.gossip.model.config import ClusterConfig
@@ -68,6 +69,39 @@ def test_best_replica_wins_when_the_rest_of_its_shard_restarts(seed: int) -> Non
     simulation.restart(primary)
     simulation.run_until(simulation.is_healthy, 15_000, "healthy")
     assert primaries(simulation) == [best]
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))], ids=str)
+@pytest.mark.parametrize("gap_ms", [0, 100, 700])
+def test_best_replica_wins_in_any_start_order(order: tuple[int, ...], gap_ms: int) -> None:
+    simulation = created(gap_ms, 9, 2)
+    primary = primaries(simulation)[0]
+    stale, best = (node for node in simulation.nodes if node.core and node.core.myself.primary_id == primary.id)
+    shard = [stale, best, primary]
+    for node in shard:
+        simulation.crash(node)
+        simulation.run(1000)
+    primary.lose_data()
+    for index in order:
+        simulation.restart(shard[index])
+        simulation.run(gap_ms)
+    simulation.run_until(simulation.is_healthy, 15_000, "healthy")
+    assert best in primaries(simulation)
+
+
+def test_restarted_primary_with_data_waits_briefly_for_a_failed_replica() -> None:
+    """Its snapshot may be older than the replica's, which may be starting too."""
+    simulation = created(1, 6, 1)
+    primary = primaries(simulation)[0]
+    (replica,) = (node for node in simulation.nodes if node.core and node.core.myself.primary_id == primary.id)
+    for node in (replica, primary):
+        simulation.crash(node)
+        simulation.run(1000)
+    simulation.restart(primary)
+    assert primary.core is not None and primary.core.roles.offset()
+    for has_served in (False, True):
+        simulation.run(1500)
+        assert primary.core.health.has_served is has_served
 
 
 def test_a_spare_replica_moves_to_the_primary_that_lost_its_only_one() -> None:
