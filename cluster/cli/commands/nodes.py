@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import click
 
+from ..._util import interrupts
 from ..._util.invocation import format_command
 from ...admin.acl import read_login
-from ...admin.connections import NodeLink
+from ...admin.connections import Access, NodeLink
 from ...admin.durability import copy_min_replicas
 from ...admin.membership import add_node, choose_primary, choose_successor, fail_over, forget_node
 from ...admin.plan import Address
@@ -59,14 +62,28 @@ def _start_and_join(
     local = target.require_local()
     login = next((read_login(member.link) for member in topology.primaries), None)
     node = local.add_node(port if port is not None else local.next_port(), login=login)
+    address = Address(local.host, node.port)
     try:
         with operator.console.status("starting the node"):
             local.start([node], target.access)
-        address = Address(local.host, node.port)
         return _join(operator, target, topology, address, replica, replica_of)
     except BaseException:
-        local.remove_node(node)
+        if node.alive and _has_met_others(address, target.access):  # It may be a voter or hold data by now.
+            command = format_command("del-node", node.port, *target.where)
+            operator.console.print(
+                f"{address} has joined and is left running. To remove it: `{command}`", soft_wrap=True
+            )
+        else:
+            local.remove_node(node)
         raise
+
+
+def _has_met_others(address: Address, access: Access) -> bool:
+    try:
+        with closing(NodeLink(address, access)) as link:
+            return len(read_member(link).views) > 1
+    except OperatorError:
+        return False
 
 
 def _join(
@@ -105,7 +122,8 @@ def del_node_command(operator: Operator, target: Target, name: str, keep_process
 
     A local node is also stopped, and its data is deleted.
     """
-    with target.lock(), target.read() as topology:
+    # An interrupted removal could not be repeated, because the cluster may have forgotten the node.
+    with target.lock(), target.read() as topology, interrupts.deferred():
         node_id = topology.find_id(name)
         launched = target.local.find_node(node_id) if target.local is not None else None
         address = forget_node(topology, node_id, allow_data_loss=allow_data_loss)

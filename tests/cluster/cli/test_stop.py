@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import shutil
+import signal
 import socket
 import subprocess
 import time
@@ -15,6 +16,8 @@ from unittest.mock import Mock
 
 import pytest
 from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.membership import forget_node
+from pyredis_cluster.cli.commands import nodes
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.errors import LaunchError
 from pyredis_cluster.local import launcher, processes
@@ -171,3 +174,28 @@ def test_restart_that_cannot_stop_one_node_starts_the_others_again(cluster: Laun
     block_saves(cluster)
     assert "is still running" in run("restart", "--dir", cluster.directory).output
     assert all(node.alive for node in LaunchedCluster.load(cluster.directory).nodes)
+
+
+@pytest.mark.parametrize(("step", "size"), [("add_node", 1), ("copy_min_replicas", 2)])
+def test_interrupted_add_node_keeps_only_a_node_that_has_joined(
+    cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch, step: str, size: int
+) -> None:
+    monkeypatch.setattr(nodes, step, Mock(side_effect=KeyboardInterrupt))
+    assert run("add-node", "--port", free_port(), "--dir", cluster.directory).exit_code
+    assert [node.alive for node in LaunchedCluster.load(cluster.directory).nodes] == [True] * size
+    assert f"cluster_known_nodes:{size}" in str(call(cluster, "CLUSTER", "INFO"))
+
+
+def test_interrupted_del_node_finishes(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def forget_and_interrupt(*args: Any, **options: Any) -> None:
+        forget_node(*args, **options)
+        signal.raise_signal(signal.SIGTERM)
+
+    assert run("add-node", "--port", port := free_port(), "--dir", cluster.directory).exit_code == 0
+    monkeypatch.setattr(nodes, "forget_node", forget_and_interrupt)
+    handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        assert run("del-node", port, "--dir", cluster.directory).exit_code
+    finally:
+        signal.signal(signal.SIGTERM, handler)
+    assert len(LaunchedCluster.load(cluster.directory).nodes) == 1
