@@ -71,7 +71,7 @@ def _start_and_join(
         if node.alive and _has_met_others(address, target.access):  # It may be a voter or hold data by now.
             command = format_command("del-node", node.port, *target.where)
             operator.console.print(
-                f"{address} has joined and is left running. To remove it: `{command}`", soft_wrap=True
+                f"{address} has joined, but is not fully set up. To remove it: `{command}`", soft_wrap=True
             )
         else:
             local.remove_node(node)
