@@ -379,6 +379,8 @@ class Node:
 
     def has_saved_beyond(self, replica: Node, offset: int) -> bool:
         """Return whether this primary has shut down with writes that `replica` lacks at `offset`."""
+        if self.is_behind:  # It is back without them.
+            return False
         return self.has_stopped and self.data_rank(self, self.last_offset) > replica.data_rank(self, offset)
 
     @property
