@@ -118,10 +118,12 @@ def _require_dispensable(topology: Topology, node_id: str, address: Address | No
         return
     primary = topology.members.get(view.primary_id)
     if not topology.is_sync:
-        if member is None and primary is None and view.primary_id in topology.owners.values():
+        is_serving = primary is not None and primary.state_ok
+        is_offset_known = member is not None and member.info.get("loading") != "1"
+        if not is_serving and not is_offset_known and view.primary_id in topology.owners.values():
             raise OperatorError(
-                f"{address or node_id} and its primary are both unreachable, so it may have the shard's best copy. "
-                "Nothing was changed. Start them, or use --allow-data-loss to proceed anyway."
+                f"{address or node_id} may have the best copy of a shard that is down, and cannot report its offset. "
+                "Nothing was changed. Restore the shard first, or use --allow-data-loss to proceed anyway."
             )
         if member is not None and (reason := describe_irreplaceable(topology, member)):
             raise OperatorError(

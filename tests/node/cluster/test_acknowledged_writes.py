@@ -237,8 +237,18 @@ def test_stopped_replica_is_not_removed_while_its_primary_is_down(processes: Pro
     shard.replica.kill(signal.SIGTERM)
     shard.primary.kill()
     command = ["del-node", f"127.0.0.1:{shard.replica.port}", "--cluster", f"127.0.0.1:{shard.voter.port}"]
-    assert "both unreachable" in run(*command).output
+    assert "may have the best copy" in run(*command).output
     assert run(*command, "--allow-data-loss").exit_code == 0
+
+
+def test_stopped_replica_is_not_removed_while_its_restarted_primary_waits_for_it(processes: Processes) -> None:
+    shard = Shard(processes, save="")
+    shard.replica.kill(signal.SIGTERM)
+    shard.primary.kill()
+    shard.voter.kill()  # Without a majority, the primary keeps waiting.
+    shard.primary.start()
+    result = run("del-node", f"127.0.0.1:{shard.replica.port}", "--cluster", f"127.0.0.1:{shard.primary.port}")
+    assert "may have the best copy" in result.output
 
 
 def test_reset_replica_restarts_empty_and_keeps_its_new_cluster(processes: Processes) -> None:
