@@ -52,10 +52,19 @@ def attached(cluster: LaunchedCluster) -> Iterator[None]:
         pass
     finally:
         if must_stop:
-            with interrupts.ignored(), cluster.lock():
-                cluster.stop(cluster.nodes)
+            with interrupts.ignored():
+                _stop(cluster)
     command = format_command("start", "--foreground", *directory_arguments(cluster.directory))
     click.echo(f"\nThe nodes have stopped, and their data is kept. Run `{command}` to start them again.")
+
+
+def _stop(cluster: LaunchedCluster) -> None:
+    try:
+        with cluster.lock():
+            cluster.stop(cluster.nodes)
+    except DirectoryLocked:  # A supervisor would kill the nodes next, before they have saved.
+        cluster.reload()
+        cluster.stop(cluster.nodes)
 
 
 def _is_running(cluster: LaunchedCluster) -> bool:

@@ -184,11 +184,15 @@ class LaunchedCluster:
             LaunchError: If the cluster has been destroyed.
         """
         with _lock_directory(self.directory, LOCK_TIMEOUT_S if wait else 0):
-            current = self.load(self.directory)
-            if current.id != self.id:
-                raise LaunchError(f"the cluster in {self.directory} was destroyed and replaced by another one")
-            self.nodes = current.nodes
+            self.reload()
             yield
+
+    def reload(self) -> None:
+        """Read `nodes` from cluster.json again, or raise LaunchError if the cluster has been destroyed."""
+        current = self.load(self.directory)
+        if current.id != self.id:
+            raise LaunchError(f"the cluster in {self.directory} was destroyed and replaced by another one")
+        self.nodes = current.nodes
 
     def save(self) -> None:
         """Write cluster.json atomically."""

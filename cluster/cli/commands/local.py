@@ -155,8 +155,11 @@ def restart(
         selected = _select(cluster, nodes, access)
         try:
             _stop(operator, cluster, selected)
-        except LaunchError:
-            cluster.start([node for node in selected if not node.alive], access)
+        except LaunchError as stop_error:
+            try:
+                cluster.start([node for node in selected if not node.alive], access)
+            except LaunchError as start_error:
+                raise LaunchError(f"{stop_error}\nThe other nodes did not start again: {start_error}") from start_error
             raise
         _start(operator, cluster, selected, access)
     operator.console.print(f"{counted(len(selected), 'node')} restarted, {_format_running(cluster)}")

@@ -9,6 +9,7 @@ import click
 from ..._util import interrupts
 from ..._util.invocation import format_command
 from ...admin.acl import read_login
+from ...admin.bootstrap import require_empty
 from ...admin.connections import Access, NodeLink
 from ...admin.durability import copy_min_replicas
 from ...admin.membership import add_node, choose_primary, choose_successor, fail_over, forget_node
@@ -68,7 +69,7 @@ def _start_and_join(
             local.start([node], target.access)
         return _join(operator, target, topology, address, replica, replica_of)
     except BaseException:
-        if node.alive and _has_met_others(address, target.access):  # It may be a voter or hold data by now.
+        if node.alive and _may_have_joined(address, target.access):  # It may be a voter or hold data by now.
             command = format_command("del-node", node.port, *target.where)
             operator.console.print(
                 f"{address} has joined, but is not fully set up. To remove it: `{command}`", soft_wrap=True
@@ -78,12 +79,12 @@ def _start_and_join(
         raise
 
 
-def _has_met_others(address: Address, access: Access) -> bool:
+def _may_have_joined(address: Address, access: Access) -> bool:
     try:
         with closing(NodeLink(address, access)) as link:
             return len(read_member(link).views) > 1
     except OperatorError:
-        return False
+        return True
 
 
 def _join(
@@ -101,13 +102,14 @@ def _join(
             raise OperatorError(f"{primary.address} is a replica, not a primary")
     link = NodeLink(address, target.access)
     try:
+        member = read_member(link)
+        require_empty(member)
         if replica and primary is None:
-            primary = choose_primary(topology, read_member(link).location)
-        with operator.console.status("joining"):
-            member = add_node(topology, link, primary)
-        if not copy_min_replicas(topology, link):
+            primary = choose_primary(topology, member.location)
+        if not copy_min_replicas(topology, link):  # Before the join, because an interrupted one may leave a member.
             warn_of_unsaved_setting(operator, [address])
-        return member
+        with operator.console.status("joining"):
+            return add_node(topology, link, primary)
     finally:
         link.close()
 

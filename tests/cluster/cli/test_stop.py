@@ -15,8 +15,10 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from pyredis_cluster.admin import membership
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.membership import forget_node
+from pyredis_cluster.cli import foreground
 from pyredis_cluster.cli.commands import nodes
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.errors import LaunchError
@@ -130,7 +132,7 @@ def require_tracked(cluster: LaunchedCluster) -> None:
 def test_concurrent_commands_take_turns(cluster: LaunchedCluster, command: str) -> None:
     cluster.stop(cluster.nodes)
     programs = [subprocess.Popen([*PROGRAM, command, "--dir", cluster.directory]) for _ in range(2)]
-    assert [program.wait() for program in programs] == [0, 0]
+    assert [program.wait(2 * launcher.LOCK_TIMEOUT_S) for program in programs] == [0, 0]
     require_tracked(cluster)
 
 
@@ -150,6 +152,14 @@ def test_lock_excludes_only_commands_that_change_nodes(
             assert "another command" in run(*line.split(), "--dir", cluster.directory).output
         for line in ("status", "logs", f"kill --signal CONT {port}"):
             assert run(*line.split(), "--dir", cluster.directory).exit_code == 0
+
+
+def test_foreground_stops_the_nodes_despite_the_lock(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(launcher, "LOCK_TIMEOUT_S", 0)
+    monkeypatch.setattr(foreground.signal, "signal", lambda *_: None)
+    with cluster.lock(), foreground.attached(cluster):
+        raise KeyboardInterrupt
+    assert not any(node.alive for node in cluster.nodes)
 
 
 def test_lock_rejects_a_later_cluster_in_the_same_directory(tmp_path: Path) -> None:
@@ -176,11 +186,11 @@ def test_restart_that_cannot_stop_one_node_starts_the_others_again(cluster: Laun
     assert all(node.alive for node in LaunchedCluster.load(cluster.directory).nodes)
 
 
-@pytest.mark.parametrize(("step", "size"), [("add_node", 1), ("copy_min_replicas", 2)])
+@pytest.mark.parametrize(("step", "size"), [("meet", 1), ("describe_unready", 2)])
 def test_interrupted_add_node_keeps_only_a_node_that_has_joined(
     cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch, step: str, size: int
 ) -> None:
-    monkeypatch.setattr(nodes, step, Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr(membership, step, Mock(side_effect=KeyboardInterrupt))
     assert run("add-node", "--port", free_port(), "--dir", cluster.directory).exit_code
     assert [node.alive for node in LaunchedCluster.load(cluster.directory).nodes] == [True] * size
     assert f"cluster_known_nodes:{size}" in str(call(cluster, "CLUSTER", "INFO"))
