@@ -193,11 +193,15 @@ class Shutdown:
             if not options.force:
                 return False
         save = False if options.no_save else options.save or None
-        is_replicated = server.replication.primary.count_acknowledged(server.journal.offset) > 0
         if server.replication.link is not None:
-            server.replication.link.disconnect(
-                ""
-            )  # The primary may be shutting down too, and must not wait for this node.
-        elif is_replicated or server.persistence.saves_on_shutdown(save) or server.append_only.is_on:
+            # The primary may be shutting down too, and must not wait for this node.
+            server.replication.link.disconnect("")
+        elif server.persistence.saves_on_shutdown(save) or self._has_complete_copy():
             self._announce_stop(is_stopped=True)
         return server.persistence.prepare_shutdown(save)
+
+    def _has_complete_copy(self) -> bool:
+        """Return whether a replica or the disk already has every write."""
+        server = self._server
+        is_replicated = server.replication.primary.count_acknowledged(server.journal.offset) > 0
+        return is_replicated or server.append_only.is_on or server.persistence.has_saved_everything()

@@ -75,6 +75,8 @@ class Persistence:
         """Whether a background save starts as soon as no child is running (BGSAVE SCHEDULE)."""
         self._saved_dirty = server.keyspace.dirty
         self._dirty_at_fork = 0
+        self._is_file_obsolete = False
+        """Whether a full sync has replaced the dataset since the RDB file was written."""
         self._child_keys = 0
         self._child_started_ms = 0
         self._last_try_ms = 0
@@ -160,6 +162,7 @@ class Persistence:
 
     def _record_success(self, dirty: int) -> None:
         self._saved_dirty = dirty
+        self._is_file_obsolete = False
         self.last_save_ms = self.server.clock.now_ms
         self.consecutive_failures = 0
         self._update_admission_check()
@@ -328,6 +331,7 @@ class Persistence:
         # This node may be promoted and then restart before it reaches a save point.
         self.scheduled |= config.cluster_enabled and bool(config.save) and not config.appendonly
         self._saved_dirty = self.server.keyspace.dirty
+        self._is_file_obsolete = True
         self.server.append_only.data_replaced()
 
     def reset_changes(self, changes: int) -> None:
@@ -341,6 +345,10 @@ class Persistence:
         self.kill_child()
         if self.server.config.save:
             self.save()
+
+    def has_saved_everything(self) -> bool:
+        """Return whether the RDB file contains the current dataset."""
+        return not (self.server.loading or self.changes or self._is_file_obsolete) and self.rdb_path.exists()
 
     def saves_on_shutdown(self, save: bool | None) -> bool:
         """Return whether `prepare_shutdown` would take a snapshot."""

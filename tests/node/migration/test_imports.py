@@ -143,6 +143,15 @@ def test_target_claims_nothing_after_its_final_save(node: Node, cluster: FakeClu
     assert cluster.done == []
 
 
+def test_target_claims_nothing_while_it_shuts_down(
+    node: Node, cluster: FakeCluster, source: ScriptedSource, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(type(node.server.shutdown), "in_progress", True)
+    replies = source.finish(11) or source.replies()
+    assert "The target is shutting down" in str(replies[-1])
+    assert cluster.done == []
+
+
 def test_claim_waits_for_a_commit(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
     cluster.durability.can_commit = False
     source.finish(11)
