@@ -196,7 +196,9 @@ class ClusterCore:
             return  # `send_bare` writes 0 instead of the real offset.
         if sender.offset_at_ms == NEVER and not self.health.has_served and sender.primary_id == self.myself.id:
             self._is_dirty = True
-        sender.offset = message.offset
+        if sender.is_behind:
+            self._is_dirty = True  # Its offset decides which replicas may replace it.
+        sender.offset, sender.outdated_position = message.offset, None
         sender.offset_at_ms = self.now_ms
         if message.offset:
             sender.last_offset, sender.has_stopped = message.offset, sender.is_stopped
@@ -341,9 +343,13 @@ class ClusterCore:
         """Queue a datagram. Without explicit `rumors`, queued ones are piggybacked on it."""
         if rumors is None:
             rumors = () if kind in (_MEET, _MEET_PONG) else self._choose_rumors(address)
-        if self.replication.loading() and not self.myself.is_primary and kind not in (_MEET, _MEET_PONG):
-            rumors = (*rumors, (int(RumorKind.LOADING),))
-        self._send(address, kind, self.current_epoch, self.digest, self.roles.offset(), body, rumors)
+        offset = self.roles.offset()
+        if kind not in (_MEET, _MEET_PONG):
+            if self.replication.loading():
+                rumors = (*rumors, (int(RumorKind.LOADING),))
+            elif not offset and (position := self.roles.outdated_position()) is not None:
+                rumors = (*rumors, (int(RumorKind.OUTDATED), *position))
+        self._send(address, kind, self.current_epoch, self.digest, offset, body, rumors)
 
     def _choose_rumors(self, address: Address) -> tuple[Rumor, ...]:
         """Return the queued rumors, except to a primary that may have restarted without knowing this generation."""

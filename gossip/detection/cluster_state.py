@@ -47,7 +47,12 @@ class Health:
         if self.has_served or not core.myself.is_primary:
             return False
         # Until this node is confirmed, it may have a replica that its nodes.conf does not list.
-        return not self.confirmed or bool(core.member_index.replicas_of(core.myself.id))
+        return not self.confirmed or bool(core.member_index.replicas_of(core.myself.id)) or self._awaits_stragglers()
+
+    @property
+    def can_serve_partial_sync(self) -> bool:
+        """Whether this primary may accept a replica, whose data would then count as fresh in an election."""
+        return self.has_served or (not self.may_be_replaced and self._core.roles.has_current_data())
 
     def require_confirmation(self) -> None:
         """Stop trusting the local view until a majority confirms it, because updates may have been missed."""
@@ -123,22 +128,35 @@ class Health:
         if core.replication.loading():
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
             return "loading"
+        if self._awaits_stragglers():
+            return "waiting for the nodes that missed the last failover"
         replicas = core.member_index.replicas_of(core.myself.id)
-        flags, mine = core.myself.record.flags, core.myself.data_rank(core.myself, core.roles.offset())
-        if any(node.data_rank(core.myself, node.offset) > mine and not node.failed for node in replicas):
+        flags, mine = core.myself.record.flags, core.roles.data_rank(core.myself)
+        ahead = [node for node in replicas if core.roles.data_rank(node) > mine]
+        if any(not node.failed for node in ahead):
             # A replica's election can still succeed for a while after this.
             self._compare_until_ms = core.now_ms + core.config.rejoin_delay_ms
             if not flags & BEHIND:
                 core.log("warning", "A replica has more data than this node. Waiting for it to take over.")
                 core.change_self(flags=flags | BEHIND)
             return "a replica has more data"
-        if self._wait_for_offsets(replicas):
+        # A replica that has just restarted reports its offset before it refutes its FAIL mark.
+        if self._wait_for([node for node in replicas if node.offset_at_ms == NEVER or node in ahead]):
             return "waiting for the offsets of the replicas"
         if flags & BEHIND:
             if core.now_ms < self._compare_until_ms:
                 return "waiting for a replica that had more data"
             core.change_self(flags=flags & ~BEHIND)
         return ""
+
+    def _awaits_stragglers(self) -> bool:
+        """Return whether the best copy may be on a member of the shard that does not replicate this node yet."""
+        core, myself = self._core, self._core.myself
+        if core.now_ms >= self._compare_until_ms or myself.is_behind or core.roles.offset():
+            return False
+        others = [node for node in core.member_index.shard(myself.record.shard_id) if node is not myself]
+        replicas = [node for node in others if node.primary_id == myself.id]
+        return len(replicas) < len(others) and not any(node.offset for node in replicas)
 
     def _start_generation(self) -> None:
         """Make the writes from now on outrank any that a replica has kept from before the restart."""
@@ -148,10 +166,9 @@ class Health:
             core.roles.set_generation(myself.generation + lead + 1)
             core.emit(GenerationStarted(myself.generation))
 
-    def _wait_for_offsets(self, replicas: list[Node]) -> bool:
-        """Return whether to keep waiting for an offset. Replicas that are up but still loading extend the deadline."""
+    def _wait_for(self, pending: list[Node]) -> bool:
+        """Return whether to keep waiting for replicas that may have more data. Each datagram extends the deadline."""
         core = self._core
-        pending = [node for node in replicas if node.offset_at_ms == NEVER]
         for node in pending:
             if node.heard_at_ms != NEVER:
                 self._compare_until_ms = max(self._compare_until_ms, node.heard_at_ms + core.config.rejoin_delay_ms)

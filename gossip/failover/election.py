@@ -167,9 +167,10 @@ class Election:
             return False
         if (sync_set := core.durability.set_of(core.myself)) is not None:
             return core.leadership.may_stand(primary, sync_set)
-        if primary.is_behind:
-            return not primary.offset or core.myself.generations_ahead_of(primary) >= 0
-        return self._is_data_fresh() and not primary.has_saved_beyond(core.myself, core.roles.offset())
+        offset = core.roles.offset()
+        if primary.is_behind and core.roles.data_rank(core.myself) > core.roles.data_rank(primary):
+            return primary.offset_at_ms != NEVER or (primary.failed and offset > 0)
+        return primary.failed and self._is_data_fresh() and not primary.has_saved_beyond(core.myself, offset)
 
     def _fenced_at_ms(self) -> float:
         """Return when the failed primary is sure to have stopped acknowledging writes.
@@ -207,15 +208,13 @@ class Election:
 
     def _rank(self) -> int:
         """Return how many siblings rank higher: by their data, then priority, then ID."""
-        core, primary = self._core, self._core.my_primary()
-        assert primary is not None
+        core = self._core
 
-        def sort_key(node: Node, offset: int) -> tuple[int, int, int, str]:
-            generation, offset = node.data_rank(primary, offset)
-            return -generation, -offset, node.record.priority, node.id
+        def sort_key(node: Node) -> tuple[list[int], int, str]:
+            return [-part for part in core.roles.data_rank(node)], node.record.priority, node.id
 
-        mine = sort_key(core.myself, core.roles.offset())
-        return sum(sort_key(node, node.offset) < mine for node in self._siblings())
+        mine = sort_key(core.myself)
+        return sum(sort_key(node) < mine for node in self._siblings())
 
     def _is_known_best(self) -> bool:
         """Return whether every sibling has reported its offset since the failure, and none ranks higher."""
@@ -233,12 +232,10 @@ class Election:
         core = self._core
         if self._manual is not None or core.durability.set_of(core.myself) is not None:
             return False
-        siblings, mine = self._siblings(), core.myself.data_rank(primary, core.roles.offset())
+        siblings, mine = self._siblings(), core.roles.data_rank(core.myself)
         # A sibling that has restarted, or is still loading, can replace only a primary that is behind.
         unknown = [node for node in siblings if node.offset_at_ms == NEVER and primary.is_behind]
-        ahead = [
-            node for node in siblings if node.offset_at_ms != NEVER and node.data_rank(primary, node.offset) > mine
-        ]
+        ahead = [node for node in siblings if node.offset_at_ms != NEVER and core.roles.data_rank(node) > mine]
         if not unknown and not ahead:
             self._yielding_since_ms = NEVER
             return False

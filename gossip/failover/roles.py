@@ -10,7 +10,7 @@ claims cannot show which node leads such a shard, so its primary is the member t
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ..membership.broadcast import EAGER_ALL_MAX
 from ..model import slot_set
@@ -18,6 +18,7 @@ from ..model.deltas import record_rumor
 from ..model.effects import BecomePrimary, BecomeReplica, EpochTaken, SlotMapChanged, SlotsLost
 from ..model.member import (
     BEHIND,
+    COUNTER_MAX,
     GENERATION_MASK,
     GENERATION_SHIFT,
     NEVER,
@@ -36,6 +37,20 @@ if TYPE_CHECKING:
     from ..core import ClusterCore
 
 
+class DataOrigin(NamedTuple):
+    """Where a node's data came from. This is saved with the data.
+
+    Attributes:
+        primary_id: The primary that wrote it, or "" if the node has since been told to replicate another one.
+        config_epoch: That primary's last config epoch that the data covers.
+        shard_id: That primary's shard, or "" if version 0.1.0 saved the data.
+    """
+
+    primary_id: str
+    config_epoch: int
+    shard_id: str
+
+
 class Roles:
     """Manages this node's role and config epoch."""
 
@@ -46,8 +61,7 @@ class Roles:
         """The last non-empty set of slots of this replica's primary."""
         self._may_collide = False
         """Whether another primary has been seen with this node's config epoch."""
-        self._history: tuple[str, int] | None = None
-        """The ID of the primary that the data came from, and its last config epoch that the data covers."""
+        self._origin: DataOrigin | None = None
         self.synced_at_ms = NEVER
         """When this process's replication link last came up. Before that, data loaded from disk is of unknown age."""
         self._stream_epoch = 0
@@ -71,6 +85,8 @@ class Roles:
         reopened = core.key_migration.reopen(lost) | core.key_migration.keep_unmoved_keys(lost)
         # CLUSTER SETSLOT has reported the hinted slots, which this node stopped serving then.
         core.leadership.on_slots_lost(lost & ~core.slot_map.hinted_slots())
+        if claimant is not None:
+            core.announce(claimant, origin=True)  # A peer that heard only of the release would see no owner.
         core.change_self(slots=core.myself.record.slots & ~lost)
         is_following = not core.myself.record.slots and self._follow_claimant(core.myself, claimant)
         if not is_following and lost != reopened:
@@ -206,6 +222,7 @@ class Roles:
         if core.myself.is_primary:
             core.key_migration.abandon()
         core.election.reset()
+        self._origin = self.origin()
         self._last_owned = self._stream_epoch = 0
         flags = core.myself.record.flags & ~(BEHIND | SHARD_NUMBER_MASK) | primary.record.flags & SHARD_NUMBER_MASK
         core.change_self(primary_id=primary.id, shard_id=primary.record.shard_id, slots=0, config_epoch=0, flags=flags)
@@ -269,14 +286,14 @@ class Roles:
         """Make the data plane stop replicating. The caller must update the record."""
         self._core.health.has_served = True
         self._replicating = None
-        self._history = None
+        self._origin = None
         self._core.emit(BecomePrimary(replaces))
 
     def on_synced(self) -> None:
         """Record that the replication link to the current primary has come up."""
         primary = self._core.my_primary()
         if primary is not None:
-            self._history = (primary.id, primary.config_epoch)
+            self._origin = DataOrigin(primary.id, primary.config_epoch, primary.record.shard_id)
             self.synced_at_ms = self._core.now_ms
 
     def set_generation(self, generation: int) -> None:
@@ -301,42 +318,60 @@ class Roles:
         """
         self._stream_epoch = config_epoch
 
-    def restore_history(self, primary_id: str, config_epoch: int, generation: int = 0) -> None:
-        """Restore the value of `history` and the generation that were saved with the loaded data."""
-        self._history = (primary_id, config_epoch)
+    def restore_origin(self, origin: DataOrigin, generation: int = 0) -> None:
+        """Restore the origin and the generation that were saved with the loaded data."""
+        self._origin = origin
         self.set_generation(generation)
 
-    def history(self) -> tuple[str, int] | None:
-        """Return the ID of the primary that wrote the data, and the config epoch that the data covers, or None."""
+    def origin(self) -> DataOrigin | None:
+        """Return where the local data came from, or None if that is unknown."""
         myself = self._core.myself
-        if myself.is_primary:
-            return (myself.id, myself.config_epoch) if self._core.health.has_served else self._history
-        return self._history if self._has_history() else None
+        if myself.is_primary and self._core.health.has_served:
+            return DataOrigin(myself.id, myself.config_epoch, myself.record.shard_id)
+        return self._origin
 
-    def _has_history(self) -> bool:
+    def has_current_data(self) -> bool:
         """Return whether the local data comes from the current primary, since its last promotion."""
-        core = self._core
-        if core.myself.is_primary and (core.health.has_served or self._history is None):
+        core, origin = self._core, self._origin
+        if core.myself.is_primary and (core.health.has_served or origin is None):
             return True
         primary = core.myself if core.myself.is_primary else core.my_primary()
-        if self._history is None or primary is None or not primary.is_primary:
+        if origin is None or primary is None or not primary.is_primary:
             return False
-        return self._history[0] == primary.id and self._history[1] >= primary.promotion_epoch
+        return origin.primary_id == primary.id and origin.config_epoch >= primary.promotion_epoch
 
     def offset(self) -> int:
         """Return the replication offset, or 0 if the data did not come from the shard's current primary.
 
         Offsets of different histories are not comparable. An isolated primary can be ahead of its successor.
         """
-        return self._core.replication.offset() if self._has_history() else 0
+        return self._core.replication.offset() if self.has_current_data() else 0
+
+    def outdated_position(self) -> tuple[int, int] | None:
+        """Return the config epoch and the offset of the local data, if it is from before the shard's last failover."""
+        core, origin = self._core, self._origin
+        if origin is None or origin.shard_id != core.myself.record.shard_id or self.has_current_data():
+            return None
+        offset = core.replication.offset()
+        return (origin.config_epoch, offset) if offset else None
+
+    def data_rank(self, node: Node) -> tuple[int, int, int]:
+        """Return a key that orders the members of this shard by their data: none, then outdated, then current."""
+        core = self._core
+        if node is core.myself:
+            offset, outdated = self.offset(), self.outdated_position()
+        else:
+            offset, outdated = node.offset, node.outdated_position
+        epoch, offset = (COUNTER_MAX, offset) if offset else outdated or (0, 0)
+        generation, offset = node.offset_rank(core.my_primary() or core.myself, offset)
+        return epoch, generation, offset
 
     def data_age_ms(self) -> float:
         """Return the age of this replica's copy of its primary's data, or infinity if it is missing or unknown."""
         core, primary = self._core, self._core.my_primary()
-        history = self.history()
-        if primary is None or history is None or self.synced_at_ms == NEVER:
+        if primary is None or self._origin is None or not self.has_current_data() or self.synced_at_ms == NEVER:
             return inf
-        if history[1] < primary.config_epoch:
+        if self._origin.config_epoch < primary.config_epoch:
             return inf  # The primary took a new epoch while the link was down, so it may have imported slots.
         age_ms = core.replication.age_ms()
         # A busy primary sends nothing on the replication link.
@@ -375,8 +410,9 @@ class Roles:
         if primary.is_primary and primary.record.shard_id != core.myself.record.shard_id:
             core.change_self(shard_id=primary.record.shard_id)
         is_continuous = core.replication.in_sync() or primary.config_epoch == self._stream_epoch
-        if is_continuous and self._history is not None and primary.id == self._history[0]:
-            self._history = (primary.id, max(self._history[1], primary.config_epoch))
+        if is_continuous and self._origin is not None and primary.id == self._origin.primary_id:
+            epoch = max(self._origin.config_epoch, primary.config_epoch)
+            self._origin = DataOrigin(primary.id, epoch, core.myself.record.shard_id)
         if primary.primary_id and primary.primary_id != core.myself.id:
             top_primary = core.nodes.get(primary.primary_id)
             if top_primary is not None and top_primary.is_primary:
@@ -386,7 +422,7 @@ class Roles:
         target = (primary.id, host, primary.record.client_port(core.config.tls_replication))
         if host and target != self._replicating:
             self._replicating = target
-            if self._history is not None and primary.id != self._history[0]:
+            if self._origin is not None and primary.id != self._origin.primary_id:
                 # If this node returns to the old primary, that one may have a different history by then.
-                self._history = None
+                self._origin = self._origin._replace(primary_id="")
             core.emit(BecomeReplica(*target))

@@ -35,6 +35,9 @@ def on_rumor(core: ClusterCore, rumor: Rumor, sender: Node) -> None:
     if kind == RumorKind.LOADING:
         sender.offset_at_ms = NEVER
         return
+    if kind == RumorKind.OUTDATED:
+        sender.outdated_position = (rumor[1], rumor[2])
+        return
     node = core.nodes.get(rumor[1].hex())
     if kind == RumorKind.FORGET:
         core.membership.on_forget(node, rumor[1].hex(), rumor[2])

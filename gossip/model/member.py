@@ -252,6 +252,8 @@ class Node:
     """When its last datagram of any kind arrived."""
     offset: int = 0
     offset_at_ms: float = NEVER
+    outdated_position: tuple[int, int] | None = None
+    """The config epoch and offset of its data, if that is from before its shard's last failover. `offset` is then 0."""
     failed: bool = False
     suspected: bool = False
 
@@ -355,7 +357,7 @@ class Node:
         half = GENERATION_MODULUS // 2
         return (self.generation - other.generation + half) % GENERATION_MODULUS - half
 
-    def data_rank(self, primary: Node, offset: int) -> tuple[int, int]:
+    def offset_rank(self, primary: Node, offset: int) -> tuple[int, int]:
         """Return a key that orders the datasets of `primary`'s shard by generation and offset. Empty ones are lowest.
 
         Version 0.1.0 does not report its generation, so it is assumed to be the primary's.
@@ -381,7 +383,7 @@ class Node:
         """Return whether this primary has shut down with writes that `replica` lacks at `offset`."""
         if self.is_behind:  # It is back without them.
             return False
-        return self.has_stopped and self.data_rank(self, self.last_offset) > replica.data_rank(self, offset)
+        return self.has_stopped and self.offset_rank(self, self.last_offset) > replica.offset_rank(self, offset)
 
     @property
     def replaceable(self) -> bool:

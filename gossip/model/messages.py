@@ -163,10 +163,11 @@ class RumorKind(IntEnum):
     FORGET = 4  # id, remaining ban in milliseconds
     DELTA = 5  # id, record without slots, digest of the record with them, steps (see `deltas`)
     UNSHARDED_DATABASES = 6  # bitmap of databases, its epoch
-    LOADING = 7  # the sender is a replica that does not know its offset yet; never relayed
+    LOADING = 7  # the sender does not know its offset yet; never relayed
     MOVED = 8  # id, the IP in its record, the IP that its datagrams come from; sent only to that member
     DURABILITY = 9  # epoch of the mode, whether it is sync
     SYNC_SET = 10  # packed in-sync set
+    OUTDATED = 11  # configEpoch and offset of the sender's data, which predates a failover; never relayed
 
 
 _RUMOR_FIELDS: dict[int, tuple[type, ...]] = {
@@ -181,6 +182,7 @@ _RUMOR_FIELDS: dict[int, tuple[type, ...]] = {
     RumorKind.MOVED: (bytes, bytes, bytes),
     RumorKind.DURABILITY: (int, bool),
     RumorKind.SYNC_SET: (bytes,),
+    RumorKind.OUTDATED: (int, int),
 }
 Rumor = tuple[Any, ...]
 """A RumorKind followed by its fields. Node IDs are 20 raw bytes."""

@@ -110,6 +110,9 @@ class DataSet:
         self.branch = upstream.branch
         self._upstream, self._lag_ms = upstream, lag_ms
 
+    def load(self, branch: Branch, offset: int, now_ms: float) -> None:
+        self._set_rate(now_ms, offset, 0.0)
+        self.branch = branch
+
     def clear(self, now_ms: float) -> None:
-        self._set_rate(now_ms, 0, 0.0)
-        self.branch = Branch(self._owner)
+        self.load(Branch(self._owner), 0, now_ms)

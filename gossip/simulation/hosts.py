@@ -8,6 +8,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from ..core import ClusterCore
+from ..failover.roles import DataOrigin
 from ..model import effects
 from ..model.effects import Effect, Send
 from ..model.errors import CorruptedConfig
@@ -89,8 +90,11 @@ class SimNode(LocalReplication):
         self.upstream: SimNode | None = None
         """The primary that it is linked to."""
         self.stalled = False
-        self._saved_history: tuple[str, int, int] | None = None
-        """The value of `Roles.history` and the generation that were saved with the data."""
+        self.load_ms = 0.0
+        """How long it takes to load its data after a start."""
+        self._is_loading = False
+        self._saved_origin: tuple[DataOrigin, int] | None = None
+        """The origin and the generation that were saved with the data."""
         self._link_attempt = 0
         self._link_down_ms = 0.0
         self.writes_paused_until_ms = 0.0
@@ -99,7 +103,7 @@ class SimNode(LocalReplication):
     # LocalReplication
 
     def offset(self) -> int:
-        return self.data.offset_at(self.simulation.now_ms)
+        return 0 if self._is_loading else self.data.offset_at(self.simulation.now_ms)
 
     def count_keys(self, slot: int | None) -> int:
         return 0
@@ -111,7 +115,7 @@ class SimNode(LocalReplication):
         return 0, 0
 
     def loading(self) -> bool:
-        return False
+        return self._is_loading
 
     def in_sync(self) -> bool:
         return self.upstream is not None
@@ -145,14 +149,27 @@ class SimNode(LocalReplication):
         record = saved.records[saved.my_id] if saved else self._fresh_record()
         self.epoch_floor = saved.current_epoch if saved else 0
         self._link_down_ms = self.simulation.now_ms
+        self._is_loading = self.load_ms > 0
         self.core = ClusterCore(self.simulation.config, record, self.rng, self.clock(), self, saved)
-        if self._saved_history is not None:
-            self.core.roles.restore_history(*self._saved_history)
+        if self._is_loading:
+            self.simulation.at(self.simulation.now_ms + self.load_ms, self._finish_loading, self.core)
+        elif self._saved_origin is not None:
+            self.core.roles.restore_origin(*self._saved_origin)
         self._fail_marks_seen = self.core.stats.failures
         self.simulation.audits.on_start(self)
         self.following = None
         self._deadline_ms = inf
         self.apply()
+
+    def _finish_loading(self, core: ClusterCore) -> None:
+        if self.core is not core:
+            return
+        self._is_loading = False
+        if self._saved_origin is not None:
+            core.roles.restore_origin(*self._saved_origin)
+        core.advance(self.clock())
+        self.apply()
+        self.simulation.relink()
 
     def _fresh_record(self) -> NodeRecord:
         shard = random_id(self.rng)
@@ -175,7 +192,24 @@ class SimNode(LocalReplication):
         assert self.core is None
         self.simulation.ledger.on_destroyed(self)
         self.data.clear(self.simulation.now_ms)
-        self._saved_history = None
+        self._saved_origin = None
+
+    def _origin(self) -> tuple[DataOrigin, int] | None:
+        core = self.core
+        if core is None or (origin := core.roles.origin()) is None:
+            return None
+        return origin, core.myself.generation
+
+    def save_snapshot(self) -> Callable[[], None]:
+        """Return a function that rolls the dataset back to this moment. Call it while the process is down."""
+        branch, offset, origin = self.data.branch, self.offset(), self._origin()
+
+        def roll_back() -> None:
+            self.lose_data()
+            self.data.load(branch, offset, self.simulation.now_ms)
+            self._saved_origin = origin
+
+        return roll_back
 
     def reinstall(self) -> None:
         """Erase the disk, and with it the node's identity."""
@@ -192,9 +226,8 @@ class SimNode(LocalReplication):
 
     def crash(self) -> None:
         self.shard()
-        self._saved_history = None
-        if self.core is not None and (history := self.core.roles.history()) is not None:
-            self._saved_history = (history[0], history[1], self.core.myself.generation)
+        if not self._is_loading:
+            self._saved_origin = self._origin()
         self.core = None
         self.stopped = False
         self.due_ms = inf
@@ -425,7 +458,7 @@ class SimNode(LocalReplication):
             self.simulation.at(due_ms, self._link, source, self._link_attempt)
 
     def _source(self) -> SimNode | None:
-        if self.following is None or not self.running or self.stalled:
+        if self.following is None or not self.running or self.stalled or self._is_loading:
             return None
         ip, node_id = self.following
         source = self.simulation.by_ip.get(ip)
@@ -439,7 +472,8 @@ class SimNode(LocalReplication):
             return
         assert self.core is not None and source.core is not None
         now_ms = self.simulation.now_ms
-        if not source.core.health.has_served and not source.data.continues(self.data, now_ms):
+        is_partial = source.core.health.can_serve_partial_sync and source.data.continues(self.data, now_ms)
+        if not source.core.health.has_served and not is_partial:
             self.simulation.at(now_ms + REFUSED_RETRY_MS, self._link, source, attempt)  # -NOMASTERLINK
             return
         self.upstream = source

@@ -221,6 +221,8 @@ class Operator:
             self.fail_over(best, "takeover")
             self._gone[node_id] = self._simulation.now_ms
             return
+        if len({core.nodes[node_id].owned for _, core in still_listing}) > 1:
+            return  # Some nodes have yet to hear of a later claim, which SETSLOT would override.
         for node, core in still_listing:
             gone = core.nodes[node_id]
             if core.myself.serves_slots and core.myself.record.shard_id == gone.record.shard_id:

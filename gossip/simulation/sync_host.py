@@ -365,7 +365,7 @@ class SyncNode(SimNode):
         assert core is not None and theirs is not None
         is_partial = self.head.offset > 0 and source.head.ancestor(self.head.offset) is self.head
         is_admitted = theirs.leadership.may_serve_replica(core.durability.highest_term())
-        if not is_admitted or not (is_partial or theirs.health.has_served):
+        if not is_admitted or not (theirs.health.can_serve_partial_sync if is_partial else theirs.health.has_served):
             simulation.at(simulation.now_ms + HANDSHAKE_RETRY_MS, self._handshake, source, attempt)
             return
         if (stale := source._links.get(self.id)) is not None:

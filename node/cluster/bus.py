@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 from pyredis_cluster.gossip.core import LATE_MS, ClusterCore
+from pyredis_cluster.gossip.failover.roles import DataOrigin
 from pyredis_cluster.gossip.model import effects, slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.errors import Dropped
@@ -511,7 +512,7 @@ class Bus(LocalReplication):
 
     def adopt_snapshot_generation(self, aux: Mapping[bytes, bytes]) -> None:
         origin = _parse_origin(aux)
-        self.adopt_generation(origin[2] if origin else 0)
+        self.adopt_generation(origin[1] if origin else 0)
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
         self.server.migrations.abort_for_role_change("a manual failover has started")
@@ -622,7 +623,7 @@ class Bus(LocalReplication):
     def on_data_loaded(self) -> None:
         self._has_loaded = True
         if origin := _parse_origin(self.server.loader.loaded_aux):
-            self.core.roles.restore_history(*origin)
+            self.core.roles.restore_origin(*origin)
         if not self.core.myself.is_primary:
             self.apply_effects()
             return
@@ -641,11 +642,12 @@ class Bus(LocalReplication):
         return self._streams.listening
 
     def _history_aux(self) -> dict[bytes, bytes]:
-        """Return the RDB aux field that names the primary, the epoch and the generation that the data came from."""
-        history = self.core.roles.history()
-        if history is None:
+        """Return the RDB aux field with the origin and the generation of the data."""
+        origin = self.core.roles.origin()
+        if origin is None:
             return {}
-        return {_PRIMARY_AUX: b"%b %d %d" % (history[0].encode(), history[1], self.core.myself.generation)}
+        text = f"{origin.primary_id or '-'} {origin.config_epoch} {self.core.myself.generation} {origin.shard_id}"
+        return {_PRIMARY_AUX: text.rstrip().encode()}
 
     def close(self) -> None:
         """Save pending changes, and release the UDP port and nodes.conf."""
@@ -659,10 +661,13 @@ class Bus(LocalReplication):
         self._file.close()
 
 
-def _parse_origin(aux: Mapping[bytes, bytes]) -> tuple[str, int, int] | None:
-    """Return the primary, the epoch and the generation from `Bus._history_aux`. Version 0.1.0 saved no generation."""
-    found = re.fullmatch(rb"(\w+) (\d+)(?: (\d+))?", aux.get(_PRIMARY_AUX, b""))
-    return None if found is None else (found[1].decode(), int(found[2]), int(found[3] or 0))
+def _parse_origin(aux: Mapping[bytes, bytes]) -> tuple[DataOrigin, int] | None:
+    """Return the origin and the generation from `Bus._history_aux`. Version 0.1.0 saved only the first two fields."""
+    found = re.fullmatch(rb"(?:(\w+)|-) (\d+)(?: (\d+)(?: (\w+))?)?", aux.get(_PRIMARY_AUX, b""))
+    if found is None:
+        return None
+    primary_id, epoch, generation, shard_id = found.groups(b"")
+    return DataOrigin(primary_id.decode(), int(epoch), shard_id.decode()), int(generation or 0)
 
 
 def _only_address(bind: list[str]) -> str:

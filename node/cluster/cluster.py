@@ -112,6 +112,10 @@ class Cluster:
         """Return whether it is safe to overwrite a replica, because none has more data than this primary."""
         return self.core.health.has_served
 
+    def can_serve_partial_sync(self) -> bool:
+        """Return False on a restarted primary that may not have the best copy of its shard's data."""
+        return not self.core.myself.is_primary or self.core.health.can_serve_partial_sync
+
     def can_hand_off(self) -> bool:
         """Return whether slots may change owner: the cluster is up and no manual failover is in progress."""
         pauses = self._server.blocking.pauses

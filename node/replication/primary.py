@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
+_STILL_COMPARING = "Can't SYNC before it is known that no replica has more data"
+
 _MIN_REPLICAS_RANK = 40
 """The position of this admission check among the others. Lower ranks run first."""
 FULL_SYNC_REASONS: Final = ("new", "history", "backlog")
@@ -151,6 +153,8 @@ class PrimarySide:
         link = self.link_of(client)
         if link.state is not None:
             return NO_REPLY
+        if self.server.config.cluster_enabled and not self.server.cluster.can_serve_partial_sync():
+            raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
         backlog = self.backlog
         if backlog is not None and self.identity.shares_history(replid, offset) and backlog.holds(offset):
             self._enter(link)
@@ -179,7 +183,7 @@ class PrimarySide:
             return NO_REPLY
         server = self.server
         if server.config.cluster_enabled and not server.is_replica and not server.cluster.can_serve_full_sync():
-            raise CommandError("Can't SYNC before it is known that no replica has more data", "NOMASTERLINK")
+            raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
         link.answers_psync = answers_psync
         if link.node_id:
             server.cluster.durability.on_full_sync(link.node_id)

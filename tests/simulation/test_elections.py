@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from itertools import permutations
 
 import pytest
+from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.simulation.cluster import Simulation
 from pyredis_cluster.gossip.simulation.hosts import SimNode
@@ -87,6 +89,104 @@ def test_best_replica_wins_in_any_start_order(order: tuple[int, ...], gap_ms: in
         simulation.run(gap_ms)
     simulation.run_until(simulation.is_healthy, 15_000, "healthy")
     assert best in primaries(simulation)
+
+
+def replicas_of(simulation: Simulation, primary: SimNode) -> list[SimNode]:
+    return [node for node in simulation.nodes if node.core and node.core.myself.primary_id == primary.id]
+
+
+def settle(simulation: Simulation) -> None:
+    simulation.run_until(lambda: simulation.is_healthy() and simulation.is_replicating(), 15_000, "settled")
+    simulation.run(500)
+
+
+class ShardHistory:
+    """A shard of three whose members save snapshots, fail over and restart at random."""
+
+    def __init__(self, seed: int) -> None:
+        self.rng = random.Random(seed)
+        self.simulation = created(seed, self.rng.choice([3, 9]), 2, allow_replica_migration=False)
+        self.last_saver = first = primaries(self.simulation)[0]
+        self.nodes = [first, *replicas_of(self.simulation, first)]
+        self._roll_backs = {node: node.lose_data for node in self.nodes}
+
+    def primary(self) -> SimNode:
+        (primary,) = set(self.nodes) & set(primaries(self.simulation))
+        return primary
+
+    def save(self, node: SimNode | None = None) -> None:
+        self.last_saver = node or self.rng.choice(self.nodes)
+        self._roll_backs[self.last_saver] = self.last_saver.save_snapshot()
+
+    def fail_over(self) -> None:
+        simulation = self.simulation
+        assert simulation.operator.fail_over(self.rng.choice(replicas_of(simulation, self.primary())), "")
+        expect_promotions(simulation, simulation.report.promotions + 1, 5000)
+
+    def isolate_primary(self) -> None:
+        """Let the primary save a tail that the shard discards. Its offset can exceed that of later snapshots."""
+        simulation, primary = self.simulation, self.primary()
+        others = [node for node in simulation.nodes if node is not primary]
+        simulation.cut([primary], others, 4000)
+        simulation.cut(others, [primary], 4000)
+        simulation.run(1500)
+        self.save(primary)
+        expect_promotions(simulation, simulation.report.promotions + 1, 5000)
+
+    def restart_from_snapshots(self) -> None:
+        simulation, rng = self.simulation, self.rng
+        simulation.run(rng.choice([5, 500]))
+        for node in self.nodes:
+            simulation.crash(node)
+            self._roll_backs[node]()
+        simulation.heal()
+        simulation.run(rng.choice([0, 3000]))
+        for node in rng.sample(self.nodes, len(self.nodes)):
+            node.load_ms = rng.choice([0, 10, 300, 5000])
+            simulation.restart(node)
+            simulation.run(rng.choice([0, 100, 500]))
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_latest_snapshot_wins_when_a_shard_restarts_after_failovers(seed: int) -> None:
+    shard = ShardHistory(seed)
+    rng = shard.rng
+    for _ in range(3):
+        steps = [shard.save, *rng.choices([shard.save, shard.fail_over, shard.isolate_primary], k=rng.randrange(4))]
+        for step in rng.sample(steps, len(steps)):
+            settle(shard.simulation)
+            step()
+        shard.restart_from_snapshots()
+        settle(shard.simulation)
+        assert shard.primary() is shard.last_saver
+
+
+@pytest.mark.parametrize("is_from_another_shard", [False, True])
+def test_replica_with_less_data_does_not_replace_a_primary_that_is_behind(is_from_another_shard: bool) -> None:
+    simulation = created(1, 9, 2)
+    primary, other = primaries(simulation)[:2]
+    stale, best = replicas_of(simulation, primary)
+    settle(simulation)
+    stale.stall()
+    if is_from_another_shard:
+        simulation.crash(stale)
+        stale = replicas_of(simulation, other)[0]
+        stale.stall()
+        assert stale.core is not None
+        admin.replicate(stale.core, primary.id, has_keys=True, now_ms=stale.clock())
+        stale.apply()
+    simulation.run(500)
+    roll_back = primary.save_snapshot()
+    simulation.run(500)
+    for node in (primary, stale, best):
+        simulation.crash(node)
+    roll_back()
+    for node in (primary, stale, best):
+        simulation.restart(node)
+    simulation.run_until(lambda: primary.core is not None and primary.core.myself.is_behind, 2000, "behind")
+    simulation.crash(best)
+    simulation.run(15_000)
+    assert primary.serves_writes()
 
 
 def test_restarted_primary_with_data_waits_briefly_for_a_failed_replica() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.failover.manual import CATCH_UP_LAG_BYTES, CATCH_UP_MS, MANUAL_PAUSE_MS, THROTTLE_PAUSE_MS
+from pyredis_cluster.gossip.failover.roles import DataOrigin
 from pyredis_cluster.gossip.failover.voting import EPOCH_STEP, slots_digest
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
@@ -295,6 +296,7 @@ def test_winner_stands_down_if_a_sibling_has_reported_more_data_meanwhile() -> N
 def test_restarted_primary_is_not_replaced_while_a_sibling_is_loading() -> None:
     bench = members(2)
     bench.core.merge(record(1, version=9, slots=SLOTS, config_epoch=1, flags=BEHIND))
+    bench.receive(1, Kind.GOSSIP)
     for _ in range(30):
         bench.receive(3, Kind.GOSSIP, rumors=((int(RumorKind.LOADING),),))
         bench.pass_time(500)
@@ -510,7 +512,7 @@ def test_restarted_replica_reports_data_that_is_newer_than_its_nodes_conf() -> N
     core = bench.core
     assert isinstance(core.replication, FakeReplication)
     core.replication.synced = False
-    core.roles.restore_history(P, 2)
+    core.roles.restore_origin(DataOrigin(P, 2, P))
     core.merge(record(3, version=2))
     assert core.roles.offset() == core.replication.current_offset
     core.merge(record(1, slots=SLOTS, config_epoch=2, version=2))

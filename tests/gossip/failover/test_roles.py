@@ -5,8 +5,10 @@ from __future__ import annotations
 from math import inf
 
 from pyredis_cluster.gossip import admin
+from pyredis_cluster.gossip.failover.roles import DataOrigin
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.effects import BecomeReplica
+from pyredis_cluster.gossip.model.deltas import record_rumor
+from pyredis_cluster.gossip.model.effects import BecomeReplica, Send
 from pyredis_cluster.gossip.model.messages import Kind
 
 from tests.support.cores import Bench, of_type, record
@@ -30,6 +32,10 @@ def test_primary_follows_the_new_owner_of_its_last_slots() -> None:
     bench = Bench(record(1, slots=MOVED, config_epoch=4), record(3))
     bench.core.merge(record(3, version=9, slots=MOVED, config_epoch=9))
     assert of_type(bench.effects(), BecomeReplica) == [BecomeReplica("3" * 40, "10.0.0.3", 7000)]
+
+
+def origin_at(config_epoch: int) -> DataOrigin:
+    return DataOrigin("1" * 40, config_epoch, record(1).shard_id)
 
 
 def replica() -> Bench:
@@ -71,23 +77,23 @@ def test_replica_can_be_attached_to_a_primary_that_lost_its_slots() -> None:
 def test_data_from_before_the_primarys_new_epoch_is_stale_but_keeps_its_offset() -> None:
     """The primary may have imported slots meanwhile."""
     bench = replica()
-    assert bench.core.roles.history() == ("1" * 40, 4)
+    assert bench.core.roles.origin() == origin_at(4)
     bench.replication.synced = False
     bench.core.merge(record(1, version=2, slots=KEPT, config_epoch=9))
     assert bench.core.roles.data_age_ms() == inf
     assert bench.core.roles.offset() == bench.replication.current_offset
     bench.core.roles.on_synced()
-    assert bench.core.roles.history() == ("1" * 40, 9)
+    assert bench.core.roles.origin() == origin_at(9)
 
 
 def test_epoch_from_the_replication_stream_keeps_the_data_fresh() -> None:
     """The record with that epoch arrives only after the link has gone down."""
     bench = replica()
     bench.core.roles.on_stream_epoch(9)
-    assert bench.core.roles.history() == ("1" * 40, 4)
+    assert bench.core.roles.origin() == origin_at(4)
     bench.replication.synced = False
     bench.core.merge(record(1, version=2, slots=KEPT, config_epoch=9))
-    assert bench.core.roles.history() == ("1" * 40, 9)
+    assert bench.core.roles.origin() == origin_at(9)
     bench.core.merge(record(1, version=3, slots=KEPT, config_epoch=10))
     assert bench.core.roles.data_age_ms() == inf
 
@@ -95,13 +101,13 @@ def test_epoch_from_the_replication_stream_keeps_the_data_fresh() -> None:
 def test_new_epoch_while_linked_keeps_the_data_fresh() -> None:
     bench = replica()
     bench.core.merge(record(1, version=2, slots=KEPT, config_epoch=9))
-    assert bench.core.roles.history() == ("1" * 40, 9)
+    assert bench.core.roles.origin() == origin_at(9)
 
 
 def test_loaded_data_is_fresh_only_for_the_epoch_it_was_saved_under() -> None:
     bench = replica()
     for epoch, counts in ((3, False), (4, True)):
-        bench.core.roles.restore_history("1" * 40, epoch)
+        bench.core.roles.restore_origin(origin_at(epoch))
         assert (bench.core.roles.data_age_ms() == 0) is counts
 
 
@@ -116,3 +122,11 @@ def test_epoch_collision_waits_for_the_handoff_to_end() -> None:
     bench.receive(3, Kind.AUTH_ACK, 5)
     bench.core.tick(bench.now_ms)
     assert bench.core.myself.config_epoch == 5
+
+
+def test_release_of_slots_is_announced_together_with_the_claim() -> None:
+    bench = Bench(record(1, slots=KEPT | MOVED, config_epoch=4), record(3), record(4))
+    bench.effects()
+    bench.core.merge(record(3, version=2, slots=MOVED, config_epoch=9))
+    both = {record_rumor(bench.core.nodes[digit * 40]) for digit in "13"}
+    assert [set(send.message.rumors) for send in of_type(bench.effects(), Send)] == [both, both]

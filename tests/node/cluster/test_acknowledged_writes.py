@@ -123,11 +123,14 @@ def test_restarted_replica_does_not_replace_a_primary_with_newer_data(processes:
     assert shard.counter() == 1002
 
 
-def test_disconnected_replica_does_not_replace_a_primary_that_saved_more(processes: Processes) -> None:
-    shard = Shard(processes)
+@pytest.mark.parametrize("action", ["save", "nosave"])
+def test_disconnected_replica_does_not_replace_a_primary_that_saved_more(processes: Processes, action: str) -> None:
+    shard = Shard(processes, shutdown_on_sigterm=action)
     shard.replica.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
     shard.primary.call("CLIENT", "KILL", "TYPE", "replica")
     increment(shard.primary, 1000)
+    if action == "nosave":
+        shard.primary.call("SAVE")
     shard.primary.kill(signal.SIGTERM)
     shard.assert_replica_is_not_elected()
     shard.replica.call("CONFIG", "SET", "masteruser", "", "masterauth", "")
@@ -278,6 +281,24 @@ def test_demoted_primary_with_an_aof_replaces_its_emptied_successor(processes: P
     shard.primary.start()
     shard.replica.start()
     assert shard.counter() == 1000
+
+
+@pytest.mark.parametrize("has_older_snapshot", [False, True])
+def test_stopped_primary_replaces_a_successor_that_crashed_before_saving(
+    processes: Processes, has_older_snapshot: bool
+) -> None:
+    shard = Shard(processes, save="", shutdown_on_sigterm="save")
+    with Connection("127.0.0.1", shard.primary.port) as link:
+        assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [1, 1]
+    if has_older_snapshot:
+        shard.replica.call("SAVE")
+    increment(shard.primary, 1000)
+    shard.primary.kill(signal.SIGTERM)
+    wait_until(lambda: is_primary(shard.replica), "the replica has taken over")
+    shard.replica.kill()
+    shard.primary.start()
+    shard.replica.start()
+    assert shard.counter() == 1001
 
 
 def test_replica_that_missed_a_crash_does_not_undo_later_writes(processes: Processes) -> None:
