@@ -169,6 +169,7 @@ class Election:
             return core.leadership.may_stand(primary, sync_set)
         offset = core.roles.offset()
         if primary.is_behind and core.roles.data_rank(core.myself) > core.roles.data_rank(primary):
+            # A primary that has not reported yet may have more. Once it has failed, any current data will do.
             return primary.offset_at_ms != NEVER or (primary.failed and offset > 0)
         return primary.failed and self._is_data_fresh() and not primary.has_saved_beyond(core.myself, offset)
 

@@ -236,10 +236,11 @@ def xsetid(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     last_id = parse_id(args[2])
+    for at in range(3, len(args), 2):  # Redis checks each option before it parses the next.
+        if last_id < (_SetIdOptions.parse(args[at : at + 2], 0).max_deleted_id or 0):
+            raise CommandError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
     options = _SetIdOptions.parse(args, 3)
     entries_added = options.entries_added
-    if last_id < (options.max_deleted_id or 0):
-        raise CommandError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
     stream = find_stream(client, args[1])
     if stream is None:
         raise NoSuchKeyError

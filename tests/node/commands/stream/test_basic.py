@@ -77,6 +77,10 @@ def test_xadd_propagates_generated_id_and_exact_trim(node: Node) -> None:
         ("XRANGE s - (0-0", "ERR invalid end ID for the interval"),
         ("XSETID s 2-1", "ERR The ID specified in XSETID is smaller than the target stream top item"),
         (
+            "XSETID s 9-1 MAXDELETEDID 9-2 MAXDELETEDID 0",
+            "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+        ),
+        (
             "XREAD STREAMS s 0 t",
             "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified.",
         ),
