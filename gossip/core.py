@@ -45,6 +45,11 @@ from .model.stats import BusStats
 
 LATE_MS: Final = 100
 """A tick that is overdue by more than this means that the process was paused or starved."""
+VERSION_GAP: Final = 1 << 16
+"""How far a record's version jumps when the node becomes a primary or claims its first slots.
+
+A node that restarts from an older nodes.conf reuses versions. It must not overtake that record before it hears of it.
+"""
 PERSIST_LAZY_MS: Final = 500
 """The longest delay before peers' records are saved. Votes, epochs and local changes are saved at once."""
 _PING: Final = int(Kind.PING)
@@ -516,7 +521,11 @@ class ClusterCore:
 
     def change_self(self, **fields: Any) -> int:
         """Update, save and announce this node's record, and return the slots whose owner changed."""
-        fields.setdefault("version", self.myself.record.version + 1)
+        is_promotion = fields.get("primary_id") == "" and not self.myself.is_primary
+        is_first_claim = bool(fields.get("slots")) and not self.myself.record.slots
+        fields.setdefault(
+            "version", self.myself.record.version + (VERSION_GAP if is_promotion or is_first_claim else 1)
+        )
         given_up = self.myself.record.slots & ~fields.get("slots", self.myself.record.slots)
         # Epochs, roles and released slots must survive a power cut: the node must never serve a slot again whose keys
         # have moved away. Other changes only need to survive the process.

@@ -11,6 +11,7 @@ from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.simulation.cluster import Simulation
 from pyredis_cluster.gossip.simulation.hosts import SimNode
+from pyredis_cluster.gossip.simulation.moves import SlotMove
 
 
 def created(seed: int, nodes: int, replicas: int, **config: object) -> Simulation:
@@ -109,6 +110,7 @@ class ShardHistory:
         self.last_saver = first = primaries(self.simulation)[0]
         self.nodes = [first, *replicas_of(self.simulation, first)]
         self._roll_backs = {node: node.lose_data for node in self.nodes}
+        self._saved_configs = {node: node.disk for node in self.nodes}
 
     def primary(self) -> SimNode:
         (primary,) = set(self.nodes) & set(primaries(self.simulation))
@@ -117,11 +119,20 @@ class ShardHistory:
     def save(self, node: SimNode | None = None) -> None:
         self.last_saver = node or self.rng.choice(self.nodes)
         self._roll_backs[self.last_saver] = self.last_saver.save_snapshot()
+        self._saved_configs[self.last_saver] = self.last_saver.disk
 
     def fail_over(self) -> None:
         simulation = self.simulation
         assert simulation.operator.fail_over(self.rng.choice(replicas_of(simulation, self.primary())), "")
         expect_promotions(simulation, simulation.report.promotions + 1, 5000)
+
+    def reshard(self) -> None:
+        """Import or export a slot, if there is another shard."""
+        simulation, primary = self.simulation, self.primary()
+        if others := [node for node in primaries(simulation) if node is not primary]:
+            source, target = self.rng.sample([primary, others[0]], 2)
+            assert SlotMove(simulation, source, target, source.served & -source.served).start(10)
+            simulation.run_until(lambda: not simulation.moves, 5000, "moved")
 
     def isolate_primary(self) -> None:
         """Let the primary save a tail that the shard discards. Its offset can exceed that of later snapshots."""
@@ -133,30 +144,37 @@ class ShardHistory:
         self.save(primary)
         expect_promotions(simulation, simulation.report.promotions + 1, 5000)
 
-    def restart_from_snapshots(self) -> None:
+    def restart_from_snapshots(self, *, has_old_configs: bool) -> None:
         simulation, rng = self.simulation, self.rng
         simulation.run(rng.choice([5, 500]))
         for node in self.nodes:
             simulation.crash(node)
             self._roll_backs[node]()
+        if has_old_configs:  # Some node must still know the latest roles.
+            for node in rng.sample(self.nodes, rng.randint(1, 3) if len(simulation.nodes) > 3 else 1):
+                node.disk = self._saved_configs[node]
         simulation.heal()
         simulation.run(rng.choice([0, 3000]))
         for node in rng.sample(self.nodes, len(self.nodes)):
             node.load_ms = rng.choice([0, 10, 300, 5000])
             simulation.restart(node)
+            assert node.core is not None
+            for _ in range(rng.randrange(8)):  # A real node updates its record before it hears from a peer.
+                node.core.change_self()
+            node.apply()
             simulation.run(rng.choice([0, 100, 500]))
 
 
 @pytest.mark.parametrize("seed", range(60))
 def test_latest_snapshot_wins_when_a_shard_restarts_after_failovers(seed: int) -> None:
     shard = ShardHistory(seed)
-    rng = shard.rng
+    rng, actions = shard.rng, [shard.save, shard.fail_over, shard.isolate_primary, shard.reshard]
     for _ in range(3):
-        steps = [shard.save, *rng.choices([shard.save, shard.fail_over, shard.isolate_primary], k=rng.randrange(4))]
+        steps = [shard.save, *rng.choices(actions, k=rng.randrange(5))]
         for step in rng.sample(steps, len(steps)):
             settle(shard.simulation)
             step()
-        shard.restart_from_snapshots()
+        shard.restart_from_snapshots(has_old_configs=rng.random() < 0.5)
         settle(shard.simulation)
         assert shard.primary() is shard.last_saver
 
