@@ -177,6 +177,13 @@ def find_stalled_slots(topology: Topology) -> set[int]:
     return stalled
 
 
+def find_stranded_replica(topology: Topology, slots: Sequence[int]) -> Member | None:
+    """Return a replica that has keys in `slots` but no reachable primary. Reassigning them would discard its keys."""
+    primary_ids = {primary.node_id for primary in topology.primaries}
+    orphans = (each for each in topology.members.values() if each.myself.primary_id not in (None, *primary_ids))
+    return next((orphan for orphan in orphans if any(count_keys(orphan.link, slots))), None)
+
+
 def read_primary_state(member: Member) -> PrimaryState:
     """Read a primary's owned slots, open slots and key count per slot."""
     return PrimaryState(

@@ -10,7 +10,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from ..admin.topology import Member, Topology
 from ..errors import NodeRefused, OperatorError
 from .fix_plan import SlotRepair
-from .migrate_keys import announce_owner, collect_keys, move_slot
+from .migrate_keys import CALL_TIMEOUT_MS, announce_owner, collect_keys, move_slot
 
 # Slots per transaction. Each transaction costs one epoch and one write of nodes.conf.
 ASSIGN_SLOTS_MAX = 512
@@ -100,7 +100,8 @@ def _assign(slots: Sequence[int], owner: Member) -> None:
             *(("CLUSTER", "SETSLOT", slot, "STABLE") for slot in slots),
             ("CLUSTER", "BUMPEPOCH"),
             ("EXEC",),
-        ]
+        ],
+        CALL_TIMEOUT_MS,
     )
     if isinstance(replies, ResponseError):
         raise NodeRefused(owner.address, "CLUSTER ADDSLOTS", replies.message)

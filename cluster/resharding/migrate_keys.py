@@ -17,7 +17,7 @@ from .slot_keys import each_database
 # Redis blocks while it serializes all the keys of one MIGRATE.
 KEYS_PER_MIGRATE = 100
 MIGRATE_TIMEOUT_MS = 10_000
-_CALL_TIMEOUT_MS = MIGRATE_TIMEOUT_MS + 5_000.0
+CALL_TIMEOUT_MS = MIGRATE_TIMEOUT_MS + 5_000.0
 
 KeysMovedCallback = Callable[[int], None]
 
@@ -58,7 +58,9 @@ def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Memb
     for primary in primaries:
         if primary.node_id == owner_id:
             continue
-        replies = primary.link.pipeline(("CLUSTER", "SETSLOT", slot, "NODE", owner_id) for slot in slots)
+        replies = primary.link.pipeline(
+            [("CLUSTER", "SETSLOT", slot, "NODE", owner_id) for slot in slots], CALL_TIMEOUT_MS
+        )
         for slot, reply in zip(slots, replies, strict=True):
             if isinstance(reply, ResponseError) and "SETSLOT only with masters" not in reply.message:
                 raise NodeRefused(primary.address, f"CLUSTER SETSLOT {slot} NODE", reply.message)
@@ -133,7 +135,7 @@ def _migrate_once(keys: Sequence[bytes], database: int, source: Member, target: 
     if replace:
         command.append("REPLACE")
     command += _credentials(source.link.access)
-    return source.link.pipeline([[*command, "KEYS", *keys]], _CALL_TIMEOUT_MS)[0]
+    return source.link.pipeline([[*command, "KEYS", *keys]], CALL_TIMEOUT_MS)[0]
 
 
 def _credentials(access: Access) -> list[str]:

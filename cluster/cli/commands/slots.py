@@ -15,7 +15,7 @@ from ...admin.durability import allowing_data_loss, describe_replica_shortage, o
 from ...admin.plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
 from ...admin.topology import Topology
 from ...admin.waiting import wait_for
-from ...diagnostics.check import find_outage, find_stalled_slots, format_slots, plan_repairs
+from ...diagnostics.check import find_outage, find_stalled_slots, find_stranded_replica, format_slots, plan_repairs
 from ...diagnostics.render import format_bytes
 from ...errors import ClusterUnready, OperatorError, PlanError
 from ...resharding.fix import fix_slots
@@ -285,6 +285,12 @@ def fix(
             by_problem.setdefault(repair.problem, []).append(repair.slot)
         for problem, slots in by_problem.items():
             operator.console.print(f"  {len(slots):>6} slots, each {problem}: {format_slots(slots)}")
+        assigned = [repair.slot for repair in repairs if repair.assign]
+        if not allow_data_loss and (replica := find_stranded_replica(topology, assigned)):
+            raise OperatorError(
+                f"the replica {replica.address} still has keys of these slots. Nothing was changed. "
+                "Promote it with `failover --force`, or use --allow-data-loss to discard them."
+            )
         if topology.is_sync and not allow_data_loss and not all(repair.only_closes for repair in repairs):
             raise override_needed("these repairs assign slots without a vote or move keys with MIGRATE")
         confirm(f"Repair {len(repairs)} slots?", yes)

@@ -232,6 +232,8 @@ def test_replica_with_the_only_copy_is_not_removed(processes: Processes, is_back
     cluster = ["--cluster", f"127.0.0.1:{shard.voter.port}"]
     assert reason in run("check", *cluster).output
     assert reason in run("del-node", f"127.0.0.1:{shard.replica.port}", *cluster).output
+    if not is_back:
+        assert "still has keys" in run("fix", "--yes", "--with-unreachable-primaries", *cluster).output
     assert shard.replica.call("DBSIZE") == 1
 
 
