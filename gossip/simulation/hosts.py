@@ -201,7 +201,7 @@ class SimNode(LocalReplication):
         return origin, core.myself.generation
 
     def save_snapshot(self) -> Callable[[], None]:
-        """Return a function that rolls the dataset back to this moment. Call it while the process is down."""
+        """Return a function that rolls the dataset back to this moment, for use after a crash."""
         branch, offset, origin = self.data.branch, self.offset(), self._origin()
 
         def roll_back() -> None:

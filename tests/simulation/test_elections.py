@@ -25,6 +25,10 @@ def primaries(simulation: Simulation) -> list[SimNode]:
     return [node for node in simulation.nodes if node.core is not None and node.core.myself.owned]
 
 
+def replicas_of(simulation: Simulation, primary: SimNode) -> list[SimNode]:
+    return [node for node in simulation.nodes if node.core and node.core.myself.primary_id == primary.id]
+
+
 def expect_promotions(simulation: Simulation, count: int, limit_ms: float) -> None:
     simulation.run_until(lambda: simulation.report.promotions >= count, limit_ms, "failed over")
 
@@ -79,7 +83,7 @@ def test_best_replica_wins_when_the_rest_of_its_shard_restarts(seed: int) -> Non
 def test_best_replica_wins_in_any_start_order(order: tuple[int, ...], gap_ms: int) -> None:
     simulation = created(gap_ms, 9, 2)
     primary = primaries(simulation)[0]
-    stale, best = (node for node in simulation.nodes if node.core and node.core.myself.primary_id == primary.id)
+    stale, best = replicas_of(simulation, primary)
     shard = [stale, best, primary]
     for node in shard:
         simulation.crash(node)
@@ -90,10 +94,6 @@ def test_best_replica_wins_in_any_start_order(order: tuple[int, ...], gap_ms: in
         simulation.run(gap_ms)
     simulation.run_until(simulation.is_healthy, 15_000, "healthy")
     assert best in primaries(simulation)
-
-
-def replicas_of(simulation: Simulation, primary: SimNode) -> list[SimNode]:
-    return [node for node in simulation.nodes if node.core and node.core.myself.primary_id == primary.id]
 
 
 def settle(simulation: Simulation) -> None:
@@ -211,7 +211,7 @@ def test_restarted_primary_with_data_waits_briefly_for_a_failed_replica() -> Non
     """Its snapshot may be older than the replica's, which may be starting too."""
     simulation = created(1, 6, 1)
     primary = primaries(simulation)[0]
-    (replica,) = (node for node in simulation.nodes if node.core and node.core.myself.primary_id == primary.id)
+    (replica,) = replicas_of(simulation, primary)
     for node in (replica, primary):
         simulation.crash(node)
         simulation.run(1000)
