@@ -592,7 +592,7 @@ def _container(name: str, sub: Command) -> Command:
         name=name,
         function=run,
         arity=-2,
-        flags=frozenset(),
+        flags=sub.flags & {"module"},
         key_specs=(),
         categories=(),
         since=sub.since,

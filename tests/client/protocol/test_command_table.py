@@ -105,11 +105,17 @@ def rows_of(reply: Any) -> Any:
 
 def test_the_table_agrees_with_a_real_node(cluster: Any) -> None:
     with Connection("127.0.0.1", cluster.ports[0]) as node:
-        rows = dict(rows_of(node.call("COMMAND")))
+        reply = node.call("COMMAND")
+    rows = dict(rows_of(reply))
+    # The client learns a module's commands from the node. All others must need no round trip.
+    table = dict(COMMAND_TABLE)
+    for entry in reply:
+        if b"module" in entry[2]:
+            table |= table_from_info(entry[0].upper(), entry)
     unknown, wrong = [], []
     for name, row in rows.items():
         flags = {flag.decode() if isinstance(flag, bytes) else flag for flag in row[2]}
-        spec = COMMAND_TABLE.get(name.encode())
+        spec = table.get(name.encode())
         if spec is None:
             if row[3] > 0 or "movablekeys" in flags:
                 unknown.append(name)
