@@ -7,24 +7,21 @@ BUILD_INPUTS := pyproject.toml node/version.py $(C_SOURCES)
 PACKAGE_LINKS := build/typing/pyredis_cluster
 FAST_TESTS := $(addprefix tests/gossip/,detection failover membership) tests/client/protocol \
 	$(addprefix tests/node/,arguments commands config dispatch encodings pubsub security) \
-	--ignore tests/node/commands/test_packed_values.py --ignore tests/node/commands/string/test_lcs.py
-SLOW_NODE_TESTS := $(addprefix tests/node/,cluster/test_acknowledged_writes.py cluster/test_sync_replication.py \
-	commands/test_packed_values.py gateway/differential gateway/test_topology_changes.py migration/test_handoff.py \
-	migration/test_large_keys.py migration/test_open_slots.py native process/test_garbage.py scripting/test_limits.py \
-	test_faults.py)
-SLOW_TESTS := $(SLOW_NODE_TESTS) tests/node/modules/test_processes.py tests/chaos tests/portability \
-	$(addprefix tests/cluster/,bench cli importer test_modules.py testing/test_plugin.py) \
-	$(filter-out %/test_scenarios.py,$(wildcard tests/simulation/test_*.py)) \
-	$(filter-out %/test_commands.py %/test_effects.py %/test_redis_py.py,$(wildcard tests/interop/test_*.py))
+	--ignore tests/node/commands/string/test_lcs.py
+# Three workers on two cores, because many tests wait for timeouts.
+WORKERS := 3
+PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadfile
 
 # Without cached bytecode, every node process would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
+# Use no package from outside the virtual environment.
+unexport PYTHONPATH
 
-.PHONY: help cluster stop test test-fast test-slow test-long coverage check format sanitize docs redis-8 valkey-9 lock
-.PHONY: bench profile soak simulate measure release pythons clean
+.PHONY: help cluster stop test test-fast test-slow test-interop test-long coverage check format sanitize docs
+.PHONY: redis-8 valkey-9 lock bench profile soak simulate measure release pythons clean
 
 help: ## List these targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 cluster: $(BIN)/.runtime ## Create a local cluster, or start its stopped nodes
 	$(BIN)/pyredis-cluster $$(test -e .pyredis-cluster/cluster.json && echo start || echo create)
@@ -32,36 +29,40 @@ cluster: $(BIN)/.runtime ## Create a local cluster, or start its stopped nodes
 stop: $(BIN)/.runtime ## Stop the local cluster
 	$(BIN)/pyredis-cluster stop
 
-# Three workers on two cores, because many tests wait for timeouts.
-test: $(BIN)/.installed ## Run the tests (under 10 minutes)
-	$(BIN)/pytest --numprocesses 3 --dist loadfile $(addprefix --ignore ,$(SLOW_TESTS))
+test: $(BIN)/.test ## Run the tests, which need only Python (about 5 minutes)
+	$(PYTEST) --tier default $(ARGS)
 
-test-fast: $(BIN)/.installed ## Run the unit tests (under a minute)
-	$(BIN)/pytest --numprocesses 2 --dist loadfile $(FAST_TESTS) $(ARGS)
+test-fast test-long: WORKERS := 2
 
-test-slow: $(BIN)/.installed ## Run the tests that CI runs after `test`
-	$(BIN)/pytest --numprocesses 3 --dist loadfile $(SLOW_TESTS)
+test-fast: $(BIN)/.test ## Run only the unit tests of `test` (under a minute)
+	$(PYTEST) --tier default $(FAST_TESTS) $(ARGS)
 
-test-long: $(BIN)/.installed ## Run the tests that are too slow for CI
-	$(BIN)/pytest --numprocesses 2 --dist loadfile -m long
+test-slow: $(BIN)/.test ## Run the exhaustive variants, which also need only Python
+	$(PYTEST) --tier slow $(ARGS)
 
-coverage: ## Report the line coverage of the unit tests, in pure Python
+test-interop: $(BIN)/.interop ## Run the tests that need Redis, a browser, other programs or frameworks
+	$(PYTEST) --tier interop $(ARGS)
+
+test-long: $(BIN)/.interop ## Run the tests that are too slow for CI
+	$(PYTEST) --tier long $(ARGS)
+
+coverage: $(BIN)/.test ## Report the line coverage of the unit tests, in pure Python
 	PYREDIS_NO_SPEEDUPS=1 $(MAKE) test-fast ARGS="--cov --cov-report=term --cov-report=html"
 
-check: $(BIN)/.installed $(PACKAGE_LINKS) ## Check formatting, lint, types and import layers
+check: $(BIN)/.lint $(PACKAGE_LINKS) ## Check formatting, lint, types and import layers
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	@$(BIN)/clang-format --dry-run -Werror $(C_SOURCES)
 	$(BIN)/mypy
 	$(BIN)/mypy tests/client/typed_program.py tests/cluster/recipes/typed_program.py
 	PYTHONPATH=$(dir $(PACKAGE_LINKS)) $(BIN)/lint-imports --no-cache --no-logo
-	$(BIN)/pytest tests/style
+	$(BIN)/pytest tests/style -m 'not requires'
 
-format: $(BIN)/.installed ## Format the Python and C sources
+format: $(BIN)/.lint ## Format the Python and C sources
 	$(BIN)/ruff format .
 	@$(BIN)/clang-format -i $(C_SOURCES)
 
-sanitize: $(BIN)/.installed ## Test the C extension under ASan and UBSan [TESTS=, REQUESTS=]
+sanitize: $(BIN)/.test ## Test the C extension under ASan and UBSan [TESTS=, REQUESTS=]
 	scripts/sanitize $(or $(REQUESTS),200000) $(or $(TESTS),tests/node/native)
 
 docs: $(BIN)/.docs $(PACKAGE_LINKS) ## Build the documentation into build/site
@@ -74,11 +75,11 @@ valkey-9: build/valkey-9/bin/valkey-server ## Install Valkey 9 from conda-forge,
 lock: ## Update the pinned development dependencies in constraints.txt
 	scripts/lock $(PYTHON)
 
-bench: $(BIN)/.installed valkey-9 build/traffic/.recorded ## Regenerate docs/benchmarks.md, or print a part [ARGS="--section memory"]
+bench: $(BIN)/.runtime valkey-9 build/traffic/.recorded ## Regenerate docs/benchmarks.md, or print a part [ARGS="--section memory"]
 	$(BIN)/python -m pyredis_cluster.bench --redis build/redis-8/bin/redis-server --traffic build/traffic \
 		--valkey build/valkey-9/bin/valkey-server $(or $(ARGS),--output docs/benchmarks.md)
 
-profile: $(BIN)/.installed ## Profile a node [ARGS="--tests get,set --cprofile"]
+profile: $(BIN)/.runtime ## Profile a node [ARGS="--tests get,set --cprofile"]
 	$(BIN)/python -m pyredis_cluster.bench.profile $(ARGS)
 
 RUN_SIMULATOR := PYTHONPATH=build/compiled $(BIN)/python -m pyredis_cluster.gossip.simulation
@@ -95,7 +96,7 @@ measure: build/compiled/.built ## Regenerate docs/failure-detection.md [ARGS="--
 
 PYTHONS ?= 3.11 3.12 3.13 3.14
 
-release: $(BIN)/.installed ## Build and test the wheels in dist/ [PYTHONS="3.12 3.13", STEP=check]
+release: $(BIN)/.test ## Build and test the wheels in dist/ [PYTHONS="3.12 3.13", STEP=check]
 	$(PIP) 'auditwheel>=6' build patchelf twine ziglang
 	$(BIN)/python deploy/release.py --pythons $(PYTHONS) $(STEP)
 
@@ -104,21 +105,22 @@ pythons: $(PYTHONS:%=build/pythons/%/bin/python) ## Install the Pythons for `rel
 clean: ## Delete all build products and the virtual environment
 	rm -rf build dist $(VENV) *.egg-info node/native/*.so
 
-$(BIN)/python:
+# If python3-venv is missing, this fails after it has created bin/python.
+$(BIN)/pip:
 	$(PYTHON) -m venv $(VENV)
 
-$(BIN)/.runtime: $(BUILD_INPUTS) | $(BIN)/python
+$(BIN)/.runtime: $(BUILD_INPUTS) constraints.txt | $(BIN)/pip
 	$(PIP) --constraint constraints.txt -e .
 	$(BIN)/python scripts/check_extension.py
 	touch $@
 
-$(BIN)/.installed: $(BUILD_INPUTS) constraints.txt | $(BIN)/python
-	$(PIP) --constraint constraints.txt -e '.[dev]'
-	$(BIN)/python scripts/check_extension.py
-	touch $@ $(BIN)/.runtime
+# Dependency groups need a newer pip than Python 3.11 and 3.12 come with.
+$(BIN)/.pip: constraints.txt | $(BIN)/.runtime
+	$(PIP) --constraint constraints.txt pip
+	touch $@
 
-$(BIN)/.docs: $(BIN)/.installed
-	$(PIP) --constraint constraints.txt --requirement docs/requirements.txt
+$(addprefix $(BIN)/.,test interop lint docs): $(BIN)/.%: $(BIN)/.runtime $(BIN)/.pip
+	$(PIP) --constraint constraints.txt --group $*
 	touch $@
 
 # Static tools see the four top-level folders as one package only through these links.
@@ -126,7 +128,7 @@ $(PACKAGE_LINKS): $(wildcard cluster/*)
 	rm -rf $@ && mkdir -p $@
 	for each in cluster/* node gossip client; do ln -s ../../../$$each $@/; done
 
-build/compiled/.built: $(BIN)/.installed $(shell find gossip -name '*.py')
+build/compiled/.built: $(BIN)/.lint $(shell find gossip -name '*.py')
 	scripts/compile-simulator
 
 build/traffic/.recorded: scripts/record_traffic.py | build/redis-8/bin/redis-server

@@ -4,7 +4,6 @@ theme:
   name: material
   font: false
 exclude_docs: |
-  requirements.txt
   __pycache__/
 validation:
   anchors: warn

@@ -1,13 +1,24 @@
-"""Fail if the C extension was not built although a compiler is available. setuptools would skip it silently."""
+"""Fail if the C extension was not built although the compiler works. setuptools would skip it silently."""
 
-import shutil
+import os
+import shlex
+import subprocess
 import sys
 import sysconfig
-from pathlib import Path
 
 from pyredis_cluster.node.native import binding
 from pyredis_cluster.node.platform import IS_LINUX
 
-can_build = IS_LINUX and shutil.which("cc") and Path(sysconfig.get_path("include"), "Python.h").exists()
-if binding.native is None and can_build:
+
+def can_compile() -> bool:
+    """Return whether the compiler that setuptools uses is installed and finds the headers."""
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC"))
+    command = [*compiler, "-I", sysconfig.get_path("include"), "-fsyntax-only", "-x", "c", "-"]
+    try:
+        return subprocess.run(command, input=b"#include <Python.h>\n", capture_output=True).returncode == 0
+    except OSError:
+        return False
+
+
+if binding.native is None and IS_LINUX and not os.environ.get(binding.DISABLED_BY) and can_compile():
     sys.exit(binding.describe_extension())

@@ -11,11 +11,13 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.processes import Certificates, Processes
-from tests.support.requirements import report_skips, require
 
-# Disable Hypothesis's time limits, which fail on a busy machine.
-settings.register_profile("pyredis", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("pyredis")
+pytest_plugins = ["tests.support.tiers"]
+
+# Hypothesis's time limits fail under load. By default, it would also try other examples for users than in CI.
+settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
+settings.register_profile("repeatable", settings.get_profile("random"), derandomize=True, database=None)
+settings.load_profile("repeatable")
 
 # A shell starts background jobs with SIGINT ignored, and the programs under test would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -24,25 +26,6 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 def pytest_collection_finish() -> None:
     gc.freeze()  # Otherwise every full collection would traverse all test modules and items.
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    for marker in item.iter_markers("requires"):
-        for name in marker.args:
-            require(name)
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    report_skips(terminalreporter)
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _state_home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Keep the CLI's registry of local clusters out of the home directory."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
-        yield
 
 
 @pytest.fixture(scope="session")

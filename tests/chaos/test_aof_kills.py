@@ -5,7 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from random import Random
 
+import pytest
+
 from .aof_kills import kill_rounds
+
+pytestmark = pytest.mark.slow
 
 
 def test_kills_lose_nothing_acknowledged(tmp_path: Path) -> None:

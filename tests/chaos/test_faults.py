@@ -10,7 +10,7 @@ from pyredis_cluster.chaos.arena import Arena
 from pyredis_cluster.chaos.faults import FAULTS
 from pyredis_cluster.chaos.runner import Experiment, FaultReport, choose_faults, run_chaos, run_fault
 
-pytestmark = pytest.mark.usefixtures("revived")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("revived")]
 
 # Far above the targets (1 s after a kill, 4 s after a freeze), because other tests share the machine.
 KILL_OUTAGE_MAX_S = 6.0

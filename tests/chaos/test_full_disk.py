@@ -12,6 +12,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
 from pyredis_cluster.client.transport.connection import Connection
 
 from tests.support.processes import ServerProcess, wait_until
+from tests.support.requirements import report_missing
 
 pytestmark = pytest.mark.requires("unshare", "nsenter", "mount")
 
@@ -30,7 +31,7 @@ def disk(tmp_path: Path) -> Iterator[tuple[int, Path]]:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as holder:
         assert holder.stdout is not None
         if not holder.stdout.readline():
-            pytest.skip("needs to mount a tmpfs: allow unprivileged user namespaces")
+            report_missing("needs to mount a tmpfs: allow unprivileged user namespaces")
         yield holder.pid, path
 
 

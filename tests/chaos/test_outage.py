@@ -11,7 +11,7 @@ from pyredis_cluster.chaos.runner import Experiment, FaultReport
 
 from .test_faults import KILL_OUTAGE_MAX_S, LOST_MAX_PERCENT, chaos_keys
 
-pytestmark = pytest.mark.usefixtures("revived")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("revived")]
 
 
 def test_quantiles_are_values_that_occurred() -> None:

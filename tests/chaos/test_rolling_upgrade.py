@@ -26,6 +26,8 @@ from tests.support.clusters import RunningNodes
 from tests.support.processes import free_port, wait_until
 from tests.support.requirements import require
 
+pytestmark = pytest.mark.requires("previous-release")
+
 ROOT = Path(__file__).resolve().parents[2]
 PARTS = ("node", "gossip", "client")
 """Folders that are subpackages; `cluster` is the package itself."""

@@ -5,9 +5,13 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.processes import Processes
 
 from .rollout import read_manifest, roll_out
+
+pytestmark = pytest.mark.slow
 
 
 def test_rollout_loses_no_write(tmp_path: Path) -> None:

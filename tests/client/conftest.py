@@ -1,14 +1,12 @@
 """A shared cluster of three primaries with one replica each.
 
-PYREDIS_CLIENT_TEST_SERVER selects the server program. The default is redis-server if installed, else pyredis-node.
+A test that uses `cluster` or `own_cluster` runs on our nodes, and again on Redis in `make test-interop`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -23,11 +21,11 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from tests.support.clients import CLIENTS, Driver
 from tests.support.processes import free_port
-from tests.support.requirements import find
 
 READY_TIMEOUT_S = 60.0
 NODE_TIMEOUT_MS = 1000
-OUR_SERVER = str(Path(sys.executable).parent / "pyredis-node")
+OUR_SERVER = "pyredis-node"
+SERVERS = [OUR_SERVER, pytest.param("redis-server", marks=pytest.mark.requires("redis-server"))]
 
 
 @dataclass
@@ -130,8 +128,7 @@ class TestCluster:
             process.wait(timeout=10)
 
 
-def _run_cluster(directory: Path, server: str | None = None) -> Iterator[TestCluster]:
-    server = server or os.environ.get("PYREDIS_CLIENT_TEST_SERVER") or find("redis-server") or OUR_SERVER
+def _run_cluster(directory: Path, server: str) -> Iterator[TestCluster]:
     cluster = TestCluster(server, directory, [free_port() for _ in range(6)])
     try:
         cluster.form()
@@ -140,10 +137,10 @@ def _run_cluster(directory: Path, server: str | None = None) -> Iterator[TestClu
         cluster.stop()
 
 
-@pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
+@pytest.fixture(scope="session", params=SERVERS)
+def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
     """Yield a shared cluster, which tests must leave healthy."""
-    yield from _run_cluster(tmp_path_factory.mktemp("cluster"))
+    yield from _run_cluster(tmp_path_factory.mktemp("cluster"), request.param)
 
 
 @pytest.fixture(scope="module")
@@ -152,10 +149,10 @@ def our_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]
     yield from _run_cluster(tmp_path_factory.mktemp("cluster"), OUR_SERVER)
 
 
-@pytest.fixture
-def own_cluster(tmp_path: Path) -> Iterator[TestCluster]:
+@pytest.fixture(params=SERVERS)
+def own_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[TestCluster]:
     """Yield a private cluster whose nodes the test may kill."""
-    yield from _run_cluster(tmp_path)
+    yield from _run_cluster(tmp_path, request.param)
 
 
 @pytest.fixture(scope="session")

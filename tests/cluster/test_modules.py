@@ -22,6 +22,8 @@ from tests.support.processes import Processes
 from .cli.test_cli import run
 from .importer.support import SOURCE_OPTIONS, Importer, command, contents, ports_of, url
 
+pytestmark = pytest.mark.slow
+
 # This process never imports it, as the tools must work without a module's code.
 SOURCE = """
 from pyredis_cluster.modules import Context, Counted, Key, Module, Value, WritableKey

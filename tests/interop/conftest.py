@@ -1,35 +1,5 @@
-"""Six-node clusters of real processes for testing Redis Cluster clients and tools."""
+"""Fixtures for the tests with other projects' servers, tools and libraries."""
 
-from __future__ import annotations
+from tests.e2e.conftest import cluster, start_nodes
 
-from collections.abc import Callable, Iterator, Sequence
-
-import pytest
-from pyredis_cluster.admin.bootstrap import create_cluster
-from pyredis_cluster.admin.connections import Access
-
-from tests.support.clusters import RunningNodes, start_nodes_in
-
-StartNodes = Callable[[Sequence[tuple[str, str]]], RunningNodes]
-
-
-@pytest.fixture(scope="module")
-def start_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StartNodes]:
-    """Provide a function that starts six unjoined nodes with the given (directive, value) settings."""
-    started: list[RunningNodes] = []
-
-    def start(settings: Sequence[tuple[str, str]]) -> RunningNodes:
-        started.append(start_nodes_in(tmp_path_factory.mktemp("interop") / "cluster", settings))
-        return started[-1]
-
-    yield start
-    for nodes in started:
-        nodes.local.destroy()
-
-
-@pytest.fixture(scope="module")
-def cluster(start_nodes: StartNodes) -> RunningNodes:
-    """Create a cluster of three primaries with one replica each."""
-    nodes = start_nodes([])
-    create_cluster(nodes.local.addresses, 1, Access(), lambda _: None)
-    return nodes
+__all__ = ["cluster", "start_nodes"]

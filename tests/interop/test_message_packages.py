@@ -21,8 +21,10 @@ import redis
 import rq
 import socketio
 from bullmq import Queue, Worker
+from celery import Celery, chord
 from channels_redis.core import RedisChannelLayer
 from channels_redis.pubsub import RedisPubSubChannelLayer
+from pyredis_cluster.testing import LocalCluster
 from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster
 from redis.cache import CacheConfig
 from redis.cluster import RedisCluster
@@ -66,8 +68,6 @@ def _collected() -> Iterator[None]:
 
 
 def test_celery_runs_tasks_and_answers_control_ping(processes: Processes, tmp_path: Path) -> None:
-    from celery import chord
-
     from .celery_tasks import add, application, total
 
     broker = f"redis://127.0.0.1:{processes.node().port}/0"
@@ -78,6 +78,15 @@ def test_celery_runs_tasks_and_answers_control_ping(processes: Processes, tmp_pa
         assert [*answer.values()] == [{"ok": "pong"}]
         assert chord([add.s(number, 1) for number in range(3)])(total.s()).get(timeout=TIMEOUT_S) == 6
     application.close()
+
+
+def test_celery_accepts_a_gateway_url_with_tls_and_a_password() -> None:
+    with (
+        LocalCluster(1, 0, tls=True, password='it\'s "a" p@ss/word#1') as cluster,
+        Celery(broker=cluster.gateway_url, backend=cluster.gateway_url, set_as_current=False) as app,
+    ):
+        app.send_task("work", ignore_result=True)
+        assert app.backend.client.llen("celery") == 1
 
 
 def test_rq_runs_jobs_and_keeps_their_results(processes: Processes, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,6 @@ import pytest
 
 from tests.node.native.pure_python import python_methods
 from tests.support.node import Node
-from tests.support.requirements import require
 
 
 @pytest.fixture(autouse=True)
@@ -30,11 +29,9 @@ def closed_pollers() -> Iterator[None]:
         Node.pollers.pop().close()
 
 
-@pytest.fixture(params=["python", "c"])
+@pytest.fixture(params=["python", pytest.param("c", marks=pytest.mark.c_extension)])
 def plane(request: pytest.FixtureRequest) -> Iterator[str]:
     """Run the test once in pure Python ("python") and once with the C extension ("c")."""
-    if request.param == "c":
-        require("c-extension")
     with python_methods() if request.param == "python" else nullcontext():
         yield request.param
 

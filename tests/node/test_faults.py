@@ -17,8 +17,11 @@ import pytest
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.local.ports import BUS_PORT_OFFSET
 
-from tests.support.processes import BUS_PORT_OFFSET, free_port, wait_until
+from tests.support.processes import free_port, wait_until
+
+pytestmark = pytest.mark.slow
 
 Processes = Any
 Node = Any

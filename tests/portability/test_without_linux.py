@@ -14,12 +14,14 @@ from pyredis_cluster.node.platform import IS_LINUX, _posix
 HERE = Path(__file__).parent
 RUN_TIMEOUT_S = 110
 
-pytestmark = pytest.mark.skipif(not IS_LINUX, reason="needs Linux: run tests/portability/scenarios.py instead")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not IS_LINUX, reason="needs Linux: run tests/portability/scenarios.py instead"),
+]
 
 
 def run_without_linux(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     environment = os.environ | {"PYTHONPATH": str(HERE / "without_linux"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    environment.pop("PYTEST_ADDOPTS", None)
     command = [sys.executable, *arguments]
     return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=RUN_TIMEOUT_S, check=False)
 

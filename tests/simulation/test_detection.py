@@ -17,6 +17,8 @@ from pyredis_cluster.gossip.simulation.measure.experiments import (
     mass_failure,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def assembled(nodes: int) -> Simulation:
     simulation = Simulation(1, nodes, 1)

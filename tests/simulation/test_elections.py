@@ -13,6 +13,8 @@ from pyredis_cluster.gossip.simulation.cluster import Simulation
 from pyredis_cluster.gossip.simulation.hosts import SimNode
 from pyredis_cluster.gossip.simulation.moves import SlotMove
 
+pytestmark = pytest.mark.slow
+
 
 def created(seed: int, nodes: int, replicas: int, **config: object) -> Simulation:
     simulation = Simulation(seed, nodes, replicas, ClusterConfig(**config))  # type: ignore[arg-type]

@@ -14,6 +14,8 @@ from pyredis_cluster.gossip.simulation.faults import CONTINUOUS, DATAGRAM_FAULTS
 from pyredis_cluster.gossip.simulation.runs import Run, random_run
 from pyredis_cluster.gossip.simulation.shrinking import shrink
 
+pytestmark = pytest.mark.slow
+
 CHUNK = 25
 CHUNKS = 4
 NAMES = [field.name for field in fields(Faults)]

@@ -6,10 +6,13 @@ import json
 from pathlib import Path
 from xml.etree import ElementTree
 
+import pytest
 from pyredis_cluster.gossip.simulation.measure import reference
 from pyredis_cluster.gossip.simulation.measure.__main__ import fill_page, main
 from pyredis_cluster.gossip.simulation.measure.experiments import Samples
 from pyredis_cluster.gossip.simulation.measure.figures import plot
+
+pytestmark = pytest.mark.slow
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 

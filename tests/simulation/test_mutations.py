@@ -30,6 +30,8 @@ from pyredis_cluster.gossip.simulation.faults import Faults
 from pyredis_cluster.gossip.simulation.hosts import SimNode
 from pyredis_cluster.gossip.simulation.moves import SlotMove
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(1, 9)
 SLOW_MS = 300.0
 """Slower than a failover, but within the election timeout."""

@@ -19,6 +19,8 @@ from pyredis_cluster.gossip.simulation.hosts import SimNode
 from pyredis_cluster.gossip.simulation.moves import SlotMove
 from pyredis_cluster.gossip.simulation.runs import random_run
 
+pytestmark = pytest.mark.slow
+
 MINUTE_MS = 60_000.0
 SHAPES = [(6, 1, False), (3, 2, False), (4, 1, False), (2, 1, False), (9, 2, True)]
 """Nodes, replicas of each primary, whether only primaries vote."""

@@ -29,6 +29,8 @@ from pyredis_cluster.gossip.simulation.scenario.commands import COMMANDS
 from pyredis_cluster.gossip.simulation.scenario.stage import Stage
 from pyredis_cluster.gossip.simulation.sync_host import Entry, SyncNode
 
+pytestmark = pytest.mark.slow
+
 VIOLATION = "(lacks|conflicts with) an acknowledged write"
 
 # Commands that only these drives need

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from pyredis_cluster.cli.commands.create import create
 from pyredis_cluster.cli.options import Operator
 from pyredis_cluster.node.config.config import Config
@@ -27,7 +28,6 @@ NODES = 6
 
 
 def load_yaml(path: Path) -> list[Any]:
-    yaml = pytest.importorskip("yaml")
     return [*yaml.safe_load_all(path.read_text())]
 
 
@@ -175,6 +175,7 @@ def test_relative_links_in_docs_resolve() -> None:
             assert (page.parent / link).exists(), f"{page.name}: {link}"
 
 
+@pytest.mark.requires("systemd-analyze")
 def test_the_systemd_unit_verifies(tmp_path: Path) -> None:
     analyze = require("systemd-analyze")
     program = Path(sys.executable).with_name("pyredis-node")

@@ -7,6 +7,10 @@ import re
 import tomllib
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = [path for top in ("gossip", "client", "node", "cluster") for path in sorted((ROOT / top).rglob("*.py"))]
 

@@ -21,7 +21,7 @@ class Runner(Enum):
     """How a block is tested."""
 
     PROGRAM = auto()
-    """tests/interop/test_docs_examples.py runs it against a cluster, and compares its output with its comments."""
+    """tests/e2e/test_docs_examples.py runs it against a cluster, and compares its output with its comments."""
     SHELL = auto()
     """The same module runs each of its commands."""
     SLOW_SHELL = auto()

@@ -20,7 +20,7 @@ from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.local.certificates import Authority, IssuedCertificate
 from pyredis_cluster.local.fork_server import ForkServer
-from pyredis_cluster.local.ports import PortClaims, PortTaken
+from pyredis_cluster.local.ports import PortClaims, PortTaken, used_ports
 
 from .requirements import require
 
@@ -35,26 +35,31 @@ WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 FIRST_PORT = 12000 + WORKER * PORTS // WORKERS
 LAST_PORT = FIRST_PORT + PORTS // WORKERS - 1
-BUS_PORT_OFFSET = 10000
 
 _next_port = FIRST_PORT + os.getpid() * 37 % (LAST_PORT - FIRST_PORT)
 
 
-def free_port() -> int:
-    """Return the next port that is free and unclaimed, together with its bus and gateway ports."""
+def free_ports(count: int) -> int:
+    """Return the first of `count` consecutive ports that are free and unclaimed, with their bus and gateway ports."""
     global _next_port
     for _ in range(LAST_PORT - FIRST_PORT):
-        _next_port = _next_port + 1 if _next_port < LAST_PORT else FIRST_PORT
+        first = _next_port if _next_port + count <= LAST_PORT else FIRST_PORT
+        _next_port = first + count
+        ports = range(first, first + count)
         try:
-            with PortClaims("127.0.0.1") as claims:  # Another worker's fixture may have claimed it without binding it.
-                claims.claim([_next_port])
-            for port in (_next_port, _next_port + BUS_PORT_OFFSET):
+            with PortClaims("127.0.0.1") as claims:  # Another worker's fixture may have claimed one without binding it.
+                claims.claim(ports)
+            for port in used_ports(ports):
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", port))
         except (OSError, PortTaken):
             continue
-        return _next_port
+        return first
     raise RuntimeError("no free port")
+
+
+def free_port() -> int:
+    return free_ports(1)
 
 
 def _claim_free_port(claims: PortClaims) -> int:

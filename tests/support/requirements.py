@@ -1,26 +1,28 @@
-"""Optional test dependencies: external programs, the C extension and Git history.
+"""What tests may need from outside the virtual environment: programs, kernel features and Git history.
 
-`make test` needs only Python and make. A test that needs more declares it with
-`@pytest.mark.requires("redis-cli")`, which skips it before any fixture is set up. Fixtures and helpers call
-`require("redis-cli")` instead, before they open anything. Each run ends with a list of what was skipped.
+A test declares these with `@pytest.mark.requires("redis-cli")`, which moves it to `make test-interop`. If one is
+missing, the test is skipped, or fails if the environment variable CI is set.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
-from collections import Counter
+import sysconfig
 from collections.abc import Callable
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 import pytest
 from pyredis_cluster.chaos.firewall import find_nft
-from pyredis_cluster.node.native import binding
 
 ROOT = Path(__file__).resolve().parents[2]
+IS_CI = bool(os.environ.get("CI"))
+VENV_PATH = sysconfig.get_path("scripts")
+FULL_PATH = os.pathsep.join([VENV_PATH, *os.get_exec_path()])
 
 PREVIOUS_RELEASE_COMMIT = "ee22ff8a7dba0ff4daa0609d923029a0534074f3"
 """Version 0.1.0. A commit rather than a tag, because a clone may have no tags."""
@@ -31,10 +33,6 @@ class Requirement(NamedTuple):
 
     find: Callable[[], str | None]
     remedy: str
-
-
-def _find_c_extension() -> str | None:
-    return None if binding.native is None else binding.native.__file__
 
 
 def _find_previous_release() -> str | None:
@@ -50,6 +48,7 @@ def _find_firewall() -> str | None:
 
 
 _DEBIAN_PACKAGES = {
+    "bash": "bash",
     "chromium": "chromium",
     "curl": "curl",
     "mount": "mount",
@@ -68,9 +67,6 @@ REQUIREMENTS = {
         program: Requirement(partial(shutil.which, program), f"apt install {package}")
         for program, package in _DEBIAN_PACKAGES.items()
     },
-    "c-extension": Requirement(
-        _find_c_extension, f"apt install gcc python3-dev, unset {binding.DISABLED_BY}, then make clean"
-    ),
     "firewall": Requirement(_find_firewall, "apt install nftables, and allow unprivileged user namespaces"),
     "previous-release": Requirement(_find_previous_release, "install git and use a full clone (git fetch --unshallow)"),
     "redis-8": Requirement(
@@ -82,21 +78,20 @@ REQUIREMENTS = {
 }
 
 
-@cache
-def find(name: str) -> str | None:
-    """Return the path or commit of an entry of `REQUIREMENTS`, or None if it is missing."""
-    return REQUIREMENTS[name].find()
+def expose_programs(is_exposed: bool) -> None:
+    """Show or hide the programs outside the virtual environment."""
+    os.environ["PATH"] = FULL_PATH if is_exposed else VENV_PATH
 
 
 def require(name: str) -> str:
-    """Return the path or commit of an entry of `REQUIREMENTS`, or skip the test if it is missing."""
-    return find(name) or pytest.skip(f"needs {name}: {REQUIREMENTS[name].remedy}")
+    """Return the path or commit of an entry of `REQUIREMENTS`, or end the test as `report_missing` does."""
+    if os.environ["PATH"] == VENV_PATH:
+        pytest.fail(f'This test uses {name}. Mark it with @pytest.mark.requires("{name}").')
+    return REQUIREMENTS[name].find() or report_missing(f"needs {name}: {REQUIREMENTS[name].remedy}")
 
 
-def report_skips(terminal: pytest.TerminalReporter) -> None:
-    """Print one line for each skip reason, with its number of tests."""
-    reasons = Counter(report.longrepr[2].removeprefix("Skipped: ") for report in terminal.stats.get("skipped", ()))
-    if reasons:
-        terminal.section("skipped tests and how to enable them")
-    for reason, count in reasons.most_common():
-        terminal.line(f"{count:5} {reason}")
+def report_missing(reason: str) -> NoReturn:
+    """Skip the test, or fail it in CI."""
+    if IS_CI:
+        pytest.fail(reason, pytrace=False)
+    pytest.skip(reason)

@@ -13,6 +13,7 @@ from pyredis_cluster import AsyncioClusterClient, ClusterClient, TrioClusterClie
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import key_slot
 from redis import exceptions
+from redis.cache import CacheConfig
 
 from tests.support.clients import Awaited, Driver
 from tests.support.processes import wait_until
@@ -387,7 +388,7 @@ def test_cancelled_asyncio_request_does_not_affect_the_next(cluster: Any) -> Non
 
 @pytest.mark.parametrize("protocol", [2, 3])
 async def test_a_cache_answers_until_the_key_changes(driver: Driver, protocol: int) -> None:
-    config = pytest.importorskip("redis.cache", reason="redis-py has it since 5.1").CacheConfig(max_size=3)
+    config = CacheConfig(max_size=3)
     client = driver.client(protocol=protocol, cache_config=config)
     other = driver.client()
     cache = client.wrapped.get_cache()
@@ -419,7 +420,7 @@ async def test_a_cache_answers_until_the_key_changes(driver: Driver, protocol: i
 
 
 async def test_cached_reply_is_dropped_with_the_connection_that_read_it(driver: Driver) -> None:
-    config = pytest.importorskip("redis.cache", reason="redis-py has it since 5.1").CacheConfig()
+    config = CacheConfig()
     client, other = driver.client(cache_config=config), driver.client()
     await other.set("k", "old")
     assert await client.get("k") == b"old"

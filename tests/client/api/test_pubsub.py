@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
@@ -16,19 +17,22 @@ from pyredis_cluster.client.sync.pubsub import PubSub
 from redis.exceptions import RedisError
 
 from tests.client.conftest import TestCluster
-from tests.support.clients import Awaited, Driver
+from tests.support.clients import CLIENTS, Awaited, Driver
 
 TIMEOUT_S = 10.0
 
 Subscribe = Callable[..., Awaitable[Any]]
 
-on_two_drivers = pytest.mark.parametrize("driver", ["blocking", "asyncio"], indirect=True)
+on_two_drivers = pytest.mark.parametrize("subscribe", ["blocking", "asyncio"], indirect=True)
 """For slow tests of failure handling, which is in the core and so is the same for all drivers."""
 
 
-@pytest.fixture
-async def subscribe(driver: Driver) -> AsyncIterator[Subscribe]:
+@pytest.fixture(params=CLIENTS)
+async def subscribe(
+    request: pytest.FixtureRequest, asyncio_loop: asyncio.AbstractEventLoop
+) -> AsyncIterator[Subscribe]:
     """Return a subscriber with awaitable methods."""
+    driver = Driver(request.param, None, asyncio_loop)
     opened = []
 
     async def start(nodes: TestCluster, *channels: str, shard: Sequence[str] = (), **options: Any) -> Any:
@@ -44,6 +48,7 @@ async def subscribe(driver: Driver) -> AsyncIterator[Subscribe]:
     yield start
     for subscriber in opened:
         await driver.call(subscriber.close if driver.kind == "blocking" else subscriber.aclose)
+    await driver.close()
 
 
 @pytest.fixture
@@ -79,15 +84,6 @@ async def publish_until_received(subscriber: Any, publish: Callable[[], Any]) ->
                 return message["data"]
 
 
-@pytest.mark.parametrize("protocol", [2, 3])
-async def test_messages_are_received_from_redis(subscribe: Subscribe, cluster: TestCluster, protocol: int) -> None:
-    await hears_every_node(subscribe, cluster, protocol)
-
-
-async def test_messages_are_received_from_pyredis_nodes(subscribe: Subscribe, our_nodes: TestCluster) -> None:
-    await hears_every_node(subscribe, our_nodes, 3)
-
-
 async def assert_received(messages: Any, publish: Callable[[], Any], expected: dict[str, Any]) -> None:
     """Publish until the message arrives. Redis nodes drop messages while they are still connecting to each other."""
     with trio.fail_after(TIMEOUT_S):
@@ -99,18 +95,19 @@ async def assert_received(messages: Any, publish: Callable[[], Any], expected: d
             assert message is None or message["data"] != "unheard"
 
 
-async def hears_every_node(subscribe: Subscribe, nodes: TestCluster, protocol: int) -> None:
-    messages = await subscribe(nodes, "news", shard=["orders", "bills", "sales"], protocol=protocol)
+@pytest.mark.parametrize("protocol", [2, 3])
+async def test_messages_are_received_from_every_node(subscribe: Subscribe, cluster: TestCluster, protocol: int) -> None:
+    messages = await subscribe(cluster, "news", shard=["orders", "bills", "sales"], protocol=protocol)
     await messages.psubscribe("user:*")
-    for port in nodes.ports:
-        with nodes.node(port) as node:
+    for port in cluster.ports:
+        with cluster.node(port) as node:
             text = str(port)
             await assert_received(
                 messages, partial(node.call, "PUBLISH", "news", port), make_message("message", "news", text)
             )
             by_pattern = make_message("pmessage", "user:7", text, "user:*")
             await assert_received(messages, partial(node.call, "PUBLISH", "user:7", port), by_pattern)
-    with ClusterClient(startup_nodes=nodes.addresses) as client:
+    with ClusterClient(startup_nodes=cluster.addresses) as client:
         for channel in ("orders", "bills", "sales"):
             await assert_received(
                 messages, partial(client.spublish, channel, "new"), make_message("smessage", channel, "new")

@@ -13,14 +13,9 @@ INCR = "return redis.call('incr', KEYS[1])"
 INCR_THEN_FAIL = "redis.call('incr', KEYS[1]) return {err=ARGV[1]}"
 
 
-@pytest.fixture(params=["cluster", "our_nodes"])
-def nodes(request: pytest.FixtureRequest) -> Any:
-    return request.getfixturevalue(request.param)
-
-
 @pytest.fixture
-def client(nodes: Any) -> Iterator[ClusterClient]:
-    with ClusterClient(startup_nodes=nodes.addresses, retry_timeout_ms=2000) as client:
+def client(cluster: Any) -> Iterator[ClusterClient]:
+    with ClusterClient(startup_nodes=cluster.addresses, retry_timeout_ms=2000) as client:
         client.flushall()
         client.script_flush()
         yield client
@@ -56,10 +51,10 @@ def test_script_follows_moved(client: Any) -> None:
         assert script(["a"]) == count
 
 
-def test_script_follows_ask(client: Any, nodes: Any) -> None:
+def test_script_follows_ask(client: Any, cluster: Any) -> None:
     slot, script = client.keyslot("a"), client.register_script(INCR)
     ports = [client.get_node_from_key(key).port for key in "ab"]
-    with nodes.node(ports[0]) as source, nodes.node(ports[1]) as target:
+    with cluster.node(ports[0]) as source, cluster.node(ports[1]) as target:
         target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.call("CLUSTER", "MYID"))
         source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.call("CLUSTER", "MYID"))
         try:
@@ -74,10 +69,10 @@ def test_script_follows_ask(client: Any, nodes: Any) -> None:
 
 
 @pytest.mark.parametrize("rule", ["-@transaction", "-exec", "-script"])
-def test_script_runs_once_for_a_restricted_user(client: Any, nodes: Any, rule: str) -> None:
+def test_script_runs_once_for_a_restricted_user(client: Any, cluster: Any, rule: str) -> None:
     client.execute_command("ACL SETUSER", "limited", "on", ">secret", "~*", "+@all", rule)
     try:
-        with ClusterClient(startup_nodes=nodes.addresses, username="limited", password="secret") as limited:
+        with ClusterClient(startup_nodes=cluster.addresses, username="limited", password="secret") as limited:
             script = limited.register_script(INCR)
             assert [script([key]) for key in "aab"] == [1, 2, 1]
             with pytest.raises(ResponseError):

@@ -27,6 +27,8 @@ from tests.support.node import Node
 from tests.support.processes import wait_until
 from tests.support.requirements import require
 
+pytestmark = pytest.mark.slow
+
 NODE = [sys.executable, "-m", "pyredis_cluster.node"]
 PROGRAMS = {report.OURS: NODE}
 UNSWEPT_GROUPS = ("cluster", "scripting", "server", "transactions")
@@ -137,6 +139,7 @@ def test_failover_is_measured() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.requires("redis-server")
 def test_durability_is_measured() -> None:
     loads = durability.measure_throughput(NODE, [require("redis-server")], rounds=1)
     pauses = durability.measure_pauses(NODE, rounds=1)

@@ -7,6 +7,8 @@ from click.testing import CliRunner
 from pyredis_cluster.bench.inprocess import REQUESTS, in_process_node
 from pyredis_cluster.bench.profile import Profiler, profile
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = ["--rounds", "3"]
 
 

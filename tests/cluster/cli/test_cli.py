@@ -23,7 +23,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.local import processes
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand
 
-from tests.support.processes import free_port, wait_until
+from tests.support.processes import free_port, free_ports, wait_until
 
 KEY_COUNT = 2_000
 
@@ -31,20 +31,6 @@ KEY_COUNT = 2_000
 def run(*args: object, command: NodeCommand | None = None, answer: str | None = None) -> Result:
     operator = Operator(node_command=command or NodeCommand())
     return CliRunner().invoke(cli, [str(arg) for arg in args], obj=operator, input=answer)
-
-
-def free_ports(count: int) -> int:
-    """Return the first of `count` consecutive ports that are free together with their bus ports."""
-    while True:
-        first = free_port()
-        try:
-            for port in range(first, first + count):
-                for number in (port, port + 10_000):
-                    with socket.socket() as probe:
-                        probe.bind(("127.0.0.1", number))
-        except OSError:
-            continue
-        return first
 
 
 # Without a cluster

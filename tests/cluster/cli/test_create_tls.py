@@ -16,9 +16,11 @@ from pyredis_cluster.client.aio._trio import TrioClusterClient
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.local.launcher import LaunchedCluster
 
-from tests.support.processes import wait_until
+from tests.support.processes import free_ports, wait_until
 
-from .test_cli import free_ports, run
+from .test_cli import run
+
+pytestmark = pytest.mark.slow
 
 KEYS = 300
 TIMEOUT_S = 30.0

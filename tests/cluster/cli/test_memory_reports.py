@@ -14,6 +14,8 @@ from pyredis_cluster.testing import LocalCluster
 
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:

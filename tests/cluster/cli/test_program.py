@@ -18,6 +18,8 @@ from pyredis_cluster.local.launcher import IGNORE_NAME, LaunchedCluster
 
 from tests.support.processes import free_port, wait_until
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = [sys.executable, "-m", "pyredis_cluster"]
 TIMEOUT_S = 30.0
 
@@ -160,6 +162,7 @@ def test_foreground_shows_logs_hides_the_password_and_stops_the_nodes(tmp_path: 
         assert "all nodes have exited" in output.read_text()
 
 
+@pytest.mark.requires("bash")
 def test_bash_completes_commands_and_options() -> None:
     script = """
         eval "$(pyredis-cluster completion bash)"
@@ -168,6 +171,5 @@ def test_bash_completes_commands_and_options() -> None:
         try pyredis-cluster reb
         try pyredis-cluster create --fore
     """
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    output = subprocess.check_output(["bash", "-c", script], env={**os.environ, "PATH": path}, timeout=TIMEOUT_S)
+    output = subprocess.check_output(["bash", "-c", script], timeout=TIMEOUT_S)
     assert output.split() == [b"rebalance", b"--foreground"]

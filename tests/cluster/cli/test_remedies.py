@@ -18,6 +18,8 @@ from tests.support.processes import free_port
 
 from .test_cli import run
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "it's a p@ss"
 
 

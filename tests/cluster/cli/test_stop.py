@@ -30,6 +30,8 @@ from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
 from .test_cli import run
 from .test_program import PROGRAM
 
+pytestmark = pytest.mark.slow
+
 
 def call(cluster: LaunchedCluster, *args: str | int) -> object:
     with Connection("127.0.0.1", cluster.nodes[0].port) as link:

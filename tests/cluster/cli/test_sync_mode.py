@@ -22,6 +22,8 @@ from tests.support.processes import wait_until
 
 from .test_cli import run
 
+pytestmark = pytest.mark.slow
+
 HEALTHCHECK = Path(__file__).parents[3] / "deploy" / "healthcheck.py"
 
 

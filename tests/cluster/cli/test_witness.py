@@ -12,9 +12,11 @@ from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.local.launcher import LaunchedCluster
 
-from tests.support.processes import wait_until
+from tests.support.processes import free_ports, wait_until
 
-from .test_cli import free_ports, run, status_of
+from .test_cli import run, status_of
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

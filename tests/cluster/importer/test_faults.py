@@ -20,7 +20,7 @@ from tests.support.processes import Processes, ServerProcess, is_primary, wait_u
 from .support import command, contents, fill, is_importing, ports_of, start_redis_cluster, url, writing
 from .test_follow import StartImport, finish, follow
 
-pytestmark = [pytest.mark.requires("redis-8"), pytest.mark.long]
+pytestmark = pytest.mark.requires("redis-8")
 
 
 def filled_redis_cluster(processes: Processes, replicas: int, keys: int) -> list[ServerProcess]:
@@ -68,6 +68,7 @@ def test_importer_and_a_primary_on_each_side_are_killed(
         unpause(nodes)
 
 
+@pytest.mark.long
 def test_writes_that_a_target_failover_loses_are_applied_again(
     source: ServerProcess, start_import: StartImport
 ) -> None:
@@ -95,6 +96,7 @@ def test_writes_that_a_target_failover_loses_are_applied_again(
 
 
 @pytest.mark.parametrize("settings", [{"appendonly": "yes"}, {}], ids=["aof", "rdb"])
+@pytest.mark.long
 def test_import_resumes_after_the_target_restarts(
     source: ServerProcess, start_import: StartImport, settings: dict[str, str]
 ) -> None:
@@ -113,6 +115,7 @@ def test_import_resumes_after_the_target_restarts(
 
 
 @pytest.mark.parametrize("method", ["key by key", "atomic"])
+@pytest.mark.long
 def test_source_resharding_restarts_the_shards_that_changed(
     processes: Processes, target: LocalCluster, start_import: StartImport, method: str
 ) -> None:
@@ -139,6 +142,7 @@ def _first_slot(node: ServerProcess) -> int:
 
 
 @pytest.mark.parametrize("method", ["key by key", "atomic"])
+@pytest.mark.long
 def test_target_resharding_restarts_the_copy(
     source: ServerProcess, target: LocalCluster, start_import: StartImport, method: str
 ) -> None:
@@ -157,6 +161,7 @@ def test_target_resharding_restarts_the_copy(
     finish(importer, source, target)
 
 
+@pytest.mark.long
 def test_import_leaves_a_frozen_source_primary(
     processes: Processes, target: LocalCluster, start_import: StartImport
 ) -> None:
@@ -170,6 +175,7 @@ def test_import_leaves_a_frozen_source_primary(
     assert "copying again" not in finish(importer, nodes[0], target)
 
 
+@pytest.mark.long
 def test_faults_during_the_copy_restart_it(source: ServerProcess, start_import: StartImport) -> None:
     source.call("DEBUG", "POPULATE", 150_000)
     with LocalCluster(3, 1) as target:
@@ -186,6 +192,7 @@ def test_faults_during_the_copy_restart_it(source: ServerProcess, start_import: 
         assert contents(*ports_of(target)) == contents(source.port)
 
 
+@pytest.mark.long
 def test_flushall_on_one_source_shard_deletes_only_its_keys(
     processes: Processes, target: LocalCluster, start_import: StartImport
 ) -> None:
@@ -197,6 +204,7 @@ def test_flushall_on_one_source_shard_deletes_only_its_keys(
     assert "copying again" not in finish(importer, nodes[0], target)
 
 
+@pytest.mark.long
 def test_cutover_is_repeated_if_the_target_fails(source: ServerProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     pause = live._pause
     with LocalCluster(3, 1) as target, writing(source.port):
@@ -220,6 +228,7 @@ def test_cutover_is_repeated_if_the_target_fails(source: ServerProcess, monkeypa
         source.call("CLIENT", "UNPAUSE")
 
 
+@pytest.mark.long
 def test_cutover_waits_for_a_replica_whose_link_is_down(source: ServerProcess, start_import: StartImport) -> None:
     with LocalCluster(1, 1) as target:
         primary = target.primary_for("a")
@@ -236,6 +245,7 @@ def test_cutover_waits_for_a_replica_whose_link_is_down(source: ServerProcess, s
         source.call("CLIENT", "UNPAUSE")
 
 
+@pytest.mark.long
 def test_cutover_is_repeated_if_the_source_accepts_a_write_meanwhile(
     source: ServerProcess, target: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -253,6 +263,7 @@ def test_cutover_is_repeated_if_the_source_accepts_a_write_meanwhile(
     source.call("CLIENT", "UNPAUSE")
 
 
+@pytest.mark.long
 def test_cutover_fails_if_the_source_accepts_a_write_while_the_import_ends(
     source: ServerProcess, target: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

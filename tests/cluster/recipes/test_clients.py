@@ -89,6 +89,7 @@ def redis_url(module_processes: Processes) -> str:
 
 @pytest.mark.parametrize(("decode_responses", "protocol"), [(False, 3), (True, 2)])
 @pytest.mark.parametrize("kind", CLIENTS)
+@pytest.mark.requires("redis-server")
 def test_with_redis(redis_url: str, kind: str, decode_responses: bool, protocol: int) -> None:
     run_with_client(kind, redis_url, use_every_recipe, decode_responses=decode_responses, protocol=protocol)
 

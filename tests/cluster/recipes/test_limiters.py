@@ -49,7 +49,7 @@ MODELS = {FixedWindow: fixed_window, SlidingWindow: sliding_window, TokenBucket:
 """Each returns the number of hits that are available at tick `now`."""
 
 
-@pytest.fixture(scope="module", params=["node", "redis"])
+@pytest.fixture(scope="module", params=["node", pytest.param("redis", marks=pytest.mark.requires("redis-server"))])
 def server(request: pytest.FixtureRequest, module_processes: Processes) -> Iterator[redis.Redis]:
     process: ServerProcess = getattr(module_processes, request.param)()
     with redis.Redis(port=process.port, socket_timeout=PATIENT_S) as connected:

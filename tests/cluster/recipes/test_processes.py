@@ -26,6 +26,8 @@ from tests.support.requirements import ROOT
 from . import application
 from .support import PATIENT_S
 
+pytestmark = pytest.mark.slow
+
 KINDS = ["bundled", "bundled-trio", "redis-py-cluster", "redis-py-cluster-asyncio"]
 
 

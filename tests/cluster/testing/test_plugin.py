@@ -13,6 +13,8 @@ from pyredis_cluster.local import processes
 
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.slow
+
 RUN_TIMEOUT_S = 100
 SETTINGS = """
 [pytest]

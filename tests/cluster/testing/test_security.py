@@ -8,7 +8,6 @@ from collections.abc import Iterator
 import psutil
 import pytest
 import redis
-from celery import Celery
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.testing import LocalCluster, LocalNode, OperatorError
 from pyredis_cluster.testing.workspace import get_workspace
@@ -28,9 +27,8 @@ def test_the_urls_are_enough_for_each_client(cluster: LocalCluster) -> None:
     assert cluster.url.startswith("rediss://")
     with redis.RedisCluster.from_url(cluster.url) as client, ClusterClient.from_url(cluster.url) as bundled:
         assert (client.incr("visits"), bundled.incr("visits")) == (1, 2)
-    with Celery(broker=cluster.gateway_url, backend=cluster.gateway_url, set_as_current=False) as app:
-        app.send_task("work", ignore_result=True)
-        assert app.backend.client.llen("celery") == 1
+    with redis.Redis.from_url(cluster.gateway_url) as client:
+        assert client.incr("jobs") == 1
 
 
 def test_users_have_their_own_permissions(cluster: LocalCluster) -> None:

@@ -24,6 +24,8 @@ from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, i
 
 from .test_cluster_processes import in_sync, info
 
+pytestmark = pytest.mark.slow
+
 KEY = "counter"
 NODE_TIMEOUT_MS = 1000
 INCR_AND_SPIN = """

@@ -24,9 +24,10 @@ from pyredis_cluster.gossip.model.messages import (
     decode,
     encode,
 )
+from pyredis_cluster.local.ports import BUS_PORT_OFFSET
 from pyredis_cluster.node.cluster.streams import INBOUND_MAX
 
-from tests.support.processes import BUS_PORT_OFFSET, Processes, ServerProcess, wait_until
+from tests.support.processes import Processes, ServerProcess, wait_until
 
 from .test_cluster_processes import ProcessCluster, info
 

@@ -12,7 +12,6 @@ from select import select
 
 import pytest
 from pyredis_cluster.node.cluster.heartbeat import BusyHeartbeat, Schedule
-from pyredis_cluster.node.native.binding import native
 
 PERIOD_MS = 10
 HOUR_MS = 3_600_000
@@ -63,7 +62,7 @@ def test_no_datagram_is_repeated_in_a_later_stall(heartbeat: BusyHeartbeat, sock
     assert numbers == [*range(6)]
 
 
-@pytest.mark.skipif(native is None, reason="needs the C extension")
+@pytest.mark.c_extension
 def test_datagrams_are_sent_while_the_gil_is_held(heartbeat: BusyHeartbeat, sock: socket.socket) -> None:
     heartbeat.set_deadline(now_ms())
     deadline_ms = now_ms() + 20_000

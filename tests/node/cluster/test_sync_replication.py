@@ -18,6 +18,8 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, is_primary, wait_until
 
+pytestmark = pytest.mark.slow
+
 KEY = "counter"
 QUIET_S = 0.2
 """How long a socket must stay silent for its reply to count as held."""

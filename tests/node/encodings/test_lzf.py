@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.node.encodings import lzf, rdb
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 PART = st.binary(min_size=1, max_size=12)
 
 

@@ -170,6 +170,7 @@ def test_demotion_disconnects_only_clients_that_are_not_cluster_aware(cluster: D
             aware.call("GET", "b")
 
 
+@pytest.mark.slow
 def test_failover_that_does_not_happen_is_an_error(cluster: Deployment) -> None:
     cluster.replica.call("CONFIG", "SET", "masterauth", "wrong")
     cluster.primary.call("CLIENT", "KILL", "TYPE", "replica")

@@ -14,6 +14,8 @@ from tests.support.processes import Processes, free_port, wait_until
 
 from .support import CLOSED, Deployment, codes, wait_until_blocked
 
+pytestmark = pytest.mark.slow
+
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
 
 Change = Callable[[Deployment], None]

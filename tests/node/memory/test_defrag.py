@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import os
-
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.native.binding import DISABLED_BY
 
 from tests.support.processes import Processes, ServerProcess, wait_until
 
+pytestmark = pytest.mark.slow
+
 KEYS = 200_000
 THIN_OUT = "for i = 0, ARGV[1] - 1 do if i % 5 > 0 then redis.call('DEL', 'key:' .. i) end end"
-
-c_allocator = pytest.mark.skipif("PYTHONMALLOC" in os.environ, reason="needs the C allocator: unset PYTHONMALLOC")
 
 
 def info_field(node: ServerProcess, name: str) -> int:
@@ -21,8 +19,9 @@ def info_field(node: ServerProcess, name: str) -> int:
 
 
 @pytest.fixture
-def sparse(processes: Processes) -> ServerProcess:
+def sparse(processes: Processes, monkeypatch: pytest.MonkeyPatch) -> ServerProcess:
     """A node with activedefrag off, in which four of every five keys have been deleted."""
+    monkeypatch.delenv("PYTHONMALLOC", raising=False)  # It would replace the C allocator.
     processes.forks_nodes = False
     node = processes.node(enable_debug_command="yes", activedefrag="no")
     node.call("DEBUG", "POPULATE", KEYS, "key", 200)
@@ -31,8 +30,7 @@ def sparse(processes: Processes) -> ServerProcess:
     return node
 
 
-@pytest.mark.requires("c-extension")
-@c_allocator
+@pytest.mark.c_extension
 def test_resident_memory_shrinks_to_fit_remaining_keys(sparse: ServerProcess) -> None:
     digest = sparse.call("DEBUG", "DIGEST")
     wanted_bytes = info_field(sparse, "rss_overhead_bytes") + 1.5 * info_field(sparse, "used_memory")
@@ -43,8 +41,7 @@ def test_resident_memory_shrinks_to_fit_remaining_keys(sparse: ServerProcess) ->
     assert sparse.call("DEBUG", "DIGEST") == digest
 
 
-@pytest.mark.requires("c-extension")
-@c_allocator
+@pytest.mark.c_extension
 def test_defragmentation_does_not_retain_flushed_values(sparse: ServerProcess) -> None:
     sparse.call("CONFIG", "SET", "active-defrag-cycle-max", 1, "activedefrag", "yes")
     wait_until(lambda: info_field(sparse, "active_defrag_hits"), "a pass begins")

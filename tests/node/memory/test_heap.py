@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.slow
+
 KEYS = 60_000
 VALUE_BYTES = 1000
 KEPT_MAX_BYTES = KEYS * VALUE_BYTES // 3

@@ -17,6 +17,8 @@ from tests.support.processes import wait_until
 
 from .lab import TAG_OF_SLOT, Lab
 
+pytestmark = pytest.mark.slow
+
 ENDED = ("success", "failed", "cancelled")
 MB = 1 << 20
 BATCH_ELEMENTS = 1000

@@ -18,6 +18,8 @@ from tests.node.modules.conftest import SAMPLE
 from tests.node.modules.test_loading import write_module
 from tests.support.processes import Processes, wait_until
 
+pytestmark = pytest.mark.slow
+
 WRITES = [("TALLY.ADD", "no loaded module has the value type Tally"), ("TALLY.ADD-IN-PLACE", "TALLY.ADD-IN-PLACE")]
 """A command that is replicated as RESTORE, one that is replicated as sent, and how a node that lacks them fails."""
 

@@ -18,21 +18,22 @@ import pytest
 from pyredis_cluster.bench.inprocess import REQUESTS
 from pyredis_cluster.node.native.binding import DISABLED_BY
 
-from tests.support.requirements import require
-
 COUNTER = Path(__file__).with_name("budget.py")
 TIMEOUT_S = 60.0
 COUNTED_ON = (3, 11)
 """Instruction counts differ between CPython versions."""
 
-MODES = ("python", "c")
+MODES = ("python", pytest.param("c", marks=pytest.mark.c_extension))
 
 SLACK = 0.1
 """The fraction by which a count may exceed its budget."""
 
-pytestmark = pytest.mark.skipif(
-    sys.version_info[:2] != COUNTED_ON or sys.implementation.name != "cpython", reason="needs CPython 3.11"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        sys.version_info[:2] != COUNTED_ON or sys.implementation.name != "cpython", reason="needs CPython 3.11"
+    ),
+]
 
 
 @dataclass(frozen=True)
@@ -117,8 +118,6 @@ _counts: dict[str, Any] = {}
 
 def counts_of(mode: str) -> dict[str, Any]:
     """Run budget.py in the given mode, once, and return its counts."""
-    if mode == "c":
-        require("c-extension")
     if mode not in _counts:
         environment = os.environ | {DISABLED_BY: "1" if mode == "python" else ""}
         done = subprocess.run(

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.node.native.binding import native
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 
 KEYS = st.integers(0, 60).map(lambda number: b"%d" % number * (1 + number % 7 * 50))
 """Some keys are too long for the size field of the block header."""

@@ -39,7 +39,7 @@ from tests.support.doubles import generate_doubles
 
 from .pure_python import in_python, python_method, python_methods
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 
 PYTHON_REPLIES = in_python(reply)
 LEAK_ROUNDS = 400

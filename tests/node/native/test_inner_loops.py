@@ -19,7 +19,7 @@ from pyredis_cluster.node.values.table import CompactDict, Table
 
 from .pure_python import in_python
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 
 
 PYTHON_BITS, PYTHON_GEOHASH, PYTHON_HYPERLOGLOG = map(in_python, (bits, geohash, hyperloglog))

@@ -16,7 +16,7 @@ from pyredis_cluster.node.scripting import engine
 
 from tests.support.node import Node
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 
 # Each script shows the decoded value in a way that needs no codec, and then encodes it with both.
 SHOW = """

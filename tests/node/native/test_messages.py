@@ -15,7 +15,7 @@ from pyredis_cluster.node.networking.connection import MESSAGE_COPIED_MAX_BYTES,
 
 from .pure_python import python_methods
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 
 WRITES = encode_commands(
     [

@@ -108,7 +108,7 @@ def test_fields_with_ttls_match(items: dict[bytes, tuple[bytes, int | None]], ab
         assert not is_known or (string == fields.get(field) and expiries.get(field, inf) > 2)
 
 
-@pytest.mark.requires("c-extension")
+@pytest.mark.c_extension
 @pytest.mark.parametrize(("size", "stop"), [(2, 3), (20, 21)])
 def test_reading_out_of_bounds_raises(size: int, stop: int) -> None:
     value = packed(SortedSet({b"%d" % number: 0.0 for number in range(size)}))

@@ -14,7 +14,7 @@ from pyredis_cluster.node.values.packed import Packed
 
 from .pure_python import python_methods
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = [pytest.mark.slow, pytest.mark.c_extension]
 
 TEXTS = st.integers(-3, 40).map(b"%d".__mod__) | st.sampled_from([b"", b"a", b"b", b"x" * 31, b"x" * 32])
 LONG = st.sampled_from([b"y" * 64, b"y" * 65, b"y" * 300])

@@ -13,7 +13,7 @@ from pyredis_cluster.node.networking.connection import Connection
 
 from .pure_python import python_methods
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 
 CLIENTS = 20
 LARGE = b"x" * 4_000_000

@@ -14,7 +14,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from .pure_python import python_methods
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 
 BLOCKS_MAX = 1000
 """The allowed growth over 2,000 runs. A leak would add at least one block per run; latency histograms add a few."""

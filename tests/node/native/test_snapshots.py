@@ -28,9 +28,11 @@ from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.packed import packed, ranked_in
 from pyredis_cluster.node.values.stream.stream import Stream
 
+from tests.support.requirements import report_missing
+
 from .pure_python import python_methods
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = [pytest.mark.slow, pytest.mark.c_extension]
 
 LIMITS = DefaultLimits()
 TIMEOUT_S = 60
@@ -197,7 +199,7 @@ def copied_bytes(fill: Callable[[Keyspace], None]) -> int:
 def test_snapshot_child_copies_next_to_nothing(fill: Callable[[Keyspace], None]) -> None:
     """Use a fresh process: the child would reuse, and so copy, memory that earlier tests have freed."""
     if not private_dirty_bytes():
-        pytest.skip("needs a kernel that reports Private_Dirty in /proc")
+        report_missing("needs a kernel that reports Private_Dirty in /proc")
     command = [sys.executable, "-m", "tests.node.native.test_snapshots", fill.__name__]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=True)
     assert int(done.stdout) < COPIED_MAX_BYTES

@@ -27,7 +27,7 @@ from .pure_python import in_python
 
 PYTHON_STREAM_BLOCK = in_python(block)
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 
 texts = st.sampled_from([b"f", b"g", b"", b"7", b"-4097", b"9223372036854775807", b"x" * 64, b"y" * 5000]) | st.binary()
 entries = st.lists(st.tuples(texts, texts) | st.tuples(texts, texts, texts, texts), min_size=1, max_size=8)

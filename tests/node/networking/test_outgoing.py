@@ -218,9 +218,17 @@ def test_reply_buffered_while_node_was_stopped_prevents_timeout(
         assert made.wait_for_events(2) == ["connected", b"+PONG\r\n"]
 
 
+@pytest.fixture
+def high_descriptors() -> Iterator[None]:
+    """Raise the soft limit on open files, which is usually the same as the limit of select()."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+@pytest.mark.usefixtures("high_descriptors")
 def test_waiting_works_with_descriptors_above_select_limit(node: Node, attempt: Any, listener: socket.socket) -> None:
-    if resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= SELECT_MAX + 1:
-        pytest.skip("needs more file descriptors: ulimit -n 4096")
     made = attempt(listener.getsockname())
     made.wait_for_events(1)
     connection = made.connection

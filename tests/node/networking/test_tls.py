@@ -253,9 +253,10 @@ def test_handshakes_do_not_starve_blocked_clients(
         ("tls_protocols", "TLSv1.1 TLSv1.3", "tls-protocols can't leave out a version"),
         ("tls_ciphers", "NONSENSE", "No cipher can be selected"),
         ("tls_session_caching", "no", "tls-session-caching can only be switched off with tls-protocols TLSv1.3"),
-        pytest.param(
-            *("tls_ciphersuites", "TLS_AES_128_GCM_SHA256", "tls-ciphersuites can't be set"),
-            marks=pytest.mark.skipif(hasattr(ssl.SSLContext, "set_ciphersuites"), reason="needs Python 3.14 or older"),
+        *(
+            []
+            if hasattr(ssl.SSLContext, "set_ciphersuites")  # since Python 3.15
+            else [("tls_ciphersuites", "TLS_AES_128_GCM_SHA256", "tls-ciphersuites can't be set")]
         ),
     ],
 )

@@ -78,6 +78,7 @@ def test_stream_can_arrive_byte_by_byte(make_node: Any, expected: str) -> None:
     assert node.server.journal.offset == len(DATA)
 
 
+@pytest.mark.slow
 def test_link_lost_anywhere_resumes_from_its_offset(make_node: Any, expected: str) -> None:
     for cut in range(1, len(DATA)):
         node, link = replica(make_node)
@@ -159,7 +160,7 @@ def test_protocol_error_closes_the_link(make_node: Any) -> None:
     assert node.server.journal.offset in (0, 14)
 
 
-@pytest.mark.requires("c-extension")
+@pytest.mark.c_extension
 def test_ordinary_commands_need_few_python_calls(make_node: Any) -> None:
     node, link = replica(make_node)
     node.ask("CONFIG", "SET", "slowlog-log-slower-than", "-1")  # On a busy machine any command can be slow.

@@ -16,7 +16,7 @@ from pyredis_cluster.node.keyspace.digest import dataset_digest
 
 from tests.node.native.pure_python import python_methods
 
-pytestmark = pytest.mark.requires("c-extension")
+pytestmark = pytest.mark.c_extension
 
 SENT_AT_ONCE_BYTES = 64 * 1024
 SIZES = [10, 255, 256, 1_000, 8192, 20_000, 262_144, 300_000, 524_288, 524_289]

@@ -13,16 +13,13 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.resp.parser import RequestParser
 
 from tests.node.native.pure_python import python_methods
-from tests.support.requirements import require
 
 BULK_MAX_BYTES = 1 << 20
 
 
-@pytest.fixture(autouse=True, params=["c", "python"], scope="module")
+@pytest.fixture(autouse=True, params=[pytest.param("c", marks=pytest.mark.c_extension), "python"], scope="module")
 def plane(request: pytest.FixtureRequest) -> Iterator[None]:
     """Run every test with the C parser and with hiredis."""
-    if request.param == "c":
-        require("c-extension")
     with nullcontext() if request.param == "c" else python_methods():
         yield
 

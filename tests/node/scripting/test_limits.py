@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 from pyredis_cluster.node.networking.reactor import Reactor
 
+pytestmark = pytest.mark.slow
+
 KILLED = "Script killed by user with SCRIPT KILL."
 LIMIT_BYTES = 8 << 20
 

@@ -64,6 +64,7 @@ def test_text_replies_are_not_quoted() -> None:
     assert format_reply(read_reply(io.BytesIO(b"$4\r\na:1\n\r\n")), as_text=True) == "a:1"
 
 
+@pytest.mark.requires("redis-cli")
 def test_output_matches_redis_cli(processes: Processes) -> None:
     cli = require("redis-cli")
     node = processes.node()

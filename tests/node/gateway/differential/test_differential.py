@@ -15,6 +15,8 @@ from .grammar import NOT_GENERATED, TABLE
 from .runner import Run, explore, sweep
 from .scenarios import Change, Pipeline, Scenario, Step
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def oracle() -> Iterator[Standalone]:

@@ -14,7 +14,7 @@ from pyredis_cluster.testing import LocalCluster
 from tests.support.dashboard import directory_of, serve_dashboard
 from tests.support.requirements import require
 
-pytestmark = [pytest.mark.long, pytest.mark.requires("chromium")]
+pytestmark = pytest.mark.requires("chromium")
 expect.set_options(timeout=30_000)
 
 HOSTILE = "<img src=x onerror=alert(1)>"

@@ -15,6 +15,8 @@ from pyredis_cluster.client.transport.connection import Connection
 
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.slow
+
 Processes = Any
 
 FAST = {"enable_debug_command": "yes", "repl_diskless_sync_delay": "0"}
@@ -108,7 +110,7 @@ def relayed(relays: list[Relay], primary: Any) -> Relay:
     return relays[-1]
 
 
-@pytest.mark.parametrize("kind", ["node", "redis"])
+@pytest.mark.parametrize("kind", ["node", pytest.param("redis", marks=pytest.mark.requires("redis-server"))])
 def test_replica_keeps_old_data_when_primary_dies_during_full_sync(processes: Processes, kind: str) -> None:
     primary = getattr(processes, kind)(**FAST, rdb_key_save_delay=SLOW_SNAPSHOT_US, rdbcompression="no")
     replica = processes.node(**FAST)

@@ -5,7 +5,6 @@ The commands run in the order of their page, because some depend on the ones bef
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import subprocess
@@ -20,7 +19,7 @@ from pyredis_cluster import ClusterClient
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, SECRET_NAME, LaunchedCluster
 
-from tests.cluster.cli.test_cli import free_ports, run
+from tests.cluster.cli.test_cli import run
 from tests.support.clusters import start_nodes_in
 from tests.support.docs import (
     BLOCKS,
@@ -33,8 +32,10 @@ from tests.support.docs import (
     documented_output,
     parse_blocks,
 )
-from tests.support.processes import Processes, free_port, wait_until
+from tests.support.processes import Processes, free_port, free_ports, wait_until
 from tests.support.requirements import REQUIREMENTS, require
+
+pytestmark = pytest.mark.slow
 
 DOCUMENTED_PORT = 7000
 PORTS = 7
@@ -58,7 +59,6 @@ class Folder:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.port = free_ports(PORTS)
-        self._environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
         (path / "redis.conf").write_text('save ""\n')
         (path / "tests/scenarios").mkdir(parents=True)
         shutil.copy(ROOT / "tests/scenarios/kill.txt", path / "tests/scenarios")
@@ -101,7 +101,7 @@ class Folder:
     @contextmanager
     def _start(self, command: Sequence[str], output: int) -> Iterator[subprocess.Popen[str]]:
         streams = {"stdin": subprocess.PIPE, "stdout": output, "stderr": subprocess.STDOUT}
-        with subprocess.Popen(command, cwd=self.path, env=self._environment, text=True, **streams) as program:
+        with subprocess.Popen(command, cwd=self.path, text=True, **streams) as program:
             try:
                 yield program
             finally:
@@ -186,6 +186,7 @@ def test_program_prints_documented_output(folder: Folder, block: Block) -> None:
         for page, blocks in groupby(blocks_for(runner), key=lambda block: block.page)
     ],
 )
+@pytest.mark.requires("bash")
 def test_commands_succeed_and_print_documented_output(folder: Folder, page: list[Block]) -> None:
     for block in page:
         folder.reset()

@@ -1,0 +1,121 @@
+"""A pytest plugin that puts each test in one tier, and isolates it from the machine.
+
+| Tier      | Target              | Tests                                                  |
+| --------- | ------------------- | ------------------------------------------------------ |
+| `long`    | `make test-long`    | marked `long`                                          |
+| `interop` | `make test-interop` | otherwise, marked `requires` or under `tests/interop/` |
+| `slow`    | `make test-slow`    | otherwise, marked `slow`                               |
+| `default` | `make test`         | all others                                             |
+
+A test's tier never depends on what is installed. Unless it is marked `requires` or is under `tests/interop/`, it finds
+no program outside the virtual environment, so an undeclared dependency fails on every machine.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Generator, Iterator
+from pathlib import Path
+
+import pytest
+from pyredis_cluster.node.native import binding
+
+from . import requirements
+
+TIERS = ("default", "slow", "interop", "long")
+INTEROP_FOLDER = "tests/interop"
+INHERITED_PREFIXES = (
+    *("PYTEST_CURRENT_TEST", "COVERAGE_", "ASAN_", "UBSAN_", "LD_", "TMPDIR", binding.DISABLED_BY),
+    *("PYTHONHOME", "PYTHONPATH", "PYTHONMALLOC", "PYTHONHASHSEED"),
+)
+"""The environment variables that select what is tested. Tests see no others, such as passwords or proxies."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=TIERS, help="Run only this tier. By default, all but `long` run.")
+
+
+def _may_use_programs(item: pytest.Item) -> bool:
+    return bool(item.get_closest_marker("requires")) or item.path.is_relative_to(item.config.rootpath / INTEROP_FOLDER)
+
+
+def _get_tier(item: pytest.Item) -> str:
+    if item.get_closest_marker("long"):
+        return "long"
+    if _may_use_programs(item):
+        return "interop"
+    return "slow" if item.get_closest_marker("slow") else "default"
+
+
+def _lacks_c_extension(item: pytest.Item) -> bool:
+    return binding.native is None and bool(item.get_closest_marker("c_extension"))
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Import the `interop` dependency group only in the tiers that install it."""
+    if config.option.tier in ("default", "slow") and collection_path.is_relative_to(config.rootpath / INTEROP_FOLDER):
+        return True
+    return None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    tiers = {config.option.tier} if config.option.tier else {*TIERS} - {"long"}
+    config.hook.pytest_deselected(items=[item for item in items if _get_tier(item) not in tiers])
+    items[:] = [item for item in items if _get_tier(item) in tiers]
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _isolated_environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Hide the user's settings and local clusters, including the one that `make cluster` starts in the checkout."""
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [*os.environ]:
+            if name != "PATH" and not name.startswith(INHERITED_PREFIXES):
+                patch.delenv(name)
+        patch.setenv("HOME", str(tmp_path_factory.mktemp("home")))
+        patch.setenv("LANG", "C.UTF-8")
+        patch.setenv("COLUMNS", "80")
+        patch.chdir(tmp_path_factory.mktemp("cwd"))
+        yield
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Apply the markers before any fixture is set up, whatever its scope."""
+    if _lacks_c_extension(item):
+        pytest.skip(f"needs the C extension: apt install gcc python3-dev, unset {binding.DISABLED_BY}, then make clean")
+    requirements.expose_programs(_may_use_programs(item))
+    for marker in item.iter_markers("requires"):
+        for name in marker.args:
+            requirements.require(name)
+
+
+def _reject_skip(report: pytest.TestReport | pytest.CollectReport) -> None:
+    if report.skipped:
+        report.outcome = "failed"
+        report.longrepr = f"`make test` must not skip tests. Use a marker to choose another tier. {report.longrepr}"
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if _get_tier(item) == "default" and not _lacks_c_extension(item):
+        _reject_skip(report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    _reject_skip(report)
+    return report
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Print one line for each skip reason, with its number of tests."""
+    skipped = terminalreporter.stats.get("skipped", ())
+    reasons = Counter(report.longrepr[2].removeprefix("Skipped: ") for report in skipped)
+    if reasons:
+        terminalreporter.section("skipped tests and how to enable them")
+    for reason, count in reasons.most_common():
+        terminalreporter.line(f"{count:5} {reason}")
