@@ -24,6 +24,9 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
+      - uses: mamba-org/setup-micromamba@v2 # .ci/run installs Redis 8 with it
+      - name: Allow user namespaces, in which a test mounts a small disk
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
 
   # Neither of the next two jobs has run yet. Once one passes, update docs/platforms.md and the pages that link to it,
@@ -40,7 +43,8 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: pip install --constraint constraints.txt '.[dev]'
+      - run: pip install --constraint constraints.txt pip
+      - run: pip install --constraint constraints.txt . --group test
       - run: pytest tests/portability/scenarios.py tests/portability/test_poller.py tests/cluster/testing
       - run: pyredis-cluster verify --duration 20 --seed 7 --output build/verify
 
