@@ -108,7 +108,8 @@ class ServerProcess:
             self.port = _claim_free_port(claims)
             self.arguments = ["--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(directory)]
             for name, value in ({"save": ""} | options).items():
-                self.arguments += ["--" + name.replace("_", "-"), *value.split()] if value else ["--" + name, ""]
+                words = [value] if not value or os.path.isabs(value) else value.split()
+                self.arguments += ["--" + name.replace("_", "-"), *words]
             self.start()
 
     def start(self) -> None:

@@ -140,7 +140,7 @@ def test_config_file_may_use_a_module_before_it_is_loaded(tmp_path: Path) -> Non
         "sample.limit 7",
         "user u on +tally.get +@sample",
         "rename-command tally.del forget",
-        f"loadmodule {SAMPLE}",
+        f"loadmodule {SAMPLE!r}",
     ]
     server = start(tmp_path, "\n".join(lines))
     assert server.config.get("sample.limit") == {"sample.limit": "7"}
@@ -151,8 +151,8 @@ def test_config_file_may_use_a_module_before_it_is_loaded(tmp_path: Path) -> Non
     ("text", "reason"),
     [
         ("sample.limit 7", "No loaded module has this directive"),
-        (f"loadmodule {SAMPLE}\nsample.limit 0", "at line 2.*between 1 and"),
-        (f"loadmodule {SAMPLE} argument", "Modules take no arguments"),
+        (f"loadmodule {SAMPLE!r}\nsample.limit 0", "at line 2.*between 1 and"),
+        (f"loadmodule {SAMPLE!r} argument", "Modules take no arguments"),
         ("loadmodule no_such_package", "Can't load the module no_such_package: ModuleNotFoundError"),
         ("loadmodule /usr/lib/redis/modules/rejson.so", "only Python modules are supported"),
     ],

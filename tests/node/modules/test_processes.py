@@ -26,7 +26,7 @@ WRITES = [("TALLY.ADD", "no loaded module has the value type Tally"), ("TALLY.AD
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(shards=2, settings={"loadmodule": SAMPLE, "enable-module-command": "yes"}) as started:
+    with LocalCluster(shards=2, modules=[SAMPLE], settings={"enable-module-command": "yes"}) as started:
         yield started
 
 

@@ -310,7 +310,8 @@ def test_table_operations_match(size: int, steps: list[tuple[str, int]], emptied
                 seen.append((table.pop(key), table.pop(key, -1)))
             seen.append(len(table))
         table._check()
-        return [*seen, table._depths, [*table.items()]]
+        # Within a partition, the order of keys with the same hash tag depends on their addresses.
+        return [*seen, table._depths, [sorted(partition.items()) for partition in table._partitions]]
 
     assert_same_in_both_modes(work)
 
