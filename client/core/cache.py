@@ -22,6 +22,7 @@ from ..transport.options import CacheSettings
 from ..transport.push_connection import Link
 from ..transport.socket_stream import Address, Wire
 from .effects import Batch, Close, Listen, Open
+from .locking import call_locked
 from .operations import Operation, Operations
 from .plans import Command
 from .routing import Request, Router
@@ -137,13 +138,17 @@ class CachingOperations(Operations):
         name = tuple(command.args)
         if self._pid != getpid():
             self._reset_after_fork()
-        with self._lock:
-            entry = self._fresh_entry(name)
-            if entry is not None:
-                self.cache.hits += 1
-                return command.result(_copy_reply(entry.reply))
-            self.cache.misses += 1
+        if (entry := call_locked(self._lock, self._look_up, name)) is not None:
+            return command.result(_copy_reply(entry.reply))
         return (yield from self._fetch(command, name, key))
+
+    def _look_up(self, name: tuple[bytes, ...]) -> Entry | None:
+        entry = self._fresh_entry(name)
+        if entry is None:
+            self.cache.misses += 1
+        else:
+            self.cache.hits += 1
+        return entry
 
     def start_fast_path(self, command: Command) -> tuple[Request, Batch] | None:
         """Disable the fast path, which would bypass the cache."""
@@ -151,11 +156,14 @@ class CachingOperations(Operations):
 
     def invalidate(self, commands: Iterable[Command]) -> None:
         """Invalidate immediately, so that a client reads its own writes before the node's invalidation arrives."""
-        with self._lock:
+
+        def drop_entries() -> None:
             for command in commands:
                 if command.args[0].upper() in FLUSHES:
                     self.cache.flush()
                 self.cache.drop_keys(command.args[1:])
+
+        call_locked(self._lock, drop_entries)
 
     def _reset_after_fork(self) -> None:
         """Drop the inherited links. Reading from them would take invalidations away from the parent process."""
@@ -218,28 +226,33 @@ class CachingOperations(Operations):
         if shard is None or tracking is None:
             return (yield from super().execute(command))
         entry = Entry(key, slot, shard.primary)
-        with self._lock:
-            if (known := self._links.get(shard.primary)) is not None and known[1] is tracking:  # It is still open.
-                self.cache.add(name, entry)
         # The redirect ID is valid on this node only.
         request = Request(tracking + encode_command(command.args), fixed=shard.primary, repeatable=True, count=2)
+        call_locked(self._lock, self._add_pending, name, entry, tracking)
         sent_ms = self.clock_ms()
         try:
             yield from self.run([request])
         finally:
-            with self._lock:
-                if self.cache.get(name) is entry:
-                    if isinstance(request.reply, ClientError) or not request.executed:
-                        self.cache.drop(name)
-                    else:
-                        self._trusted_until_ms[entry.address] = sent_ms + SILENCE_MAX_MS
-                        entry.wire, entry.reply = request.wire, _copy_reply(request.reply)
+            call_locked(self._lock, self._complete_pending, name, entry, request, sent_ms)
         if isinstance(request.reply, ClientError):
             plan = yield from self.plan(command)
             plan.requests[0].losses = request.losses
             yield from self.run(plan.requests)
             return plan.result()
         return command.result(request.reply)
+
+    def _add_pending(self, name: tuple[bytes, ...], entry: Entry, tracking: bytes) -> None:
+        if (known := self._links.get(entry.address)) is not None and known[1] is tracking:  # The link is still open.
+            self.cache.add(name, entry)
+
+    def _complete_pending(self, name: tuple[bytes, ...], entry: Entry, request: Request, sent_ms: float) -> None:
+        if self.cache.get(name) is not entry:
+            return
+        if isinstance(request.reply, ClientError) or not request.executed:
+            self.cache.drop(name)
+        else:
+            self._trusted_until_ms[entry.address] = sent_ms + SILENCE_MAX_MS
+            entry.wire, entry.reply = request.wire, _copy_reply(request.reply)
 
     def _ensure_tracking(self, address: Address) -> Operation[bytes | None]:
         """Return the CLIENT TRACKING command for a node, opening its invalidation link if needed."""
@@ -263,18 +276,20 @@ class CachingOperations(Operations):
         client_id = b"%d" % link.incoming[0]
         link.incoming = link.incoming[2:]
         tracking = encode_command([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", client_id])
-        with self._lock:
-            other = self._links.setdefault(address, (link, tracking))
+        other = call_locked(self._lock, lambda: self._links.setdefault(address, (link, tracking)))
         if other[0] is not link:  # another thread or task was faster
             yield Close(link)
         return other[1]
 
     def close_links(self) -> Operation[None]:
         """Close the invalidation links and empty the cache."""
-        with self._lock:
+
+        def take_links() -> list[Link]:
             links, self._links = [link for link, _ in self._links.values()], {}
             self.cache.flush()
-        for link in links:
+            return links
+
+        for link in call_locked(self._lock, take_links):
             yield Close(link)
 
 

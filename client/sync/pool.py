@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from queue import Empty, SimpleQueue
 
 from ..core.effects import Batch
+from ..core.locking import call_locked
 from ..protocol.errors import ClientError, PoolExhaustedError, TransportError
 from ..transport.connection import Connection
 from ..transport.options import ClientOptions
@@ -132,8 +133,8 @@ class BlockingPools:
             raise
 
     def _add_pool(self, address: Address) -> NodePool:
-        with self._lock:
-            return self._pools.setdefault(address, NodePool(address, self._options, self._clock_ms))
+        pool = NodePool(address, self._options, self._clock_ms)
+        return call_locked(self._lock, lambda: self._pools.setdefault(address, pool))
 
     def release(self, connection: PooledConnection) -> None:
         """Return a connection to its pool. A closed connection only frees its permit."""
@@ -145,10 +146,13 @@ class BlockingPools:
     def retain(self, addresses: Iterable[Address]) -> None:
         """Close the pools of all nodes except `addresses`."""
         kept = set(addresses)
-        with self._lock:
+
+        def take_others() -> list[NodePool]:
             gone = [pool for address, pool in self._pools.items() if address not in kept]
             self._pools = {address: pool for address, pool in self._pools.items() if address in kept}
-        for pool in gone:
+            return gone
+
+        for pool in call_locked(self._lock, take_others):
             pool.close()
 
     def close(self) -> None:

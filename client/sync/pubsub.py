@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from redis.client import PubSubWorkerThread
 from redis.cluster import ClusterNode
 
 from ..api.pubsub import SubscriberCore
+from ..core.locking import call_locked
 from ..core.operations import Operation
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 
 if TYPE_CHECKING:
     from .client import ClusterClient
+
+
+def _reject_concurrent_use() -> NoReturn:
+    raise to_public_error(ClientError("another thread is using this subscription"))
 
 
 class PubSub(SubscriberCore):
@@ -32,15 +38,15 @@ class PubSub(SubscriberCore):
         self._in_use = threading.Lock()
 
     def _run(self, operation: Operation[Any]) -> Any:
-        if not self._in_use.acquire(blocking=False):
-            raise to_public_error(ClientError("another thread is using this subscription"))
+        def run() -> Any:
+            with closing(operation):
+                return self._client.run(operation)
+
         try:
-            return self._client.run(operation)
+            return call_locked(self._in_use, run, if_busy=_reject_concurrent_use)
         finally:
-            operation.close()
-            self._in_use.release()
             if self._listener.closed:
-                self._close_links()
+                self._close_links_if_idle()
 
     def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
@@ -97,10 +103,11 @@ class PubSub(SubscriberCore):
         self._listener.closed = True
         for link in self._listener.links():
             link.wire.hang_up()
+        self._close_links_if_idle()
+
+    def _close_links_if_idle(self) -> None:
         # A call in progress may be polling the sockets, so it closes them itself when it returns.
-        if self._in_use.acquire(blocking=False):
-            self._close_links()
-            self._in_use.release()
+        call_locked(self._in_use, self._close_links, if_busy=lambda: None)
 
     def _close_links(self) -> None:
         for link in self._listener.links():

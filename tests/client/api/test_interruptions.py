@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import gc
+import signal
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from threading import Lock
 from types import FrameType
 from typing import Any
 
 import pytest
 from pyredis_cluster import ClusterClient
 from pyredis_cluster import client as client_package
+from pyredis_cluster.client.core.locking import call_locked
 from pyredis_cluster.testing import LocalNode
 from redis.cache import CacheConfig
+
+from tests.support.processes import wait_until
 
 PACKAGE = str(Path(client_package.__file__).parent)
 
@@ -65,6 +71,37 @@ def test_interrupted_read_leaves_no_stale_value_and_no_lost_connection(
             assert client.get("k") == b"%d" % position
         assert position > 20
     gc.collect()
+
+
+def test_interrupted_subscriber_stays_usable(redis_node: LocalNode) -> None:
+    with ClusterClient.from_url(redis_node.url) as client, client.pubsub(ignore_subscribe_messages=True) as subscriber:
+        subscriber.subscribe("news")
+        for position in count():
+            if not interrupt_at(position, subscriber.get_message):
+                break
+            client.publish("news", position)
+            assert wait_until(subscriber.get_message, "the message arrives")["data"] == b"%d" % position
+        assert position > 5
+
+
+def test_real_signals_never_leave_a_lock_held() -> None:
+    def interrupt(number: int, frame: FrameType | None) -> None:
+        raise Interrupt
+
+    lock = Lock()
+    previous = signal.signal(signal.SIGVTALRM, interrupt)  # pytest-timeout uses SIGALRM.
+    gc.disable()  # A finalizer would swallow the exception.
+    try:
+        for _ in range(100):
+            with suppress(Interrupt):
+                signal.setitimer(signal.ITIMER_VIRTUAL, 0.0001)
+                while True:
+                    assert call_locked(lock, lock.locked)
+            assert not lock.locked()
+    finally:
+        gc.enable()
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, previous)
 
 
 def test_extra_reply_does_not_answer_the_next_request(redis_node: LocalNode) -> None:
