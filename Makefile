@@ -105,8 +105,11 @@ pythons: $(PYTHONS:%=build/pythons/%/bin/python) ## Install the Pythons for `rel
 clean: ## Delete all build products and the virtual environment
 	rm -rf build dist $(VENV) *.egg-info node/native/*.so
 
-# If python3-venv is missing, this fails after it has created bin/python.
+# An interrupted attempt, or one without python3-venv, leaves bin/python but no working pip.
 $(BIN)/pip:
+	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit( \
+		"Python %d.%d is too old. Choose 3.11 or later, as in: make test PYTHON=python3.12" % sys.version_info[:2])'
+	@rm -rf $(VENV)/lib/*/site-packages/pip-*.dist-info
 	$(PYTHON) -m venv $(VENV)
 
 $(BIN)/.runtime: $(BUILD_INPUTS) constraints.txt | $(BIN)/pip
@@ -144,4 +147,4 @@ build/valkey-9/bin/valkey-server:
 	micromamba create --yes --quiet --prefix build/valkey-9 --channel conda-forge 'valkey-server=9'
 
 build/pythons/%/bin/python:
-	micromamba create --yes --quiet --prefix build/pythons/$* --channel conda-forge 'python=$*' pip
+	micromamba create --yes --quiet --prefix build/pythons/$* --channel conda-forge 'python=$*' python-gil pip

@@ -5,11 +5,13 @@ The recipes and the pytest plugin, which pytest loads wherever the package is in
 
 import os
 import select
+import shutil
 import signal
 import socket
 import sys
 import tempfile
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 
@@ -28,6 +30,10 @@ MISSING = {
 if sys.platform != "win32":
     trio._core._io_epoll.select = SimpleNamespace(**vars(select))
     socket.socketpair = partial(socket.socketpair, socket.AF_UNIX)  # Windows has one too, built on TCP.
+    # The standard library of Linux uses some of the missing names, which that of Windows does not.
+    shutil.os = SimpleNamespace(**vars(os))
+    os.process_cpu_count = os.cpu_count
+    sysconf = os.sysconf
     for name in ("fcntl", "resource", "termios", "pwd", "grp", "pty", "tty", "syslog", "psutil"):
         sys.modules[name] = None
     for module, prefixes in MISSING.items():
@@ -35,6 +41,9 @@ if sys.platform != "win32":
             delattr(module, name)
     for name in [name for name in sys.modules if name.partition(".")[0] in ("selectors", "asyncio")]:
         del sys.modules[name]
+    os.sysconf = sysconf
+    import_module("asyncio")
+    del os.sysconf
 
 import asyncio  # noqa: E402
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import resource
 import socket
+from contextlib import chdir
 from pathlib import Path
 from typing import Any
 
@@ -56,8 +57,8 @@ def test_maxclients_rejects_with_redis_error(processes: Processes) -> None:
 
 def test_unix_socket_serves_too(processes: Processes) -> None:
     node = processes.node(unixsocket="node.sock")
-    with socket.socket(socket.AF_UNIX) as sock:
-        sock.connect(str(node.directory / "node.sock"))
+    with chdir(node.directory), socket.socket(socket.AF_UNIX) as sock:
+        sock.connect("node.sock")  # The absolute path may be too long for a socket.
         sock.sendall(b"PING\r\n")
         assert receive(sock, 7) == b"+PONG\r\n"
 

@@ -21,8 +21,8 @@ from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
 def test_systemd_is_notified_of_readiness_and_shutdown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.settimeout(START_TIMEOUT_S)
-        systemd.bind(str(tmp_path / "notify"))
-        monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+        systemd.bind("notify")  # The absolute path may be too long for a socket.
+        monkeypatch.setenv("NOTIFY_SOCKET", "notify")
         node = Supervision(Config(supervised="auto", daemonize="yes", pidfile=str(tmp_path / "pid")))
         node.detach()  # Supervision overrides daemonize, so this does not fork.
         node.started()
