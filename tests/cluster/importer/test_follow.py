@@ -36,14 +36,13 @@ def finish(importer: Importer, source: ServerProcess, target: LocalCluster) -> s
     return output
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("server", ["redis", "redis_8", "valkey_9"])
+@pytest.mark.parametrize("server", ["redis", "redis_8", pytest.param("valkey_9", marks=pytest.mark.long)])
 def test_every_write_command_is_replayed(
     processes: Processes, target: LocalCluster, start_import: StartImport, server: str
 ) -> None:
     source = getattr(processes, server)(**SOURCE_OPTIONS)
     importer = follow(start_import, source, target)
-    names = {name.encode() for name in (*KEYS, "timed")}
+    names = {name.encode() for name in (*KEYS, "timed", "array")}
     setup = [words(line) for line in (*DATA, *DATA_8) if not line.startswith("DEBUG")]
     left_out = ("FLUSH", "SWAPDB", "SORT")  # The next test has them.
     lines = {case.command for case in (*CASES, *CASES_8) if not case.command.startswith(left_out)}

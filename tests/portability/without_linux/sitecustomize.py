@@ -105,7 +105,7 @@ def malloc_zone_statistics(zone: None, statistics: Any) -> None:
 
 
 def find_symbol(library: ctypes.CDLL, name: str) -> Any:
-    if name in LINUX_SYMBOLS:
+    if name in LINUX_SYMBOLS and not is_called_by("trio._subprocess"):  # It needs `syscall` on conda's Python.
         raise AttributeError(f"symbol not found: {name}")
     return malloc_zone_statistics if name == "malloc_zone_statistics" else _find_symbol(library, name)
 
@@ -116,9 +116,9 @@ def set_option(sock: socket.socket, level: int, option: int, *value: Any) -> Non
     super(socket.socket, sock).setsockopt(level, option, *value)
 
 
-def is_called_by_psutil() -> bool:
+def is_called_by(module: str) -> bool:
     frame = sys._getframe()
-    while frame is not None and not frame.f_globals.get("__name__", "").startswith("psutil"):
+    while frame is not None and not frame.f_globals.get("__name__", "").startswith(module):
         frame = frame.f_back
     return frame is not None
 
@@ -128,7 +128,7 @@ def audit(event: str, arguments: tuple[Any, ...]) -> None:
         arguments[0], str | bytes | os.PathLike
     ):
         path = os.fsdecode(arguments[0])
-        if f"{path}/".startswith(LINUX_PATHS) and not is_called_by_psutil():
+        if f"{path}/".startswith(LINUX_PATHS) and not is_called_by("psutil"):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
     elif event in ("socket.bind", "socket.connect"):
         address = arguments[1]
