@@ -21,7 +21,7 @@ MISSING = {
     select: ("poll", "POLL", "epoll", "EPOLL", "kqueue"),
     os: (
         *("fork", "register_at_fork", "getuid", "geteuid", "setsid", "killpg", "sched_", "uname", "pipe2", "eventfd"),
-        *("sysconf", "fdatasync", "O_CLOEXEC", "O_DIRECTORY", "O_NONBLOCK", "WNOHANG", "getloadavg"),
+        *("fdatasync", "O_CLOEXEC", "O_DIRECTORY", "O_NONBLOCK", "WNOHANG", "getloadavg"),
     ),
     signal: ("SIGKILL", "SIGHUP", "SIGUSR", "SIGSTOP", "SIGCONT", "SIGCHLD", "SIGPIPE", "alarm", "setitimer"),
     socket: ("TCP_KEEP", "TCP_USER_TIMEOUT", "MSG_DONTWAIT", "MSG_NOSIGNAL", "SO_REUSEPORT", "AF_UNIX"),
@@ -33,7 +33,6 @@ if sys.platform != "win32":
     # The standard library of Linux uses some of the missing names, which that of Windows does not.
     shutil.os = SimpleNamespace(**vars(os))
     os.process_cpu_count = os.cpu_count
-    sysconf = os.sysconf
     for name in ("fcntl", "resource", "termios", "pwd", "grp", "pty", "tty", "syslog", "psutil"):
         sys.modules[name] = None
     for module, prefixes in MISSING.items():
@@ -41,9 +40,8 @@ if sys.platform != "win32":
             delattr(module, name)
     for name in [name for name in sys.modules if name.partition(".")[0] in ("selectors", "asyncio")]:
         del sys.modules[name]
-    os.sysconf = sysconf
     import_module("asyncio")
-    del os.sysconf
+    del os.sysconf, os.sysconf_names  # Since Python 3.12, asyncio needs them on import.
 
 import asyncio  # noqa: E402
 

@@ -9,7 +9,7 @@ import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.transport.connection import Connection
 
-from tests.support.processes import wait_until
+from tests.support.processes import in_sync, wait_until
 
 Processes = Any
 
@@ -32,14 +32,9 @@ REFUSED_ORDERS = [
 ]
 
 
-def in_sync(primary: Any, replica: Any) -> bool:
-    there, here = primary.info("replication"), replica.info("replication")
+def is_online_and_in_sync(primary: Any, replica: Any) -> bool:
     # After a diskless full sync, redis-server marks a replica online only when it first acknowledges.
-    if here.get("master_link_status") != "up" or "state=online" not in there.get("slave0", ""):
-        return False
-    if there["master_repl_offset"] != here["master_repl_offset"]:
-        return False
-    return bool(primary.call("DEBUG", "DIGEST") == replica.call("DEBUG", "DIGEST"))
+    return "state=online" in primary.info("replication").get("slave0", "") and in_sync(primary, replica)
 
 
 class Load:
@@ -74,7 +69,7 @@ def test_failover_keeps_acknowledged_writes_and_demotes_old_primary(
     primary = getattr(processes, ours)(**OPTIONS)
     heir = getattr(processes, theirs)(**OPTIONS)
     heir.call("REPLICAOF", "127.0.0.1", primary.port)
-    wait_until(lambda: in_sync(primary, heir), "the replica is in sync")
+    wait_until(lambda: is_online_and_in_sync(primary, heir), "the replica is in sync")
     load = Load(primary)
     wait_until(lambda: load.acknowledged > 100, "writes go on")
     assert primary.call("FAILOVER", "TO", "127.0.0.1", heir.port) == b"OK"
@@ -82,7 +77,7 @@ def test_failover_keeps_acknowledged_writes_and_demotes_old_primary(
     wait_until(lambda: heir.info("replication")["role"] == "master", "the heir leads")
     assert last == int(heir.call("GET", "counter"))
     assert heir.call("INCR", "counter") == last + 1
-    wait_until(lambda: in_sync(heir, primary), "the old primary follows")
+    wait_until(lambda: is_online_and_in_sync(heir, primary), "the old primary follows")
     assert primary.info("replication")["master_failover_state"] == "no-failover"
     stats = heir.info("stats")
     assert (stats["sync_partial_ok"], stats["sync_full"]) == ("1", "0")
@@ -105,7 +100,9 @@ def test_failover_errors_match_redis_server(processes: Processes) -> None:
     compare("without replicas")
     for server, replica in zip(servers, replicas, strict=True):
         replica.call("REPLICAOF", "127.0.0.1", server.port)
-        wait_until(lambda server=server, replica=replica: in_sync(server, replica), "the replica is in sync")
+        wait_until(
+            lambda server=server, replica=replica: is_online_and_in_sync(server, replica), "the replica is in sync"
+        )
     compare("with a replica")
     for server, replica in zip(servers, replicas, strict=True):
         replica.call("REPLICAOF", "NO", "ONE")

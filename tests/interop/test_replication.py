@@ -10,7 +10,7 @@ import pytest
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.transport.connection import Connection
 
-from tests.support.processes import wait_until
+from tests.support.processes import in_sync, wait_until
 
 Processes = Any
 
@@ -47,14 +47,6 @@ def write_everything(link: Connection, round_number: int) -> None:
             ("GETDEL", f"s{(n + 7) % 50}"),
         ],
     )
-
-
-def in_sync(primary: Any, replica: Any) -> bool:
-    """Return whether the replica's offset and digest match the primary's."""
-    there, here = primary.info("replication"), replica.info("replication")
-    if here.get("master_link_status") != "up" or there["master_repl_offset"] != here["master_repl_offset"]:
-        return False
-    return bool(primary.call("DEBUG", "DIGEST") == replica.call("DEBUG", "DIGEST"))
 
 
 def load_while(primary: Any, act: Any) -> None:

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import redis
 
-from tests.support.processes import wait_until
+from tests.support.processes import in_sync, wait_until
 
-from .test_replication import DEBUG, in_sync, load_while
+from .test_replication import DEBUG, load_while
 
 Processes = Any
 Certificates = Any

@@ -177,6 +177,14 @@ def is_primary(node: ServerProcess) -> bool:
     return node.info("replication")["role"] == "master"
 
 
+def in_sync(primary: ServerProcess, replica: ServerProcess) -> bool:
+    """Return whether the replica's offset and digest match the primary's."""
+    there, here = primary.info("replication"), replica.info("replication")
+    if here.get("master_link_status") != "up" or there["master_repl_offset"] != here["master_repl_offset"]:
+        return False
+    return bool(primary.call("DEBUG", "DIGEST") == replica.call("DEBUG", "DIGEST"))
+
+
 class Certificates:
     """A certificate authority with server and client certificates."""
 

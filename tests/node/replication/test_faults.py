@@ -13,7 +13,7 @@ import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.client.transport.connection import Connection
 
-from tests.support.processes import wait_until
+from tests.support.processes import in_sync, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -23,13 +23,6 @@ FAST = {"enable_debug_command": "yes", "repl_diskless_sync_delay": "0"}
 SLOW_SNAPSHOT_US = "20000"
 KEYS = 300
 VALUE = "v" * 1000
-
-
-def in_sync(primary: Any, replica: Any) -> bool:
-    there, here = primary.info("replication"), replica.info("replication")
-    if here.get("master_link_status") != "up" or there["master_repl_offset"] != here["master_repl_offset"]:
-        return False
-    return bool(primary.call("DEBUG", "DIGEST") == replica.call("DEBUG", "DIGEST"))
 
 
 def follow(replica: Any, primary: Any) -> None:
