@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import ast
 import re
+import sys
 import tomllib
+from functools import cache
+from importlib.metadata import packages_distributions
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -15,6 +19,7 @@ ROOT = Path(__file__).resolve().parents[2]
 MODULES = [path for top in ("gossip", "client", "node", "cluster") for path in sorted((ROOT / top).rglob("*.py"))]
 
 
+@cache
 def imported_packages(path: Path) -> set[str]:
     names: list[str] = []
     for node in ast.walk(ast.parse(path.read_text())):
@@ -90,6 +95,19 @@ def test_only_the_platform_layer_uses_linux_only_calls() -> None:
 
 def test_required_libraries_are_imported() -> None:
     assert {"trio", "hiredis", "sortedcontainers", "msgpack"} <= set().union(*map(imported_packages, MODULES))
+
+
+def test_every_imported_library_is_declared() -> None:
+    def normalize(requirement: str) -> str:
+        return re.split(r"[^\w-]", requirement)[0].lower().replace("_", "-")
+
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    declared = set(map(normalize, chain(project["dependencies"], *project["optional-dependencies"].values())))
+    # Some modules are loaded only by pytest or by the build.
+    provided = {*sys.stdlib_module_names, "pyredis_cluster", "pytest", "pytest_asyncio", "setuptools"}
+    distributions = packages_distributions()
+    imported = set().union(*map(imported_packages, MODULES)) - provided
+    assert not {name for name in imported if declared.isdisjoint(map(normalize, distributions.get(name, ())))}
 
 
 def test_package_list_matches_the_folders() -> None:
