@@ -9,13 +9,15 @@ from collections.abc import Callable, Coroutine
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Protocol, TypeVar, overload
+from types import FunctionType, MethodType
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, overload
 from uuid import UUID
 
 from .arguments import check_name
 from .base import AsyncClient, P, T, T_co
 from .cache import Cache
 
+BoundP = ParamSpec("BoundP")
 InvalidatedT = TypeVar("InvalidatedT", covariant=True)
 
 _SCALARS = (type(None), bool, int, float, str, bytes, date, datetime, timedelta, Decimal, UUID)
@@ -29,6 +31,13 @@ class CachedFunction(Protocol[P, T_co, InvalidatedT]):
 
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> InvalidatedT:
         """Remove the cached result for these arguments. See `Cache.invalidate`."""
+
+    @overload
+    def __get__(self, instance: None, owner: type, /) -> Self: ...
+    @overload
+    def __get__(
+        self: CachedFunction[Concatenate[Any, BoundP], T_co, InvalidatedT], instance: object, owner: type, /
+    ) -> CachedFunction[BoundP, T_co, InvalidatedT]: ...
 
 
 @overload
@@ -46,6 +55,9 @@ def cached(cache: Cache[Any], *, name: str | None = None, key: Callable[..., obj
     lists, tuples, sets and dicts of those. Types count, so `1`, `1.0`, `True` and `"1"` are cached separately. It does
     not matter whether an argument is passed by position, by keyword or by default.
 
+    `invalidate` takes the same arguments as the call: `page.title.invalidate("de")` undoes `page.title("de")`. On a
+    method, write `@cached` above any other decorator, including `@classmethod`.
+
     Args:
         cache: The cache to use. Its client must be async if and only if the function is.
         name: Identifies the function in the cache. The default is its module and qualified name. A lambda, nested
@@ -62,30 +74,100 @@ def cached(cache: Cache[Any], *, name: str | None = None, key: Callable[..., obj
     if not isinstance(cache, Cache):
         raise TypeError(f"Invalid cache type {type(cache).__name__!r}: write @cached(cache) with a Cache")
 
-    def decorate(function: Callable[..., Any]) -> Any:
+    def decorate(definition: Any) -> Any:
+        function = definition.__func__ if isinstance(definition, classmethod | staticmethod) else definition
         if inspect.iscoroutinefunction(function) != cache._is_async:
             raise TypeError(f"Cannot cache {function!r}: the function and the client must both be async or neither")
-        prefix = _name_of(function) if name is None else check_name(name)
-        signature = inspect.signature(function)
+        entries = _Entries(cache, function, _name_of(function) if name is None else check_name(name), key)
+        if isinstance(definition, staticmethod):
+            return staticmethod(entries.create_wrapper())
+        if entries.class_name or entries.receiver_name or isinstance(definition, classmethod):
+            return _CachedMethod(entries, binds_class=isinstance(definition, classmethod))
+        return entries.create_wrapper()
 
-        def key_for(args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
-            bound = signature.bind(*args, **kwargs)
-            bound.apply_defaults()
-            identity = dict(bound.arguments) if key is None else key(*bound.args, **bound.kwargs)
-            return f"{prefix}:{hashlib.sha256(_describe(identity).encode()).hexdigest()}"
+    return decorate
+
+
+class _Entries:
+    """One function's entries in a cache.
+
+    Attributes:
+        class_name: The name of the class whose body defines the function, if any.
+        receiver_name: The first parameter, if it is `self` or `cls`.
+    """
+
+    def __init__(
+        self, cache: Cache[Any], function: Callable[..., Any], prefix: str, key: Callable[..., object] | None
+    ) -> None:
+        self._cache = cache
+        self._function = function
+        self._prefix = prefix
+        self._key = key
+        self._signature = inspect.signature(function)
+        scopes = function.__qualname__.split(".")[:-1] if inspect.isfunction(function) else []
+        self.class_name = scopes[-1] if scopes and scopes[-1].isidentifier() else None
+        first = next(iter(self._signature.parameters), None)
+        self.receiver_name = first if first in ("self", "cls") else None
+
+    def create_wrapper(self, *receiver: object) -> Any:
+        """Return a `CachedFunction` whose `invalidate` is bound to `receiver`, if there is one."""
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            return cache.get_or_load(key_for(args, kwargs), lambda: function(*args, **kwargs))
+            return self._cache.get_or_load(self._key_for(args, kwargs), lambda: self._function(*args, **kwargs))
 
         # Web frameworks inspect a function to decide whether to await it.
         async def call_async(*args: Any, **kwargs: Any) -> Any:
             return await call(*args, **kwargs)
 
-        wrapper: Any = functools.wraps(function)(call_async if cache._is_async else call)
-        wrapper.invalidate = lambda *args, **kwargs: cache.invalidate(key_for(args, kwargs))
+        def invalidate(*args: Any, **kwargs: Any) -> Any:
+            if args and not receiver:
+                self._check_receiver(args[0])
+            return self._cache.invalidate(self._key_for((*receiver, *args), kwargs))
+
+        wrapper: Any = functools.wraps(self._function)(call_async if self._cache._is_async else call)
+        wrapper.invalidate = invalidate
         return wrapper
 
-    return decorate
+    def _check_receiver(self, receiver: object) -> None:
+        """Raise TypeError if another argument has taken the place of `self`, which would invalidate the wrong entry."""
+        classes = receiver.__class__.__mro__ + (receiver.__mro__ if isinstance(receiver, type) else ())
+        if self.receiver_name and self.class_name and self.class_name not in [each.__name__ for each in classes]:
+            raise TypeError(
+                f"Invalid {self.receiver_name} {receiver!r} for {self._function.__qualname__}.invalidate(): "
+                f"pass {self.receiver_name} first, or write @cached above the method's other decorators"
+            )
+
+    def _key_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        identity = dict(bound.arguments) if self._key is None else self._key(*bound.args, **bound.kwargs)
+        return f"{self._prefix}:{hashlib.sha256(_describe(identity).encode()).hexdigest()}"
+
+
+class _CachedMethod:
+    """A descriptor that binds `invalidate` together with the method. To other decorators it looks like a function."""
+
+    __wrapped__: Any
+
+    def __init__(self, entries: _Entries, *, binds_class: bool) -> None:
+        functools.update_wrapper(self, entries.create_wrapper())
+        self._entries = entries
+        self._binds_class = binds_class
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        receiver = (owner or type(instance)) if self._binds_class else instance
+        return self.__wrapped__ if receiver is None else MethodType(self._entries.create_wrapper(receiver), receiver)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        return self.__wrapped__(*args, **kwargs)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "__wrapped__"), name)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        # Metaclasses such as pydantic's take any attribute that is not a function for a field.
+        return FunctionType
 
 
 def _name_of(function: Callable[..., Any]) -> str:

@@ -6,7 +6,7 @@ import inspect
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import IntEnum
-from functools import partial
+from functools import partial, wraps
 from http import HTTPStatus
 from itertools import count, product
 from types import SimpleNamespace
@@ -17,8 +17,9 @@ import pytest
 import redis
 import redis.asyncio
 from pyredis_cluster.recipes import Cache, cached
+from pyredis_cluster.testing import LocalNode
 
-from .support import PATIENT_S
+from .support import PATIENT_S, run_with_client
 
 Code = IntEnum("Code", {"OK": 200})
 LOOKALIKES = [
@@ -58,6 +59,79 @@ def test_equivalent_calls_share_an_entry(cache: Cache[redis.Redis]) -> None:
     assert function({0, 8}, x=1, y=2) == function({8, 0}, 2, y=2, x=1) == function(b=2, a={0, 8}, x=1, y=2) == 0
     assert function.invalidate(y=2, x=1, a={8, 0})
     assert function({0, 8}, x=1, y=2) == 1
+
+
+def test_invalidate_takes_the_same_arguments_as_a_call_of_the_method(cache: Cache[redis.Redis]) -> None:
+    serial = count()
+
+    def by_language(name: str) -> Any:
+        return cached(cache, name=name, key=lambda *args: args[-1])
+
+    class Page:
+        @by_language("title")
+        def title(self, lang: str = "en") -> int:
+            return next(serial)
+
+        @cached(cache, name="own", key=lambda self, lang: (id(self), lang))
+        def own(self, lang: str = "en") -> int:
+            return next(serial)
+
+        @by_language("shared")
+        @classmethod
+        def shared(cls, lang: str = "en") -> int:
+            return next(serial)
+
+        @by_language("static")
+        @staticmethod
+        def static(lang: str = "en") -> int:
+            return next(serial)
+
+        @staticmethod
+        @by_language("outer")
+        def outer_static(lang: str = "en") -> int:
+            return next(serial)
+
+    page = type("Article", (Page,), {})()
+    bound = page.title, page.own, page.shared, Page.shared, page.static, Page.static, page.outer_static
+    for method, *args in [*zip(bound), (Page.title, page), (Page.own, page)]:
+        english, german = method(*args), method(*args, "de")
+        assert method(*args, lang="de") == german
+        assert method.invalidate(*args, "de")
+        assert (method(*args) == english, method(*args, "de") == german) == (True, False)
+        assert method.invalidate(*args)
+        assert method(*args, "en") != english
+    assert list(inspect.signature(page.title).parameters) == ["lang"]
+
+
+def test_invalidate_rejects_a_call_that_has_lost_its_instance(cache: Cache[redis.Redis]) -> None:
+    def logged(function: Any) -> Any:
+        return wraps(function)(lambda *args: function(*args))
+
+    class Page:
+        @logged
+        @cached(cache, name="title", key=lambda self, lang: lang)
+        def title(self, lang: str = "en") -> str:
+            return lang
+
+    assert Page().title("de") == "de"
+    with pytest.raises(TypeError, match=r"Invalid self 'de' .* write @cached above"):
+        Page().title.invalidate("de")
+
+
+def test_an_async_method_is_invalidated(redis_node: LocalNode) -> None:
+    async def scenario(client: Any) -> None:
+        class Page:
+            @cached(Cache(client, "test", ttl=3600, timeout=PATIENT_S), name="title", key=lambda self, lang: lang)
+            async def title(self, lang: str = "en") -> Any:
+                return await client.incr("calls")
+
+        page = Page()
+        assert all(map(inspect.iscoroutinefunction, [page.title, Page.title, vars(Page)["title"]]))
+        assert await page.title("de") == await page.title("de") == 1
+        assert await page.title.invalidate("de")
+        assert await page.title("de") == 2
+
+    run_with_client("bundled-trio", redis_node.url, scenario)
 
 
 def test_functions_do_not_share_entries(cache: Cache[redis.Redis]) -> None:

@@ -26,6 +26,15 @@ def blocking(client: ClusterClient, standalone: redis.Redis, cluster: redis.Redi
     assert_type(name_of.invalidate(7), bool)
     name_of("7")  # type: ignore[arg-type]
 
+    class Page:
+        @cached(cache, name="title", key=lambda self, lang: lang)
+        def title(self, lang: str = "en") -> str:
+            return lang
+
+    assert_type(Page().title("de"), str)
+    assert_type(Page().title.invalidate("de"), bool)
+    Page().title(7)  # type: ignore[arg-type]
+
 
 async def awaited(
     client: TrioClusterClient, standalone: redis.asyncio.Redis, cluster: redis.asyncio.RedisCluster
