@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
 from asyncio.proactor_events import BaseProactorEventLoop
-from collections.abc import Iterable
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from math import inf
 from typing import Any
 
@@ -40,6 +41,8 @@ class AsyncioWire(Wire):
         super().begin(payload, expected)
         if not expected:
             return
+        if self._loop is not asyncio.get_running_loop():
+            self._move_to_running_loop()
         self._waiter = self._loop.create_future()
         if not self._is_reading:
             self._is_reading = True
@@ -50,8 +53,7 @@ class AsyncioWire(Wire):
     def _on_read_ready(self) -> None:
         waiter = self._waiter
         if waiter is None or waiter.done():  # unsolicited data or EOF, which `is_stale` will detect
-            self._loop.remove_reader(self._fd)
-            self._is_reading = False
+            self._unregister()
             return
         try:
             if self.on_readable():
@@ -85,18 +87,44 @@ class AsyncioWire(Wire):
         if not waiter.done():
             _fail(waiter, self.close_as_timed_out(timeout_ms))
 
-    def close(self) -> None:
-        """Unregister and close the socket. Idempotent."""
-        if not self.closed:
-            if not self._loop.is_closed():
-                self._loop.remove_reader(self._fd)
-                self._loop.remove_writer(self._fd)
-            if self._waiter is not None and not self._waiter.done():
-                # Deferred, so that a caller that is closing because of an error can report that error first.
-                host, port = self.address
-                error = ConnectionLostError(f"the connection to {host}:{port} is closed", maybe_applied=self.sent_any)
-                self._loop.call_soon(_fail, self._waiter, error)
-        super().close()
+    @contextmanager
+    def watch(self, waiter: asyncio.Future[None]) -> Iterator[None]:
+        """Within the block, complete `waiter` when the wire is ready for I/O or is closed."""
+
+        def wake() -> None:
+            if not waiter.done():
+                waiter.set_result(None)
+
+        self._move_to_running_loop()
+        self._waiter = waiter
+        self._loop.add_reader(self._fd, wake)
+        if self.wants_write:
+            self._loop.add_writer(self._fd, wake)
+        try:
+            yield
+        finally:
+            self._waiter = None
+            if not self.closed:
+                self._unregister()
+
+    def _move_to_running_loop(self) -> None:
+        self._unregister()
+        self._loop = asyncio.get_running_loop()
+
+    def _unregister(self) -> None:
+        self._is_reading = False
+        # A forked child shares the loop's epoll instance with its parent.
+        if not self._loop.is_closed() and not self.is_inherited:
+            self._loop.remove_reader(self._fd)
+            self._loop.remove_writer(self._fd)
+
+    def _before_close(self) -> None:
+        self._unregister()
+        if self._waiter is not None and not self._waiter.done() and not self._loop.is_closed():
+            # Deferred, so that a caller that is closing because of an error can report that error first.
+            host, port = self.address
+            error = ConnectionLostError(f"the connection to {host}:{port} is closed", maybe_applied=self.sent_any)
+            self._loop.call_soon(_fail, self._waiter, error)
 
 
 def _fail(waiter: asyncio.Future[None] | None, error: ClientError) -> None:
@@ -106,20 +134,33 @@ def _fail(waiter: asyncio.Future[None] | None, error: ClientError) -> None:
 
 
 class AsyncioSemaphore:
-    """The asyncio implementation of `Semaphore`."""
+    """The asyncio implementation of `Semaphore`. Unlike `asyncio.Semaphore`, it is not bound to one event loop."""
 
     def __init__(self, count: int) -> None:
-        self._semaphore = asyncio.Semaphore(count)
-        self.release = self._semaphore.release
+        self._free = count
+        self._waiters: OrderedDict[asyncio.Future[None], None] = OrderedDict()
+
+    def put(self, permit: bool, /) -> None:
+        if self._waiters:
+            self._waiters.popitem(last=False)[0].set_result(None)
+        else:
+            self._free += 1
 
     async def take(self, wait_ms: float) -> bool:
-        if not self._semaphore.locked():
-            return await self._semaphore.acquire()
+        if self._free:
+            self._free -= 1
+            return True
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiters[waiter] = None
         try:
-            async with asyncio.timeout(wait_ms / 1000):
-                return await self._semaphore.acquire()
-        except TimeoutError:
-            return False
+            await asyncio.wait([waiter], timeout=wait_ms / 1000)
+        except asyncio.CancelledError:
+            if waiter.done():
+                self.put(True)
+            raise
+        finally:
+            self._waiters.pop(waiter, None)
+        return waiter.done()
 
 
 class AsyncioBackend:
@@ -164,26 +205,15 @@ class AsyncioBackend:
                 batch.error, batch.replies = error, wire.replies
 
     async def listen(self, links: list[Link], timeout_ms: float) -> None:
-        loop = asyncio.get_running_loop()
         for link in links:
             link.send()
-        if all(link.error is None for link in links):
-            ready = asyncio.Event()
-            descriptors = [link.wire.sock.fileno() for link in links]
-            timer = None if timeout_ms == inf else loop.call_later(timeout_ms / 1000, ready.set)
-            try:
-                for link, descriptor in zip(links, descriptors, strict=True):
-                    loop.add_reader(descriptor, ready.set)
-                    if link.wire.wants_write:
-                        loop.add_writer(descriptor, ready.set)
-                await ready.wait()
-            finally:
-                for link, descriptor in zip(links, descriptors, strict=True):
-                    if not link.wire.closed:
-                        loop.remove_reader(descriptor)
-                        loop.remove_writer(descriptor)
-                if timer is not None:
-                    timer.cancel()
+        if not any(link.wire.closed for link in links):
+            ready = asyncio.get_running_loop().create_future()
+            with ExitStack() as watches:
+                for link in links:
+                    assert isinstance(link.wire, AsyncioWire)
+                    watches.enter_context(link.wire.watch(ready))
+                await asyncio.wait([ready], timeout=None if timeout_ms == inf else timeout_ms / 1000)
         for link in links:
             if link.error is None:
                 link.receive()
@@ -228,12 +258,7 @@ async def _start_tls(raw: socket.socket, host: str, options: ClientOptions) -> T
 class AsyncioClusterClient(AsyncClusterClient):
     """A cluster client for asyncio.
 
-    It takes the same arguments as `ClusterClient`. `AsyncClusterClient` describes its methods. It is bound to the event
-    loop in which it is first used.
+    It takes the same arguments as `ClusterClient`. `AsyncClusterClient` describes its methods.
     """
 
     _backend = AsyncioBackend()
-
-    @staticmethod
-    def _clock_ms() -> float:
-        return time.monotonic() * 1000

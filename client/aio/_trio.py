@@ -24,11 +24,8 @@ class TrioWire(Wire):
 
     __slots__ = ()
 
-    def close(self) -> None:
-        """Wake any task that waits on the socket, and close it. Idempotent."""
-        if not self.closed:
-            trio.lowlevel.notify_closing(self.sock)
-        super().close()
+    def _before_close(self) -> None:
+        trio.lowlevel.notify_closing(self.sock)
 
 
 class TrioSemaphore:
@@ -36,7 +33,9 @@ class TrioSemaphore:
 
     def __init__(self, count: int) -> None:
         self._semaphore = trio.Semaphore(count)
-        self.release = self._semaphore.release
+
+    def put(self, permit: bool, /) -> None:
+        self._semaphore.release()
 
     async def take(self, wait_ms: float) -> bool:
         try:
@@ -97,7 +96,7 @@ class TrioBackend:
     async def listen(self, links: list[Link], timeout_ms: float) -> None:
         for link in links:
             link.send()
-        if all(link.error is None for link in links):
+        if not any(link.wire.closed for link in links):
             with trio.move_on_after(timeout_ms / 1000):
                 async with trio.open_nursery() as nursery:
                     for link in links:
@@ -171,7 +170,3 @@ class TrioClusterClient(AsyncClusterClient):
     """
 
     _backend = TrioBackend()
-
-    @staticmethod
-    def _clock_ms() -> float:
-        return trio.current_time() * 1000

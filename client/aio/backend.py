@@ -7,18 +7,16 @@ from typing import Any, Protocol
 
 from ..core.effects import Batch
 from ..transport.options import ClientOptions
+from ..transport.pool import Permits
 from ..transport.push_connection import Link
 from ..transport.socket_stream import Address, Wire
 
 
-class Semaphore(Protocol):
+class Semaphore(Permits, Protocol):
     """A fair semaphore with a timeout."""
 
     async def take(self, wait_ms: float) -> bool:
         """Acquire a permit. Return False on timeout."""
-
-    def release(self) -> None:
-        """Release a permit."""
 
 
 class Backend(Protocol):

@@ -23,8 +23,9 @@ from ..core.operations import Operation
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
+from ..transport.pool import PooledConnection
 from .backend import Backend
-from .pool import TaskConnection, TaskPools
+from .pool import TaskPools
 
 T = TypeVar("T")
 
@@ -33,7 +34,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
     """The base class of `AsyncioClusterClient` and `TrioClusterClient`.
 
     It has the methods and exceptions of `ClusterClient`, but commands are awaited. Any number of tasks may share one
-    client. Entering an `async with` block connects it.
+    client, in one event loop at a time. Entering an `async with` block connects it.
 
     Cancelling a request closes its connection. The command may or may not have run. The node lookup methods, such as
     `get_nodes`, do not connect: await `connect` or a command first.
@@ -186,7 +187,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
         elif isinstance(effect, Release):
             if not effect.reusable:
                 effect.connection.wire.close()
-            self._pools.release(effect.connection)
+            effect.connection.release()
         elif isinstance(effect, Retain):
             self._pools.retain(effect.addresses)
         elif isinstance(effect, Listen):
@@ -221,10 +222,10 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
             raise
         finally:
             if batch.lease is None or wire.closed:
-                self._pools.release(connection)
+                connection.release()
 
     async def _exchange_many(self, batches: list[Batch]) -> None:
-        connections: list[tuple[TaskConnection, Batch]] = []
+        connections: list[tuple[PooledConnection, Batch]] = []
         try:
             # Acquire in address order, or two tasks could deadlock on exhausted pools.
             for batch in sorted(batches, key=lambda batch: batch.address):
@@ -246,7 +247,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
             raise
         finally:
             for connection, _ in connections:
-                self._pools.release(connection)
+                connection.release()
 
 
 class AsyncPipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
@@ -283,19 +284,18 @@ class AsyncPubSub(SubscriberCore):
     """
 
     _client: AsyncClusterClient
-    _in_use = False
 
     async def _run(self, operation: Operation[Any]) -> Any:
-        if self._in_use:
+        in_use = self._listener.in_use
+        if not in_use.acquire(blocking=False):
             raise to_public_error(ClientError("another task is using this subscription"))
-        self._in_use = True
         try:
             # Check for cancellation before taking a message, which would otherwise be lost.
             await self._client._backend.checkpoint()
             return await self._client.run(operation)
         finally:
             operation.close()
-            self._in_use = False
+            in_use.release()
 
     async def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
@@ -91,9 +92,9 @@ class ClientCore(MultiSlotCommands, ModuleNamespaces, ABC):
         return cls(host, port, **settings)
 
     @staticmethod
-    @abstractmethod
     def _clock_ms() -> float:
-        """Return the monotonic time of this client's event loop or thread."""
+        # Not Trio's clock, which has another offset in each `trio.run`.
+        return time.monotonic() * 1000
 
     @abstractmethod
     def _open_pools(self) -> None:

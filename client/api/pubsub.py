@@ -12,6 +12,7 @@ from ..core.operations import Operation
 from ..core.pubsub_operations import Listener
 from ..core.pubsub_state import CHANNEL, PATTERN, SHARD_CHANNEL, Message, Topic, to_topics
 from ..protocol.resp import Argument, to_bytes
+from ..transport.process_local import ProcessLocal
 from .commands import address_of
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ class SubscriberCore:
 
     There is no background task, so failures are detected only while you wait for messages. Unread messages stay on
     the node, which disconnects the subscriber at its `client-output-buffer-limit`. That also counts as a gap.
+    So does a fork: the child resubscribes on connections of its own.
 
     If no node accepts a subscription within `retry_timeout_ms`, the call raises `redis.ConnectionError` and the next
     call tries again.
@@ -41,8 +43,15 @@ class SubscriberCore:
     ) -> None:
         self._client = client
         address = None if node is None else address_of(node)
-        self._listener = Listener(client.operations, report_confirmations=not ignore_subscribe_messages, node=address)
+        self._listeners = ProcessLocal(
+            lambda: Listener(client.operations, report_confirmations=not ignore_subscribe_messages, node=address),
+            inherit=Listener.copy_subscriptions,
+        )
         self._handlers: dict[Topic, Handler] = {}
+
+    @property
+    def _listener(self) -> Listener:
+        return self._listeners.get()
 
     @property
     def gaps(self) -> int:

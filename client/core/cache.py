@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from copy import deepcopy
-from os import getpid
 from threading import Lock
 from typing import Any, Final
 
 from pyredis_cluster.gossip.model.slots import key_slot
 
-from ..protocol.command_table import COMMAND_TABLE, Keys, Target, find_spec, first_key
+from ..protocol.command_table import COMMAND_TABLE, CommandSpec, Keys, Target, find_spec, first_key
 from ..protocol.errors import ClientError
 from ..protocol.resp import encode_command, to_args
 from ..transport.options import CacheSettings
+from ..transport.process_local import ProcessLocal
 from ..transport.push_connection import Link
 from ..transport.socket_stream import Address, Wire
 from .effects import Batch, Close, Listen, Open
@@ -28,8 +28,6 @@ from .plans import Command
 from .routing import Request, Router
 
 INVALIDATIONS: Final = b"__redis__:invalidate"
-# An entry is invalidated by one key only, and these commands may read several.
-MULTI_KEY_READS: Final = frozenset([b"LCS", b"PFCOUNT", b"SDIFF", b"SINTER", b"SORT_RO", b"SUNION"])
 FLUSHES: Final = frozenset([b"FLUSHALL", b"FLUSHDB", b"SWAPDB"])
 # A frozen or unreachable primary sends no invalidations, so its entries are served only this long after a read.
 SILENCE_MAX_MS: Final = 2000.0
@@ -115,34 +113,20 @@ class ReplyCache:
         return count
 
 
-class CachingOperations(Operations):
-    """Operations that serve single-key reads from a cache."""
+class Tracker:
+    """A cache and the links that keep it valid. Call its methods while holding `lock`."""
 
     def __init__(self, router: Router, clock_ms: Callable[[], float], settings: CacheSettings) -> None:
-        super().__init__(router, clock_ms)
+        self.lock = Lock()
         self.cache = ReplyCache(settings)
-        self._links: dict[Address, tuple[Link, bytes]] = {}
+        self.links: dict[Address, tuple[Link, bytes]] = {}
         """Each node's invalidation link, and the CLIENT TRACKING command that redirects to it."""
+        self._router = router
+        self._clock_ms = clock_ms
         self._trusted_until_ms: dict[Address, float] = {}
-        self._lock = Lock()
-        self._pid = getpid()
 
-    def execute(self, command: Command) -> Operation[Any]:
-        """Return a command's result from the cache or from its node."""
-        key = self._cacheable_key(command)
-        if key is None:
-            try:
-                return (yield from super().execute(command))
-            finally:
-                self.invalidate([command])
-        name = tuple(command.args)
-        if self._pid != getpid():
-            self._reset_after_fork()
-        if (entry := call_locked(self._lock, self._look_up, name)) is not None:
-            return command.result(_copy_reply(entry.reply))
-        return (yield from self._fetch(command, name, key))
-
-    def _look_up(self, name: tuple[bytes, ...]) -> Entry | None:
+    def look_up(self, name: tuple[bytes, ...]) -> Entry | None:
+        """Return a valid entry or None, and count the hit or miss."""
         entry = self._fresh_entry(name)
         if entry is None:
             self.cache.misses += 1
@@ -150,54 +134,26 @@ class CachingOperations(Operations):
             self.cache.hits += 1
         return entry
 
-    def start_fast_path(self, command: Command) -> tuple[Request, Batch] | None:
-        """Disable the fast path, which would bypass the cache."""
-        return None
-
-    def invalidate(self, commands: Iterable[Command]) -> None:
-        """Invalidate immediately, so that a client reads its own writes before the node's invalidation arrives."""
-
-        def drop_entries() -> None:
-            for command in commands:
-                if command.args[0].upper() in FLUSHES:
-                    self.cache.flush()
-                self.cache.drop_keys(command.args[1:])
-
-        call_locked(self._lock, drop_entries)
-
-    def _reset_after_fork(self) -> None:
-        """Drop the inherited links. Reading from them would take invalidations away from the parent process."""
-        self._pid = getpid()
-        self._lock = Lock()
-        self._links = {}
-        self.cache.flush()
-
-    def _cacheable_key(self, command: Command) -> bytes | None:
-        spec = find_spec(command.args, COMMAND_TABLE)
-        if spec is None or spec.keys is not Keys.AT or not spec.replica or spec.target is not Target.SLOT:
-            return None
-        if command.args[0].upper() in MULTI_KEY_READS:
-            return None
-        allowed = command.nodes is None and self.cache.settings.is_allowed_to_cache(command.args[0].decode().upper())
-        return first_key(spec, command.args) if allowed else None
-
     def _fresh_entry(self, name: tuple[bytes, ...]) -> Entry | None:
         """Return the entry if it is still valid, and its node owns the slot and has answered recently."""
         entry = self.cache.get(name)
         if entry is None or entry.reply is _PENDING or (entry.wire is not None and entry.wire.has_ended()):
             return None
-        shard = self.router.slots.shards[entry.slot]
+        shard = self._router.slots.shards[entry.slot]
         if shard is None or shard.primary != entry.address:
             return None
         self._apply_invalidations(entry.address)
-        if self.clock_ms() >= self._trusted_until_ms[entry.address]:
+        if self._clock_ms() >= self._trusted_until_ms[entry.address]:
             return None
         return entry if self.cache.get(name) is entry else None
 
     def _apply_invalidations(self, address: Address) -> None:
-        link, _ = self._links[address]
+        link, _ = self.links[address]
         try:
-            link.receive()
+            link.has_activity = True
+            while link.has_activity:  # This ends, because the node invalidates a key only once per read.
+                link.has_activity = False
+                link.receive()
             replies, link.incoming = link.incoming, []
             for reply in replies:
                 keys = _parse_invalidation(reply)
@@ -214,7 +170,74 @@ class CachingOperations(Operations):
 
     def _drop_link(self, address: Address) -> None:
         self.cache.drop_node(address)
-        del self._links[address]
+        del self.links[address]
+
+    def add_pending(self, name: tuple[bytes, ...], entry: Entry, tracking: bytes) -> None:
+        """Add a placeholder for a read that is about to be sent."""
+        if (known := self.links.get(entry.address)) is not None and known[1] is tracking:  # The link is still open.
+            self.cache.add(name, entry)
+
+    def complete_pending(self, name: tuple[bytes, ...], entry: Entry, request: Request, sent_ms: float) -> None:
+        """Store a read's reply, unless its placeholder has been invalidated."""
+        if self.cache.get(name) is not entry:
+            return
+        if isinstance(request.reply, ClientError) or not request.executed:
+            self.cache.drop(name)
+        else:
+            self._trusted_until_ms[entry.address] = sent_ms + SILENCE_MAX_MS
+            entry.wire, entry.reply = request.wire, _copy_reply(request.reply)
+
+    def invalidate(self, commands: Iterable[Command]) -> None:
+        """Drop the entries that these commands may have changed."""
+        for command in commands:
+            if command.args[0].upper() in FLUSHES:
+                self.cache.flush()
+            self.cache.drop_keys(command.args[1:])
+
+    def take_links(self) -> list[Link]:
+        """Empty the cache, and return the links for the caller to close."""
+        self.cache.flush()
+        links, self.links = self.links, {}
+        return [link for link, _ in links.values()]
+
+
+class CachingOperations(Operations):
+    """Operations that serve single-key reads from a cache."""
+
+    def __init__(self, router: Router, clock_ms: Callable[[], float], settings: CacheSettings) -> None:
+        super().__init__(router, clock_ms)
+        self._settings = settings
+        self._trackers = ProcessLocal(lambda: Tracker(router, clock_ms, settings))
+
+    @property
+    def cache(self) -> ReplyCache:
+        """This process's cache."""
+        return self._trackers.get().cache
+
+    def execute(self, command: Command) -> Operation[Any]:
+        """Return a command's result from the cache or from its node."""
+        args, key = command.args, None
+        if command.nodes is None and self._settings.is_allowed_to_cache(args[0].decode(errors="replace").upper()):
+            spec = find_spec(args, COMMAND_TABLE) or (yield from self._find_unlisted_spec(args, self.ask))
+            key = first_key(spec, args) if _is_single_key_read(spec) else None
+        if key is None:
+            try:
+                return (yield from super().execute(command))
+            finally:
+                self.invalidate([command])
+        name, tracker = tuple(command.args), self._trackers.get()
+        if (entry := call_locked(tracker.lock, tracker.look_up, name)) is not None:
+            return command.result(_copy_reply(entry.reply))
+        return (yield from self._fetch(command, name, key))
+
+    def start_fast_path(self, command: Command) -> tuple[Request, Batch] | None:
+        """Disable the fast path, which would bypass the cache."""
+        return None
+
+    def invalidate(self, commands: Iterable[Command]) -> None:
+        """Invalidate immediately, so that a client reads its own writes before the node's invalidation arrives."""
+        tracker = self._trackers.get()
+        call_locked(tracker.lock, tracker.invalidate, commands)
 
     def _fetch(self, command: Command, name: tuple[bytes, ...], key: bytes) -> Operation[Any]:
         """Read from the slot's primary with tracking on. If that fails, fall back to an uncached read."""
@@ -225,15 +248,15 @@ class CachingOperations(Operations):
         tracking = None if shard is None else (yield from self._ensure_tracking(shard.primary))
         if shard is None or tracking is None:
             return (yield from super().execute(command))
-        entry = Entry(key, slot, shard.primary)
+        entry, tracker = Entry(key, slot, shard.primary), self._trackers.get()
         # The redirect ID is valid on this node only.
         request = Request(tracking + encode_command(command.args), fixed=shard.primary, repeatable=True, count=2)
-        call_locked(self._lock, self._add_pending, name, entry, tracking)
+        call_locked(tracker.lock, tracker.add_pending, name, entry, tracking)
         sent_ms = self.clock_ms()
         try:
             yield from self.run([request])
         finally:
-            call_locked(self._lock, self._complete_pending, name, entry, request, sent_ms)
+            call_locked(tracker.lock, tracker.complete_pending, name, entry, request, sent_ms)
         if isinstance(request.reply, ClientError):
             plan = yield from self.plan(command)
             plan.requests[0].losses = request.losses
@@ -241,22 +264,10 @@ class CachingOperations(Operations):
             return plan.result()
         return command.result(request.reply)
 
-    def _add_pending(self, name: tuple[bytes, ...], entry: Entry, tracking: bytes) -> None:
-        if (known := self._links.get(entry.address)) is not None and known[1] is tracking:  # The link is still open.
-            self.cache.add(name, entry)
-
-    def _complete_pending(self, name: tuple[bytes, ...], entry: Entry, request: Request, sent_ms: float) -> None:
-        if self.cache.get(name) is not entry:
-            return
-        if isinstance(request.reply, ClientError) or not request.executed:
-            self.cache.drop(name)
-        else:
-            self._trusted_until_ms[entry.address] = sent_ms + SILENCE_MAX_MS
-            entry.wire, entry.reply = request.wire, _copy_reply(request.reply)
-
     def _ensure_tracking(self, address: Address) -> Operation[bytes | None]:
         """Return the CLIENT TRACKING command for a node, opening its invalidation link if needed."""
-        known = self._links.get(address)
+        tracker = self._trackers.get()
+        known = tracker.links.get(address)
         if known is not None:
             return known[1]
         opening = Open(address)
@@ -276,21 +287,20 @@ class CachingOperations(Operations):
         client_id = b"%d" % link.incoming[0]
         link.incoming = link.incoming[2:]
         tracking = encode_command([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", client_id])
-        other = call_locked(self._lock, lambda: self._links.setdefault(address, (link, tracking)))
+        other = call_locked(tracker.lock, lambda: tracker.links.setdefault(address, (link, tracking)))
         if other[0] is not link:  # another thread or task was faster
             yield Close(link)
         return other[1]
 
     def close_links(self) -> Operation[None]:
         """Close the invalidation links and empty the cache."""
-
-        def take_links() -> list[Link]:
-            links, self._links = [link for link, _ in self._links.values()], {}
-            self.cache.flush()
-            return links
-
-        for link in call_locked(self._lock, take_links):
+        tracker = self._trackers.get()
+        for link in call_locked(tracker.lock, tracker.take_links):
             yield Close(link)
+
+
+def _is_single_key_read(spec: CommandSpec) -> bool:
+    return spec.keys is Keys.AT and spec.replica and spec.target is Target.SLOT and not spec.reads_other_keys
 
 
 def _copy_reply(reply: Any) -> Any:

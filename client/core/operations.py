@@ -28,6 +28,7 @@ from ..protocol.errors import (
     ClusterUnreachableError,
     ConnectionLostError,
     NotRoutableError,
+    PoolExhaustedError,
     ProtocolViolationError,
     ResponseError,
     TransportError,
@@ -85,6 +86,7 @@ class Operations:
             ClusterUnreachableError: If no node answers.
             ResponseError: If the last node rejects the request.
             NotRoutableError: If a cluster is asked for a database other than 0.
+            PoolExhaustedError: If all connections to the last node are in use.
         """
         retry = self.router.retry
         deadline_ms = self.clock_ms() + self.router.options.retry_timeout_ms
@@ -93,7 +95,7 @@ class Operations:
             error = yield from self._refresh()
             if error is None:
                 return
-            if isinstance(error, ResponseError | NotRoutableError):
+            if isinstance(error, ResponseError | NotRoutableError | PoolExhaustedError):
                 raise error
             failures += 1
             if retry is None or not retry.can_retry(error, failures):
@@ -173,9 +175,7 @@ class Operations:
     def plan(self, command: Command) -> Operation[Plan]:
         """Turn a command into requests, or raise NotRoutableError."""
         args, nodes = command.args, command.nodes
-        spec = find_spec(args, COMMAND_TABLE) or find_spec(args, self._learned)
-        if spec is None:
-            spec = yield from self._fetch_spec(args, self.ask)
+        spec = find_spec(args, COMMAND_TABLE) or (yield from self._find_unlisted_spec(args, self.ask))
         if spec.target is Target.OWN_CONNECTION and not (nodes is not None and args[0].upper() == b"SCAN"):
             name = args[0].decode("utf-8", "replace").upper()
             raise NotRoutableError(
@@ -257,11 +257,13 @@ class Operations:
 
     def find_unlisted_key(self, args: Sequence[bytes], ask: Ask) -> Operation[bytes | None]:
         """Return the first key of a command that is not in the static table, such as a module's, or None."""
-        spec = find_spec(args, self._learned) or (yield from self._fetch_spec(args, ask))
+        spec = yield from self._find_unlisted_spec(args, ask)
         return (yield from _ask_first_key(args, ask)) if spec.keys is Keys.ASK else first_key(spec, args)
 
-    def _fetch_spec(self, args: Sequence[bytes], ask: Ask) -> Operation[CommandSpec]:
+    def _find_unlisted_spec(self, args: Sequence[bytes], ask: Ask) -> Operation[CommandSpec]:
         """Look up an unlisted command with COMMAND INFO. If that fails, treat it as a write without keys."""
+        if (spec := find_spec(args, self._learned)) is not None:
+            return spec
         name = args[0].upper()
         reply = yield from ask(encode_command([b"COMMAND", b"INFO", name]))
         table = table_from_info(name, reply[0]) if isinstance(reply, list) and reply else {}

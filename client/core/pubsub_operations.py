@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
+from threading import Lock
 from typing import Final
 
 from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError, TransportError
@@ -28,7 +29,7 @@ SLOTS_AGE_MAX_MS: Final = 30_000.0
 class Listener:
     """The operations of one subscriber.
 
-    They must run one at a time. Setting `closed` ends them. If `node` is given, only that node is used.
+    They must run one at a time, holding `in_use`. Setting `closed` ends them. If `node` is given, no other is used.
     """
 
     def __init__(
@@ -36,10 +37,17 @@ class Listener:
     ) -> None:
         self.state = SubscriptionState(report_confirmations=report_confirmations)
         self.closed = False
+        self.in_use = Lock()
         self._node = node
         self._operations = operations
         self._router = operations.router
         self._failures: list[ClientError] = []
+
+    def copy_subscriptions(self) -> Listener:
+        """Return a listener that will resubscribe to this one's topics on new connections."""
+        copy = Listener(self._operations, node=self._node)
+        copy.state, copy.closed = self.state.copy_topics(), self.closed
+        return copy
 
     def links(self) -> list[Link]:
         """Return the open connections."""

@@ -135,6 +135,15 @@ class SubscriptionState:
 
     # Topics
 
+    def copy_topics(self) -> SubscriptionState:
+        """Return this state as if it had lost its connections and unread messages."""
+        copy = SubscriptionState(report_confirmations=self._report_confirmations)
+        copy.gaps = self.gaps
+        for slot, group in self.groups.items():
+            copy.groups[slot] = Group(slot, dict(group.topics))
+            copy.detach(copy.groups[slot])
+        return copy
+
     def add_topics(self, topics: Iterable[Topic]) -> list[Topic]:
         """Add topics and return those that are new."""
         new = []

@@ -185,6 +185,7 @@ class Router:
 
     Attributes:
         is_standalone: Whether the client is connected to a standalone server or a gateway, which serves all slots.
+        seeds: The startup nodes.
     """
 
     def __init__(
@@ -195,7 +196,7 @@ class Router:
         self.is_standalone = False
         self.slots = SlotMap()
         self.has_slot_map = False
-        self._seeds = tuple(seeds)
+        self.seeds = tuple(seeds)
         self._rng = rng
         self._suspects: dict[Address, float] = {}
         self._last_readers: dict[Address, Address] = {}
@@ -242,7 +243,7 @@ class Router:
         """Return the default node. It is kept while healthy, so that keyless commands see each other's effects."""
         node = self._default
         if node in tried or not self.slots.is_primary(node) or self._suspects.get(node, now_ms) > now_ms:  # type: ignore[arg-type]
-            node = self._default = self._pick(self.slots.primaries() or self._seeds, tried, now_ms)
+            node = self._default = self._pick(self.slots.primaries() or self.seeds, tried, now_ms)
         assert node is not None
         return node
 
@@ -406,7 +407,7 @@ class Router:
         nodes.sort(key=lambda node: (self._suspects.get(node, now_ms) > now_ms, node != self._hint))
         half = REFRESH_CANDIDATES_MAX // 2
         # Include the seeds. They may be DNS names that still work after every address has changed.
-        candidates = dict.fromkeys((*nodes[:half], *self._seeds, *nodes[half:]))
+        candidates = dict.fromkeys((*nodes[:half], *self.seeds, *nodes[half:]))
         return list(candidates)[:REFRESH_CANDIDATES_MAX]
 
     def adopt(self, ranges: list[SlotRange], now_ms: float, *, is_standalone: bool = False) -> None:

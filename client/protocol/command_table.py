@@ -59,6 +59,7 @@ class CommandSpec:
         step: The distance between keys, for commands that are split by slot.
         block: For a blocking command, the index of its timeout argument and that argument's unit in milliseconds.
         runs_script: Whether user code produces the reply.
+        reads_other_keys: Whether a read may depend on keys besides the one at `position`.
     """
 
     keys: Keys = Keys.NONE
@@ -70,6 +71,7 @@ class CommandSpec:
     step: int = 1
     block: tuple[int, float] | None = None
     runs_script: bool = False
+    reads_other_keys: bool = False
 
 
 READ = CommandSpec(Keys.AT, 1, replica=True, repeatable=True)
@@ -90,11 +92,12 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
         READ,
         "BITCOUNT BITFIELD_RO BITPOS DIGEST DUMP EXPIRETIME GEODIST GEOHASH GEOPOS GEORADIUS_RO "
         "GEORADIUSBYMEMBER_RO GEOSEARCH GET GETBIT GETRANGE HEXISTS HGET HGETALL HKEYS HLEN HMGET "
-        "HRANDFIELD HSTRLEN HVALS LCS LINDEX LLEN LPOS LRANGE PEXPIRETIME PFCOUNT PTTL SCARD SDIFF SINTER "
-        "SISMEMBER SMEMBERS SMISMEMBER SORT_RO SRANDMEMBER STRLEN SUBSTR SUNION TTL TYPE XLEN XPENDING "
+        "HRANDFIELD HSTRLEN HVALS LINDEX LLEN LPOS LRANGE PEXPIRETIME PTTL SCARD "
+        "SISMEMBER SMEMBERS SMISMEMBER SRANDMEMBER STRLEN SUBSTR TTL TYPE XLEN XPENDING "
         "XRANGE XREVRANGE ZCARD ZCOUNT ZLEXCOUNT ZMSCORE ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANK "
         "ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCORE",
     ),
+    (replace(READ, reads_other_keys=True), "LCS PFCOUNT SDIFF SINTER SORT_RO SUNION"),
     (READ_BY_CURSOR, "CLUSTERSCAN HSCAN SSCAN ZSCAN"),
     (
         replace(READ, position=2),
@@ -253,7 +256,8 @@ def spec_from_info(entry: Any) -> CommandSpec | None:
         keys = Keys.ASK
     else:
         keys = Keys.AT if position > 0 else Keys.NONE
-    return CommandSpec(keys, position, replica=readonly, repeatable=readonly)
+    reads_other_keys = readonly and keys is Keys.AT and ("movablekeys" in flags or int(entry[4]) != position)
+    return CommandSpec(keys, position, replica=readonly, repeatable=readonly, reads_other_keys=reads_other_keys)
 
 
 def table_from_info(name: bytes, entry: Any) -> dict[bytes, CommandSpec]:

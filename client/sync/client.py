@@ -58,10 +58,6 @@ class ClusterClient(ClientCore, RedisClusterCommands):
     def _open_pools(self) -> None:
         self._pools = BlockingPools(self.options, self._clock_ms)
 
-    @staticmethod
-    def _clock_ms() -> float:
-        return time.monotonic() * 1000
-
     def _router(self) -> Router:
         """Return the router, connecting first if it has no slot map."""
         if not self.operations.router.has_slot_map:
@@ -270,8 +266,8 @@ class ClusterClient(ClientCore, RedisClusterCommands):
                 effect.error = error
         elif isinstance(effect, Release):
             if not effect.reusable:
-                effect.connection.close()
-            self._pools.release(effect.connection)
+                effect.connection.wire.close()
+            effect.connection.release()
         elif isinstance(effect, Retain):
             self._pools.retain(effect.addresses)
         elif isinstance(effect, Listen):
@@ -295,18 +291,18 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             except ClientError as error:
                 batch.error = error
                 return
-        batch.wire = connection.wire
+        wire = batch.wire = connection.wire
         try:
-            batch.replies = connection.exchange(batch.payload, batch.count, batch.timeout_ms)
+            wire.begin(batch.payload, batch.count)
+            batch.replies = wire.finish(batch.timeout_ms)
         except ClientError as error:
-            batch.error = error
-            batch.replies = connection.wire.replies
+            batch.error, batch.replies = error, wire.replies
         except BaseException:
-            connection.close()
+            wire.close()
             raise
         finally:
-            if batch.lease is None or connection.wire.closed:
-                self._pools.release(connection)
+            if batch.lease is None or wire.closed:
+                connection.release()
 
     def _exchange_many(self, batches: list[Batch]) -> None:
         connections = []
@@ -320,11 +316,11 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             exchange_together([(connection.wire, batch) for connection, batch in connections])
         except BaseException:
             for connection, _ in connections:
-                connection.close()
+                connection.wire.close()
             raise
         finally:
             for connection, _ in connections:
-                self._pools.release(connection)
+                connection.release()
 
 
 class Pipeline(CommandQueue, RedisClusterCommands):

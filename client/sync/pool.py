@@ -1,21 +1,18 @@
-"""Bounded per-node connection pools and multi-node I/O for the blocking client."""
+"""The blocking client's I/O: acquire pooled connections, and wait for several nodes at once."""
 
 from __future__ import annotations
 
-import os
-import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from queue import Empty, SimpleQueue
 
 from ..core.effects import Batch
-from ..core.locking import call_locked
-from ..protocol.errors import ClientError, PoolExhaustedError, TransportError
+from ..protocol.errors import ClientError, TransportError
 from ..transport.connection import Connection
 from ..transport.options import ClientOptions
 from ..transport.polling import READABLE, WRITABLE, Poller, create_poller, poll_timeout
-from ..transport.pool import HEALTH_CHECK, IdleConnections
+from ..transport.pool import HEALTH_CHECK, PooledConnection, Pools
 from ..transport.push_connection import Link
 from ..transport.socket_stream import Address, Wire
 
@@ -36,35 +33,19 @@ class _Permit:
             queue.put(_Permit(queue))
 
 
-class PooledConnection(Connection):
-    """A connection with a reference to its pool, and a permit while it is in use."""
-
-    __slots__ = ("idle_since_ms", "permit", "pool")
-    idle_since_ms: float
-    permit: _Permit | None
-    pool: NodePool
-
-
-class NodePool(IdleConnections[PooledConnection]):
-    """The connections to one node. `permits` limits how many are in use."""
-
-    def __init__(self, address: Address, options: ClientOptions, clock_ms: Callable[[], float]) -> None:
-        super().__init__(address, options.health_check_interval * 1000, clock_ms)
-        # Used as a semaphore, because it is ten times faster than threading.Semaphore.
-        self.permits: SimpleQueue[_Permit] = SimpleQueue()
-        for _ in range(options.max_connections):
-            self.permits.put(_Permit(self.permits))
+def _create_permits(count: int) -> SimpleQueue[_Permit]:
+    # Used as a semaphore, because it is ten times faster than threading.Semaphore.
+    permits: SimpleQueue[_Permit] = SimpleQueue()
+    for _ in range(count):
+        permits.put(_Permit(permits))
+    return permits
 
 
-class BlockingPools:
-    """One client's pools, by node address. Thread-safe and fork-safe."""
+class BlockingPools(Pools[SimpleQueue[_Permit]]):
+    """Pools whose connections are acquired by threads."""
 
     def __init__(self, options: ClientOptions, clock_ms: Callable[[], float]) -> None:
-        self._options = options
-        self._clock_ms = clock_ms
-        self._lock = threading.Lock()
-        self._pools: dict[Address, NodePool] = {}
-        self._pid = os.getpid()
+        super().__init__(options, _create_permits, clock_ms)
 
     def acquire(self, address: Address) -> PooledConnection:
         """Return a connection for the caller's exclusive use.
@@ -74,23 +55,15 @@ class BlockingPools:
             TransportError: If connecting fails.
             ResponseError: If the node rejects the handshake.
         """
-        if self._pid != os.getpid():
-            self._reset_after_fork()
-        pool = self._pools.get(address)
-        if pool is None:
-            pool = self._add_pool(address)
-        options = self._options
+        pool = self._pool(address)
         try:
-            permit = pool.permits.get(timeout=options.pool_wait_ms / 1000)
+            permit = pool.permits.get(timeout=self._options.pool_wait_ms / 1000)
         except Empty:
-            raise PoolExhaustedError(
-                f"all {options.max_connections} connections to {address[0]}:{address[1]} are in use"
-            ) from None
+            raise self._exhausted_error(address) from None
         try:
             connection = pool.take()
             if connection is None or (pool.is_check_due(connection) and not self._check_health(connection)):
-                connection = self._open(address)
-                connection.pool = pool
+                connection = PooledConnection(self._open(address), pool)
         except BaseException:
             pool.permits.put(permit)
             raise
@@ -100,26 +73,27 @@ class BlockingPools:
     def _check_health(self, connection: PooledConnection) -> bool:
         """Return whether an idle connection answers. If it does not, discard it."""
         try:
-            connection.exchange(HEALTH_CHECK, 1, self._options.request_timeout_ms)
+            connection.wire.begin(HEALTH_CHECK, 1)
+            connection.wire.finish(self._options.request_timeout_ms)
         except TransportError:
             connection.pool.put(connection)
             return False
         except BaseException:
-            connection.close()
+            connection.wire.close()
             raise
         return True
 
     def open_link(self, address: Address) -> Link:
         """Open a push connection outside the pools."""
-        return Link(address, self._open(address).wire)
+        return Link(address, self._open(address))
 
-    def _open(self, address: Address) -> PooledConnection:
+    def _open(self, address: Address) -> Wire:
         host, port = address
         options = self._options
         provider = options.credential_provider
         handshake = options.handshake(None if provider is None else provider.get_credentials())
         try:
-            return PooledConnection(
+            return Connection(
                 host,
                 port,
                 options.connect_timeout_ms,
@@ -127,45 +101,10 @@ class BlockingPools:
                 handshake=handshake,
                 tls=options.tls,
                 keepalive=options.keepalive,
-            )
+            ).wire
         except TransportError as error:
             error.maybe_applied = False  # only the handshake was sent
             raise
-
-    def _add_pool(self, address: Address) -> NodePool:
-        pool = NodePool(address, self._options, self._clock_ms)
-        return call_locked(self._lock, lambda: self._pools.setdefault(address, pool))
-
-    def release(self, connection: PooledConnection) -> None:
-        """Return a connection to its pool. A closed connection only frees its permit."""
-        permit, connection.permit = connection.permit, None
-        if permit is not None:
-            connection.pool.put(connection)
-            connection.pool.permits.put(permit)
-
-    def retain(self, addresses: Iterable[Address]) -> None:
-        """Close the pools of all nodes except `addresses`."""
-        kept = set(addresses)
-
-        def take_others() -> list[NodePool]:
-            gone = [pool for address, pool in self._pools.items() if address not in kept]
-            self._pools = {address: pool for address, pool in self._pools.items() if address in kept}
-            return gone
-
-        for pool in call_locked(self._lock, take_others):
-            pool.close()
-
-    def close(self) -> None:
-        """Close idle connections now, and the others when they are released."""
-        self.retain(())
-
-    def _reset_after_fork(self) -> None:
-        # The sockets belong to the parent process; closing the child's copies leaves them open there.
-        self._pid = os.getpid()
-        self._lock = threading.Lock()
-        pools, self._pools = self._pools, {}
-        for pool in pools.values():
-            pool.close()
 
 
 def listen(links: list[Link], timeout_ms: float) -> None:

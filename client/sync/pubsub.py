@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NoReturn, Self
+from typing import Any, NoReturn, Self
 
 from redis.client import PubSubWorkerThread
-from redis.cluster import ClusterNode
 
 from ..api.pubsub import SubscriberCore
 from ..core.locking import call_locked
 from ..core.operations import Operation
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
-
-if TYPE_CHECKING:
-    from .client import ClusterClient
 
 
 def _reject_concurrent_use() -> NoReturn:
@@ -31,19 +26,13 @@ class PubSub(SubscriberCore):
     Only one thread may use it at a time, but any thread may call `close`.
     """
 
-    def __init__(
-        self, client: ClusterClient, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False
-    ) -> None:
-        super().__init__(client, node, ignore_subscribe_messages=ignore_subscribe_messages)
-        self._in_use = threading.Lock()
-
     def _run(self, operation: Operation[Any]) -> Any:
         def run() -> Any:
             with closing(operation):
                 return self._client.run(operation)
 
         try:
-            return call_locked(self._in_use, run, if_busy=_reject_concurrent_use)
+            return call_locked(self._listener.in_use, run, if_busy=_reject_concurrent_use)
         finally:
             if self._listener.closed:
                 self._close_links_if_idle()
@@ -107,7 +96,7 @@ class PubSub(SubscriberCore):
 
     def _close_links_if_idle(self) -> None:
         # A call in progress may be polling the sockets, so it closes them itself when it returns.
-        call_locked(self._in_use, self._close_links, if_busy=lambda: None)
+        call_locked(self._listener.in_use, self._close_links, if_busy=lambda: None)
 
     def _close_links(self) -> None:
         for link in self._listener.links():

@@ -124,20 +124,7 @@ class Connection:
 
     def finish(self, timeout_ms: float | None = None) -> list[Any]:
         """Wait for the replies to `begin` and return them."""
-        wire = self.wire
-        limit_ms = self.timeout_ms if timeout_ms is None else timeout_ms
-        deadline = time.monotonic() + limit_ms / 1000
-        while True:
-            left_ms = (deadline - time.monotonic()) * 1000
-            if wire.wants_write:
-                ready = wire.wait_any(left_ms)
-                wire.on_writable()
-            else:
-                ready = wire.wait_readable(left_ms)
-            if not ready:
-                raise self.wire.close_as_timed_out(limit_ms)
-            if wire.on_readable():
-                return wire.replies
+        return self.wire.finish(self.timeout_ms if timeout_ms is None else timeout_ms)
 
     def send(self, *args: Argument) -> None:
         """Send a command without waiting for its reply."""

@@ -1,13 +1,16 @@
 """Non-blocking I/O on one connection. `Wire` moves the bytes, and the drivers wait for readiness.
 
 A wire carries one exchange at a time. Any failure closes it, because its next reply would belong to an old request.
+For the same reason, only the process that opened a wire can use it.
 """
 
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Mapping
 from contextlib import suppress
+from os import getpid
 from typing import Any
 
 from ..protocol.errors import ConnectionLostError, ProtocolViolationError, RequestTimeoutError, TransportError
@@ -42,7 +45,7 @@ def configure_socket(sock: socket.socket | TlsSocket, keepalive: Keepalive | Non
 class Wire:
     """A connected socket, its reply decoder and its current exchange. I/O methods raise ConnectionLostError."""
 
-    __slots__ = ("_decoder", "_poll", "_unsent", "address", "closed", "expected", "replies", "sent_any", "sock")
+    __slots__ = ("_decoder", "_pid", "_poll", "_unsent", "address", "closed", "expected", "replies", "sent_any", "sock")
 
     def __init__(
         self,
@@ -63,6 +66,17 @@ class Wire:
         self._decoder = ReplyDecoder(decode_responses=decode_responses)
         self._poll = create_poller()
         self._poll.register(sock.fileno(), READABLE)
+        self._pid = getpid()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a forked child of the one that opened the wire."""
+        return self._pid != getpid()
+
+    def _own_socket(self) -> socket.socket | TlsSocket:
+        if self._pid != getpid():
+            raise OSError("it was opened before this process was forked")
+        return self.sock
 
     def begin(self, payload: bytes, expected: int) -> None:
         """Start an exchange of `expected` replies, sending as much as the socket accepts."""
@@ -71,13 +85,28 @@ class Wire:
         # A TLS socket may deliver whole commands before it reports any progress.
         self.sent_any = isinstance(self.sock, TlsSocket)
         try:
-            sent = self.sock.send(payload)
+            sent = self._own_socket().send(payload)
         except BlockingIOError:
             sent = 0
         except OSError as error:
             raise self.close_as_lost(error) from error
         self.sent_any |= sent > 0
         self._unsent = memoryview(payload)[sent:] if sent < len(payload) else None
+
+    def finish(self, timeout_ms: float) -> list[Any]:
+        """Block until the exchange is complete and return its replies, or raise TransportError."""
+        deadline = time.monotonic() + timeout_ms / 1000
+        while True:
+            left_ms = (deadline - time.monotonic()) * 1000
+            if self.wants_write:
+                ready = self.wait_any(left_ms)
+                self.on_writable()
+            else:
+                ready = self.wait_readable(left_ms)
+            if not ready:
+                raise self.close_as_timed_out(timeout_ms)
+            if self.on_readable():
+                return self.replies
 
     @property
     def wants_write(self) -> bool:
@@ -89,7 +118,7 @@ class Wire:
         if unsent is None:
             return
         try:
-            sent = self.sock.send(unsent)
+            sent = self._own_socket().send(unsent)
         except BlockingIOError:
             return
         except OSError as error:
@@ -124,7 +153,7 @@ class Wire:
     def receive(self) -> bool:
         """Feed up to RECEIVE_BYTES to the decoder, and return whether there was any data."""
         try:
-            data = self.sock.recv(RECEIVE_BYTES)
+            data = self._own_socket().recv(RECEIVE_BYTES)
         except BlockingIOError:
             return False
         except OSError as error:
@@ -176,10 +205,19 @@ class Wire:
     def hang_up(self) -> None:
         """Shut the connection down without closing the socket, which wakes any thread that is polling it."""
         with suppress(OSError):
-            self.sock.shutdown(socket.SHUT_RDWR)
+            self._own_socket().shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Close the socket. Idempotent."""
+        """End the connection, even if a forked child has a copy of the socket. Idempotent.
+
+        In such a child, this only marks the wire as closed.
+        """
         if not self.closed:
             self.closed = True
-            self.sock.close()
+            if not self.is_inherited:
+                self._before_close()
+                self.hang_up()
+                self.sock.close()
+
+    def _before_close(self) -> None:
+        """Unregister the socket from an event loop, and wake the tasks that wait for it."""

@@ -192,10 +192,7 @@ class TlsSocket:
         self._encrypted = self._take()
 
     def close(self) -> None:
-        """Close the socket. The server side first tries to send close_notify.
-
-        The client side does not, because a forked child that closes its copy would end the parent's session.
-        """
+        """Close the socket. The server side first tries to send close_notify."""
         if self.session.server_side and not self._encrypted:
             with contextlib.suppress(OSError):
                 with contextlib.suppress(ssl.SSLError):

@@ -91,7 +91,7 @@ class Access:
 
 
 class NodeLink:
-    """A connection to one node that opens on first use and reopens after a failure."""
+    """A connection to one node that opens on first use and reopens after a failure or a fork."""
 
     __slots__ = ("_connection", "access", "address")
 
@@ -144,7 +144,7 @@ class NodeLink:
             raise NodeUnreachable(str(error)) from error
 
     def _connect(self) -> Connection:
-        if self._connection is None:
+        if self._connection is None or self._connection.wire.is_inherited:
             access = self.access
             try:
                 self._connection = Connection(

@@ -337,7 +337,7 @@ async def test_client_can_be_shared_concurrently(driver: Driver) -> None:
     async with trio.open_nursery() as nursery:
         for number in range(100, 116):
             nursery.start_soon(work, number)
-    pools = driver.opened[-1]._pools._pools.values()
+    pools = driver.opened[-1]._pools._pools.get().values()
     assert all(len(pool._idle) <= 4 for pool in pools)
 
 

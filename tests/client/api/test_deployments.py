@@ -220,7 +220,7 @@ async def test_credential_provider_is_asked_for_each_connection(connect: Connect
 async def test_keepalive_options_reach_the_socket(connect: Connect, options: Any, expected: tuple[int, ...]) -> None:
     client = connect(**options)
     await client.ping()
-    (pool,) = client.wrapped._pools._pools.values()
+    (pool,) = client.wrapped._pools._pools.get().values()
     get = pool._idle[0].wire.sock.getsockopt
     found = get(socket.SOL_SOCKET, socket.SO_KEEPALIVE), get(socket.IPPROTO_TCP, socket.TCP_KEEPCNT)
     assert found[: len(expected)] == expected

@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 import redis
+from pyredis_cluster import ClusterClient
 from pyredis_cluster.testing import LocalCluster, LocalNode
+from redis.cache import CacheConfig
 
 from tests.support.clients import CLIENTS, Driver
 
@@ -74,3 +76,13 @@ async def test_results_match_redis_py(
             assert await driver.call(pipe.execute) == expected
     finally:
         await driver.close()
+
+
+def test_only_single_key_reads_of_a_module_are_cached(servers: tuple[LocalCluster, LocalNode]) -> None:
+    _, node = servers
+    with ClusterClient.from_url(node.url, cache_config=CacheConfig()) as client:
+        for value in (1, 2):
+            client.json().set("cached", "$", value)
+            assert [client.json().get("cached") for _ in range(2)] == [value] * 2
+            assert client.json().mget(["absent", "cached"], ".") == [None, value]
+        assert client.get_cache().hits > 0

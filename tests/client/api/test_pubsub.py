@@ -222,7 +222,7 @@ def test_closing_ends_another_threads_iteration(cluster: TestCluster) -> None:
         thread = threading.Thread(target=listen)
         thread.start()
         client.publish("news", "1")
-        cluster.wait_until(lambda: len(found) == 2 and messages._in_use.locked(), "it waits for the next one")
+        cluster.wait_until(lambda: len(found) == 2 and messages._listener.in_use.locked(), "it waits for the next one")
         with pytest.raises(RedisError, match="another thread"):
             messages.get_message()
         messages.close()

@@ -61,6 +61,20 @@ def test_reply_is_cached_until_it_is_invalidated(nodes: CachingNodes) -> None:
     assert nodes.reads == 3
 
 
+def test_a_backlog_of_invalidations_is_read_to_its_end(nodes: CachingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    backlog = [b"other", b"another", LOW]
+
+    def receive(link: Link) -> None:
+        if backlog:
+            link.incoming.append([b"message", INVALIDATIONS, [backlog.pop(0)]])
+            link.has_activity = True
+
+    nodes.execute("GET", LOW)
+    nodes.data[LOW] = b"2"
+    monkeypatch.setattr(Link, "receive", receive)
+    assert nodes.execute("GET", LOW) == b"2"
+
+
 def test_reply_invalidated_in_flight_is_not_cached(nodes: CachingNodes) -> None:
     def changed_meanwhile(_: Address, command: list[bytes]) -> Any:
         if command[0] == b"GET":

@@ -141,7 +141,7 @@ def test_transaction_does_not_run_after_its_watch_was_lost() -> None:
 
 def test_failed_tls_send_may_have_been_applied() -> None:
     sock = Mock(TlsSocket, fileno=lambda: 0, send=Mock(side_effect=ConnectionResetError))
-    sock.setblocking = sock.setsockopt = Mock()
+    sock.setblocking = sock.setsockopt = sock.shutdown = Mock()
     with pytest.raises(ConnectionLostError) as caught:
         Wire(sock, A).begin(b"x", 1)
     assert caught.value.maybe_applied
