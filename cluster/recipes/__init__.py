@@ -12,7 +12,7 @@ if not limiter.hit("user:7").allowed:
 
 from .cache import Cache, Serializer
 from .decorator import CachedFunction, cached
-from .errors import BacklogFullError, UnavailableError
+from .errors import BacklogFullError, OverloadedError, UnavailableError
 from .limiters import Decision, FixedWindow, RateLimiter, SlidingWindow, TokenBucket
 from .write_behind import WriteBehindCache
 
@@ -22,6 +22,7 @@ __all__ = [
     "CachedFunction",
     "Decision",
     "FixedWindow",
+    "OverloadedError",
     "RateLimiter",
     "Serializer",
     "SlidingWindow",

@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 from .arguments import check_function, check_name, encode_key, to_ms
 from .base import ClientT, OutagePolicy, Recipe, Script, T, driven
-from .drivers import Call, Command, Operation, Sleep
+from .effects import Call, Command, Operation, Request, Sleep
 from .errors import UnavailableError
 
 _VALUE = b"="
@@ -78,7 +78,8 @@ class Cache(Recipe[ClientT]):
         lease: The seconds that a loader or writer has to finish. After that, its value is not cached and another caller
             may load the key.
         on_outage: If the server is unavailable, `"open"` bypasses the cache and `"closed"` raises `UnavailableError`.
-        timeout: The most seconds to wait for each reply of the server.
+            If the client is overloaded, both raise `OverloadedError`.
+        timeout: The seconds after which a server that does not answer is unavailable.
 
     Raises:
         TypeError: If an argument has the wrong type.
@@ -164,7 +165,7 @@ class Cache(Recipe[ClientT]):
             return (yield from self._apply_policy(self._send("SET", entry_key, entry, "PX", ttl_ms))) is not None
         lease, release = _new_lease(entry_key)
         yield from self._apply_policy(self._send("SET", entry_key, lease, "PX", self._lease_ms, undo=release))
-        yield from self._on_failure(_call(partial(self._writer, key, value)), ("DEL", entry_key))
+        yield from self._on_failure(_call(partial(self._writer, key, value)), Request(("DEL", entry_key), entry_key))
         fill = self._eval(_FILL, [entry_key], lease, entry, ttl_ms, "writer")
         return (yield from self._apply_policy(fill)) is not None
 
@@ -193,7 +194,7 @@ class Cache(Recipe[ClientT]):
         if entry is None:
             entry = yield from self._load(loader)
         elif entry == lease:
-            entry = yield from self._on_failure(self._load(loader), release)
+            entry = yield from self._on_failure(self._load(loader), Request(release, entry_key))
             try:
                 yield from self._eval(_FILL, [entry_key], lease, entry, self._draw_ttl_ms(), "loader")
             except UnavailableError as error:
@@ -223,12 +224,12 @@ class Cache(Recipe[ClientT]):
         try:
             return (yield from operation)
         except UnavailableError as error:
-            if not self._fails_open:
+            if not self._can_fail_open(error):
                 raise
             self._warn(error)
             return None
 
-    def _on_failure(self, operation: Operation[T], cleanup: Command) -> Operation[T]:
+    def _on_failure(self, operation: Operation[T], cleanup: Request) -> Operation[T]:
         """Return an operation's result. If it fails or is cancelled, try to send `cleanup`."""
         try:
             return (yield from operation)
@@ -236,7 +237,7 @@ class Cache(Recipe[ClientT]):
             raise
         except BaseException:
             with suppress(Exception):
-                yield from self._send(*cleanup)
+                yield from self._request(cleanup)
             raise
 
     def _encode(self, value: Any) -> bytes:

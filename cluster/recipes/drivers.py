@@ -1,118 +1,28 @@
-"""Run operations on a thread, or in an asyncio or Trio task.
-
-An operation is a generator that yields effects. Its driver performs each one, and resumes the generator with the result
-or raises the exception in it.
-
-A request runs in a thread or task of its own, and is abandoned rather than interrupted when the caller stops waiting.
-A blocking client cannot be interrupted, and an async cluster client must reach its own timeout to find out that a
-frozen primary has been replaced.
-"""
+"""Run operations on a thread, or in an asyncio or Trio task."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
 import threading
-import time
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Hashable
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
-from .errors import is_login_error
-
-T = TypeVar("T")
-Command = tuple[str | bytes | int, ...]
-
-ABANDONED_MAX = 256
-"""While this many abandoned requests of a driver are still running, new requests fail immediately."""
+from .effects import Effect, Operation, Request, Sleep, T
+from .sender import Sender
 
 
-@dataclass(slots=True)
-class Request:
-    """Send a command and return its undecoded reply, or raise TimeoutError.
-
-    Attributes:
-        undo: A command to send if this one succeeds after the caller has stopped waiting for it.
-    """
-
-    command: Command
-    timeout_s: float
-    undo: Command | None = None
-
-
-@dataclass(slots=True)
-class Call:
-    """Call a function of the application. With an async client, await its result if that is awaitable."""
-
-    function: Callable[[], Any]
-
-
-@dataclass(slots=True)
-class Sleep:
-    """Wait for `duration_s`."""
-
-    duration_s: float
-
-
-Effect = Request | Call | Sleep
-Operation = Generator[Effect, Any, T]
-
-
-class Driver(ABC):
-    """Runs operations with one client."""
-
-    def __init__(self, client: Any) -> None:
-        self._client = client
-        self._abandoned: set[Future[Any]] = set()
-        self.login_error: BaseException | None = None
-        """Why a request was unable to log in, even an abandoned one. It is cleared when a request succeeds."""
-
-    @abstractmethod
-    def run(self, operation: Operation[Any]) -> Any:
-        """Run an operation and return its result, or a coroutine that does so."""
-
-    @abstractmethod
-    def _start(self, command: Command) -> Future[Any]:
-        """Send a command in the background and return its future reply."""
-
-    def _execute(self, command: Command) -> Any:
-        return self._client.execute_command(*command, NEVER_DECODE=True)
-
-    @contextmanager
-    def _sending(self, request: Request) -> Iterator[Future[Any]]:
-        """Start a request, and abandon it if the block raises an exception."""
-        if len(self._abandoned) >= ABANDONED_MAX:
-            raise TimeoutError(f"{ABANDONED_MAX} earlier requests are still unanswered")
-        reply = self._start(request.command)
-        reply.add_done_callback(self._track_login)
-        try:
-            yield reply
-        except BaseException:
-            self._abandon(reply, request.undo)
-            raise
-
-    def _track_login(self, reply: Future[Any]) -> None:
-        if not reply.cancelled() and ((error := reply.exception()) is None or is_login_error(error)):
-            self.login_error = error
-
-    def _abandon(self, reply: Future[Any], undo: Command | None = None) -> None:
-        def finish(_: Future[Any]) -> None:
-            self._abandoned.discard(reply)
-            if undo and not reply.cancelled() and not reply.exception():
-                self._abandon(self._start(undo))
-
-        self._abandoned.add(reply)
-        reply.add_done_callback(finish)
-
-
-class BlockingDriver(Driver):
+class BlockingDriver:
     """Runs operations on the calling thread."""
 
+    def __init__(self, client: Any, timeout_s: float) -> None:
+        self._sender = Sender(client, timeout_s, self)
+
     def run(self, operation: Operation[T]) -> T:
+        """Run an operation and return its result."""
         try:
             effect = next(operation)
             while True:
@@ -128,34 +38,33 @@ class BlockingDriver(Driver):
 
     def _perform(self, effect: Effect) -> Any:
         if isinstance(effect, Request):
-            with self._sending(effect) as reply:
-                return reply.result(effect.timeout_s)
+            return self.run(self._sender.send(effect))
         if isinstance(effect, Sleep):
-            return time.sleep(effect.duration_s)
+            with suppress(TimeoutError):
+                (effect.until or Future()).exception(effect.duration_s)
+            return None
         result = effect.function()
         if inspect.iscoroutine(result):
             result.close()
             raise TypeError(f"Cannot await {result.__qualname__}() with a blocking client: use an async client")
         return result
 
-    def _start(self, command: Command) -> Future[Any]:
-        reply: Future[Any] = Future()
-
-        def send() -> None:
-            try:
-                reply.set_result(self._execute(command))
-            except Exception as error:
-                reply.set_exception(error)
-
+    def spawn(self, operation: Operation[None]) -> None:
         # Unlike an executor's threads, a daemon thread does not keep the process from exiting.
-        threading.Thread(target=copy_context().run, args=(send,), name=__name__, daemon=True).start()
-        return reply
+        threading.Thread(target=copy_context().run, args=(self.run, operation), name=__name__, daemon=True).start()
+
+    def current_loop(self) -> None:
+        return None
 
 
-class AsyncDriver(Driver):
+class AsyncDriver:
     """Runs operations in the calling asyncio or Trio task."""
 
+    def __init__(self, client: Any, timeout_s: float) -> None:
+        self._sender = Sender(client, timeout_s, self)
+
     async def run(self, operation: Operation[T]) -> T:
+        """Run an operation and return its result."""
         try:
             effect = next(operation)
             while True:
@@ -171,49 +80,50 @@ class AsyncDriver(Driver):
 
     async def _perform(self, effect: Effect) -> Any:
         if isinstance(effect, Request):
-            with self._sending(effect) as reply:
-                await _current_library().wait(reply, effect.timeout_s)
-                return reply.result(timeout=0)
+            return await self.run(self._sender.send(effect))
         if isinstance(effect, Sleep):
-            return await _current_library().wait(Future(), effect.duration_s)
+            return await _current_library().wait(effect.until or Future(), effect.duration_s)
         result = effect.function()
         return await result if inspect.isawaitable(result) else result
 
-    def _start(self, command: Command) -> Future[Any]:
-        reply: Future[Any] = Future()
+    def spawn(self, operation: Operation[None]) -> None:
+        _current_library().spawn(lambda: self.run(operation))
 
-        async def send() -> None:
-            try:
-                reply.set_result(await self._execute(command))
-            except Exception as error:
-                reply.set_exception(error)
-            finally:
-                reply.cancel()  # has an effect only if the event loop is shutting down
-
-        _current_library().spawn(send)
-        return reply
+    def current_loop(self) -> Hashable:
+        return _current_library().current_loop()
 
 
 class _Asyncio:
     _tasks: set[asyncio.Task[None]] = set()
     """The event loop keeps only weak references to its tasks."""
 
+    current_loop = staticmethod(asyncio.get_running_loop)
+
     @classmethod
     def spawn(cls, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        task = asyncio.create_task(function())
+        # Not `create_task`: under an eager task factory, a task that starts the next one would recurse.
+        task = asyncio.Task(function())
         cls._tasks.add(task)
         task.add_done_callback(cls._tasks.discard)
 
     @staticmethod
     async def wait(future: Future[Any], timeout_s: float) -> None:
-        done = asyncio.Event()
-        future.add_done_callback(lambda _: done.set())
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await done.wait()
+        loop, done = asyncio.get_running_loop(), asyncio.Event()
+        _call_when_done(future, done.set, loop.call_soon_threadsafe)
+        timer = loop.call_later(timeout_s, done.set)
+        try:
+            await done.wait()
+        finally:
+            timer.cancel()
 
 
 class _Trio:
+    @staticmethod
+    def current_loop() -> Hashable:
+        import trio
+
+        return trio.lowlevel.current_trio_token()
+
     @staticmethod
     def spawn(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
         import trio
@@ -225,9 +135,23 @@ class _Trio:
         import trio
 
         done = trio.Event()
-        future.add_done_callback(lambda _: done.set())
+        _call_when_done(future, done.set, trio.lowlevel.current_trio_token().run_sync_soon)
         with trio.move_on_after(timeout_s):
             await done.wait()
+
+
+def _call_when_done(future: Future[Any], callback: Callable[[], None], schedule: Callable[..., object]) -> None:
+    """Call `callback` on this thread. If another thread completes the future, it passes the callback to `schedule`."""
+    thread = threading.get_ident()
+
+    def on_done(_: Future[Any]) -> None:
+        if threading.get_ident() == thread:
+            callback()
+        else:
+            with suppress(RuntimeError):  # The event loop has ended.
+                schedule(callback)
+
+    future.add_done_callback(on_done)
 
 
 def _current_library() -> type[_Asyncio | _Trio]:

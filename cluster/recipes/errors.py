@@ -1,53 +1,91 @@
-"""The recipes' exceptions, and which of a client's exceptions count as an outage."""
+"""The recipes' exceptions, and what a client's exceptions mean."""
 
 from __future__ import annotations
 
+import errno
+import ssl
+from collections.abc import Iterator
+from enum import Enum, auto
+
+from pyredis_cluster.client.protocol.errors import NotRoutableError, RequestTimeoutError
+
 _REJECTION_CODES = ("BUSY ", "CLUSTERDOWN ", "MASTERDOWN ", "MISCONF ", "NOREPLICAS ", "TRYAGAIN ")
 """Temporary errors for which some of redis-py's clients have no exception class."""
+_POOL_FULL_MESSAGES = ("No connection available.", "Too many connections")
+"""Some of redis-py's pools raise a plain ConnectionError."""
+_CAUSES_MAX = 16
 
 
 class UnavailableError(Exception):
     """The server did not answer in time, or cannot serve the request at present. The request may still take effect."""
 
 
+class OverloadedError(UnavailableError):
+    """A request timed out in the client while the server was healthy. This is no outage, so nothing fails open."""
+
+
 class BacklogFullError(Exception):
     """A `WriteBehindCache` has too many unwritten keys to accept another. Nothing was changed."""
 
 
-def is_login_error(error: BaseException) -> bool:
-    """Return whether the server has rejected the client's password, or needs one."""
+class Failure(Enum):
+    """Why a request failed."""
+
+    LOGIN = auto()  # A password or certificate was rejected.
+    NO_SCRIPT = auto()
+    MISTAKE = auto()  # Waiting would not help, as with a key of the wrong type.
+    REJECTED = auto()  # The server cannot serve it at present.
+    POOL_FULL = auto()  # It was not sent, for lack of a connection or a file descriptor.
+    TIMEOUT = auto()
+    DISCONNECTED = auto()
+
+
+OUTAGES = frozenset([Failure.REJECTED, Failure.TIMEOUT, Failure.DISCONNECTED])
+"""The failures that an outage can cause."""
+
+
+def classify(error: BaseException) -> Failure:
+    """Return what a client's exception means. Clients wrap the specific errors in general ones, so causes count too."""
     from redis import exceptions  # slow to import, and already loaded by the client
 
-    return any(isinstance(each, exceptions.AuthenticationError) for each in (error, error.__cause__))
+    general = OSError, exceptions.ConnectionError, exceptions.ClusterError, exceptions.RedisClusterException
+    default = Failure.DISCONNECTED if isinstance(error, general) else Failure.MISTAKE
+    return next(filter(None, map(_classify_specific, _walk_causes(error))), default)
 
 
-def is_outage(error: Exception) -> bool:
-    """Return whether an error may pass by itself, unlike a wrong password or a key of the wrong type."""
+def _walk_causes(error: BaseException | None) -> Iterator[BaseException]:
+    for _ in range(_CAUSES_MAX):
+        if error is None:
+            return
+        yield error
+        error = error.__cause__ or error.__context__
+
+
+def _classify_specific(error: BaseException) -> Failure | None:
     from redis import exceptions
 
-    if is_login_error(error):
-        return False
-    if isinstance(error, exceptions.ResponseError):
-        rejections = (
-            exceptions.AskError,  # includes MOVED
-            exceptions.ClusterDownError,  # includes MASTERDOWN
-            exceptions.OutOfMemoryError,
-            exceptions.ReadOnlyError,
-            exceptions.TryAgainError,
-        )
-        return isinstance(error, rejections) or str(error).startswith(_REJECTION_CODES)
-    return isinstance(error, OSError | exceptions.RedisError | exceptions.RedisClusterException)
-
-
-def is_missing_script(error: Exception) -> bool:
-    """Return whether an error is the NOSCRIPT reply."""
-    from redis import exceptions
-
-    return isinstance(error, exceptions.NoScriptError)
-
-
-def is_pool_full(error: Exception) -> bool:
-    """Return whether a request was not sent because all of the client's connections are in use."""
-    from redis import exceptions
-
-    return isinstance(error, exceptions.MaxConnectionsError)
+    match error:
+        case exceptions.AuthenticationError() | exceptions.AuthorizationError():
+            return Failure.LOGIN
+        case ssl.SSLError() if "CERTIFICATE" in str(error) or "UNKNOWN_CA" in str(error):
+            return Failure.LOGIN
+        case exceptions.NoScriptError():
+            return Failure.NO_SCRIPT
+        case (
+            exceptions.AskError()  # includes MOVED
+            | exceptions.BusyLoadingError()
+            | exceptions.ClusterDownError()  # includes MASTERDOWN
+            | exceptions.OutOfMemoryError()
+            | exceptions.ReadOnlyError()
+            | exceptions.TryAgainError()
+        ):
+            return Failure.REJECTED
+        case exceptions.ResponseError() | NotRoutableError():
+            return Failure.REJECTED if str(error).startswith(_REJECTION_CODES) else Failure.MISTAKE
+        case exceptions.MaxConnectionsError() | OSError(errno=errno.EMFILE | errno.ENFILE):
+            return Failure.POOL_FULL
+        case exceptions.ConnectionError() if str(error) in _POOL_FULL_MESSAGES:
+            return Failure.POOL_FULL
+        case exceptions.TimeoutError() | RequestTimeoutError() | TimeoutError():
+            return Failure.TIMEOUT
+    return None

@@ -11,12 +11,14 @@ from typing import ClassVar
 
 from .arguments import check_count, check_name, encode_key, to_ms
 from .base import ClientT, OutagePolicy, Recipe, Script, driven
-from .drivers import Operation
+from .effects import Operation
 from .errors import UnavailableError
 
-_LUA_INTEGER_MAX = 2**53
+_LIMIT_MAX = 2**52
+"""The sum of two counts must be exact in Lua's floating-point numbers."""
 
-# Each script returns {remaining, retry_after_ms}, where a delay of 0 means that the hit is allowed.
+# The windows' scripts return {remaining, retry_after_ms}, where a delay of 0 means that the hit is allowed. Commands
+# get their integers from ARGV, because some versions of Redis pass a large Lua number with an exponent.
 _PRELUDE = """
 local key, limit, period, cost = KEYS[1], tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local ttl = redis.call('PTTL', key)
@@ -26,14 +28,14 @@ local elapsed = math.max(0, period - ttl)
 
 _FIXED_WINDOW = """
 if ttl <= 0 then
-    redis.call('SET', key, cost, 'PX', period)
+    redis.call('SET', key, ARGV[3], 'PX', ARGV[2])
     return {limit - cost, 0}
 end
 local used = tonumber(redis.call('GET', key))
 if used + cost > limit then
     return {limit - used, ttl}
 end
-return {limit - redis.call('INCRBY', key, cost), 0}
+return {limit - redis.call('INCRBY', key, ARGV[3]), 0}
 """
 
 _SLIDING_WINDOW = """
@@ -50,19 +52,28 @@ for unit = used + 1, used + cost do
     redis.call('ZADD', key, now, string.format('%.0f:%d', now, unit))
 end
 redis.call('ZREMRANGEBYSCORE', key, '-inf', now - period)
-redis.call('PEXPIRE', key, period)
+redis.call('PEXPIRE', key, ARGV[2])
 return {limit - used - cost, 0}
 """
 
+# The key holds the debt, which is the time until the bucket is full. The debt and the cost are in milliseconds plus a
+# fraction of `limit`, because their product with `limit` may not fit a Lua number. Returns the debt and retry_after_ms.
 _TOKEN_BUCKET = """
--- To keep the arithmetic in integers, a token is `period` units, and `limit` units arrive per millisecond.
-local level = math.min(limit * period, (redis.call('GET', key) or limit * period) + elapsed * limit)
-local left = level - cost * period
-if left < 0 then
-    return {math.floor(level / period), math.ceil(-left / limit)}
+local debt, fraction = string.match(redis.call('GET', key) or '', '(%d+) (%d+)')
+debt, fraction = (debt or 0) - elapsed, tonumber(fraction or 0)
+if debt < 0 then
+    debt, fraction = 0, 0
 end
-redis.call('SET', key, left, 'PX', period)
-return {math.floor(left / period), 0}
+local new_debt, new_fraction = debt + cost, fraction + ARGV[4]
+if new_fraction >= limit then
+    new_debt, new_fraction = new_debt + 1, new_fraction - limit
+end
+local excess = new_debt + math.min(new_fraction, 1) - period
+if excess > 0 then
+    return {debt, fraction, excess}
+end
+redis.call('SET', key, string.format('%.0f %.0f', new_debt, new_fraction), 'PX', ARGV[2])
+return {new_debt, new_fraction, 0}
 """
 
 
@@ -74,8 +85,8 @@ class Decision:
         allowed: Whether the request may proceed.
         remaining: How many more hits of cost 1 would be allowed now.
         retry_after: The seconds until the same hit would be allowed, if no other comes first. 0 if it was allowed.
-        degraded: Whether the server was unavailable, so that `on_outage` decided. `remaining` is then 0, and a denial's
-            `retry_after` is the limiter's `timeout`.
+        degraded: Whether the server did not decide, because it was unavailable or the client was overloaded.
+            `remaining` is then 0, and a denial's `retry_after` is the limiter's `timeout`.
     """
 
     allowed: bool
@@ -97,8 +108,9 @@ class RateLimiter(Recipe[ClientT]):
         limit: The number of hits per period, for each key.
         period: The period in seconds, with a resolution of one millisecond.
         name: Separates limiters that are otherwise the same. Letters, digits, `_`, `.` and `-` are allowed.
-        on_outage: If the server is unavailable, `"open"` allows each hit and `"closed"` denies it.
-        timeout: The most seconds that a hit waits for the server.
+        on_outage: If the server is unavailable, `"open"` allows each hit and `"closed"` denies it. If the client is
+            overloaded, both deny it.
+        timeout: The seconds after which a server that does not answer is unavailable.
 
     Raises:
         TypeError: If an argument has the wrong type.
@@ -107,7 +119,7 @@ class RateLimiter(Recipe[ClientT]):
 
     _algorithm: ClassVar[str]
     _script: ClassVar[Script]
-    _limit_max: ClassVar[int] = _LUA_INTEGER_MAX
+    _limit_max: ClassVar[int] = _LIMIT_MAX
 
     def __init__(
         self,
@@ -123,7 +135,7 @@ class RateLimiter(Recipe[ClientT]):
             raise TypeError("RateLimiter is a base class: use FixedWindow, SlidingWindow or TokenBucket")
         super().__init__(client, on_outage, timeout)
         self._period_ms = to_ms("period", period)
-        self._limit = check_count("limit", limit, min(self._limit_max, _LUA_INTEGER_MAX // self._period_ms))
+        self._limit = check_count("limit", limit, self._limit_max)
         self._prefix = f"{self._algorithm}:{check_name(name)}:{limit}:{self._period_ms}:".encode()
 
     @driven
@@ -137,14 +149,18 @@ class RateLimiter(Recipe[ClientT]):
         Raises:
             ValueError: If `cost` is not between 1 and the limit.
         """
-        keys = [self._prefix + encode_key(key)]
-        args = self._limit, self._period_ms, check_count("cost", cost, self._limit)
+        check_count("cost", cost, self._limit)
         try:
-            remaining, retry_after_ms = yield from self._eval(self._script, keys, *args)
+            remaining, retry_after_ms = yield from self._count(self._prefix + encode_key(key), cost)
         except UnavailableError as error:
             self._warn(error)
-            return Decision(self._fails_open, 0, 0.0 if self._fails_open else self._timeout_s, degraded=True)
+            allowed = self._can_fail_open(error)
+            return Decision(allowed, 0, 0.0 if allowed else self._timeout_s, degraded=True)
         return Decision(retry_after_ms == 0, remaining, retry_after_ms / 1000)
+
+    def _count(self, key: bytes, cost: int) -> Operation[tuple[int, int]]:
+        """Return the remaining hits, and the milliseconds until this one would be allowed."""
+        return self._eval(self._script, [key], self._limit, self._period_ms, cost)
 
 
 class FixedWindow(RateLimiter[ClientT]):
@@ -179,3 +195,9 @@ class TokenBucket(RateLimiter[ClientT]):
 
     _algorithm = "token-bucket"
     _script = Script(_PRELUDE + _TOKEN_BUCKET)
+
+    def _count(self, key: bytes, cost: int) -> Operation[tuple[int, int]]:
+        limit, period_ms = self._limit, self._period_ms
+        args = limit, period_ms, *divmod(cost * period_ms, limit)
+        debt_ms, fraction, retry_after_ms = yield from self._eval(self._script, [key], *args)
+        return ((period_ms - debt_ms) * limit - fraction) // period_ms, retry_after_ms

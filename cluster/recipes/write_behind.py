@@ -21,7 +21,7 @@ from typing import Any
 from .arguments import check_count, check_function, encode_key, to_ms
 from .base import ClientT, OutagePolicy, Script, driven, logger
 from .cache import Cache, Serializer
-from .drivers import Call, Command, Operation
+from .effects import Call, Operation, Request
 from .errors import BacklogFullError, UnavailableError
 
 _PARTITION_KEYS = (b"stream", b"values", b"versions", b"last-version", b"failed", b"requests")
@@ -279,16 +279,16 @@ class WriteBehindCache(Cache[ClientT]):
         """
         return bool((yield from self._eval_for_key(_RESOLVE, key, "discard")))
 
-    def _send(self, *command: str | bytes | int, undo: Command | None = None, spent_s: float = 0) -> Operation[Any]:
+    def _request(self, request: Request) -> Operation[Any]:
         if not self._are_partitions_checked:
             yield from self._check_partitions()
-        return (yield from super()._send(*command, undo=undo, spent_s=spent_s))
+        return (yield request)
 
     def _check_partitions(self) -> Operation[None]:
         """Raise ValueError if the name has another number of partitions, whose unwritten values would be missed."""
         key, count = self._prefixes[0] + b"partitions", len(self._prefixes)
         # GET comes first because it also works when the server is out of memory.
-        found = (yield from super()._send("GET", key)) or (yield from super()._send("SET", key, count, "NX", "GET"))
+        found = (yield Request(("GET", key), key)) or (yield Request(("SET", key, count, "NX", "GET"), key))
         if found and int(found) != count:
             raise ValueError(
                 f"Invalid partitions {count}: cache {self._name!r} has {int(found)}. "

@@ -11,7 +11,7 @@ import redis
 import redis.asyncio
 import trio
 from pyredis_cluster import AsyncioClusterClient, ClusterClient, TrioClusterClient
-from pyredis_cluster.recipes.drivers import Call, Request
+from pyredis_cluster.recipes.effects import Call, Request
 
 CLUSTER_CLIENTS: dict[str, Any] = {
     "bundled": ClusterClient,
@@ -73,7 +73,7 @@ class Stepper:
 
     def _perform(self) -> Any:
         if isinstance(self.effect, Request):
-            return self._client.execute_command(*self.effect.command)
+            return self._client.execute_command(*self.effect.fallback or self.effect.command)
         return self.effect.function() if isinstance(self.effect, Call) else None
 
     def run_until_call(self) -> Stepper:

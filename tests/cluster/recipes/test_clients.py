@@ -97,4 +97,4 @@ def test_with_redis(redis_url: str, kind: str, decode_responses: bool, protocol:
 def test_importing_loads_no_client_or_server() -> None:
     code = "import sys, pyredis_cluster.recipes; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert not {"redis", "trio", "pyredis_cluster.node", "pyredis_cluster.client"} & set(modules)
+    assert not {"redis", "trio", "pyredis_cluster.node", "pyredis_cluster.client.api"} & set(modules)

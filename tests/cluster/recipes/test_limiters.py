@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import redis
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.recipes import Decision, FixedWindow, RateLimiter, SlidingWindow, TokenBucket
 
@@ -93,9 +93,25 @@ def test_a_clock_that_goes_back_grants_no_hits(client: redis.Redis, kind: type[R
     assert [limiter.hit("user:7").allowed for _ in range(3)] == [True, True, False]
 
 
-def test_large_buckets_are_exact(server: redis.Redis) -> None:
-    limiter = TokenBucket(server, limit=9000, period=10**9, timeout=PATIENT_S)
-    assert [limiter.hit("user:7").remaining for _ in range(2)] == [8999, 8998]
+@pytest.mark.parametrize("kind", MODELS)
+@settings(max_examples=15)
+@given(limit=st.integers(2, 2**52), period=st.integers(TICK_S, 10**9))
+@example(limit=5_000_000, period=30 * 86400)
+@example(limit=10**15 + 1, period=10**9)
+@example(limit=2**52, period=10**9)
+def test_large_quotas_are_exact(server: redis.Redis, kind: type[RateLimiter[Any]], limit: int, period: int) -> None:
+    server.flushall()
+    limit = min(limit, 100) if kind is SlidingWindow else limit
+    limiter = kind(server, limit=limit, period=period, timeout=PATIENT_S)
+    for cost, allowed, remaining in [
+        (1, True, limit - 1),
+        (limit, False, limit - 1),
+        (limit - 1, True, 0),
+        (1, False, 0),
+    ]:
+        decision = limiter.hit("user:7", cost)
+        assert (decision.allowed, decision.remaining) == (allowed, remaining)
+        server.expire(server.keys()[0], 2 * period)  # This stops the limiter's clock.
 
 
 def test_only_equal_limiters_share_counts(client: redis.Redis) -> None:

@@ -3,24 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-import queue
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
 import redis
 import trio
 from pyredis_cluster import ClusterClient
-from pyredis_cluster.recipes import Cache, Decision, FixedWindow, UnavailableError, WriteBehindCache, drivers
+from pyredis_cluster.recipes import (
+    Cache,
+    Decision,
+    FixedWindow,
+    OverloadedError,
+    UnavailableError,
+    WriteBehindCache,
+    drivers,
+    sender,
+)
 from pyredis_cluster.testing import LocalCluster, LocalNode
+from redis.backoff import ConstantBackoff
+from redis.retry import Retry
 
 from tests.support.processes import free_port, wait_until
 
-from .support import CLIENTS, PATIENT_S, resolve, run_with_client
+from .support import CLIENTS, CLUSTER_CLIENTS, PATIENT_S, resolve, run_with_client
 
 BRIEF_S = 0.01
+AMPLE_S = 0.5
+"""A timeout within which a healthy node answers a probe."""
 
 
 @pytest.fixture(scope="module")
@@ -112,16 +127,104 @@ def test_more_tasks_than_connections_is_not_an_outage(one_shard: LocalCluster, k
     run_with_client(kind, one_shard.url, scenario, max_connections=2)
 
 
-def test_a_thread_waits_for_a_connection_until_the_timeout(redis_node: LocalNode) -> None:
-    with redis.Redis.from_url(redis_node.url, max_connections=1) as client:
-        holder = client.pipeline()
-        holder.watch("k")
-        with pytest.raises(UnavailableError, match="no free connection within"):
-            Cache(client, "test", ttl=3600, timeout=0.05).get("k")
-        release = threading.Timer(0.05, holder.reset)
-        release.start()
-        assert Cache(client, "test", ttl=3600, timeout=PATIENT_S).set("k", 1)
-        release.join()
+async def gather(kind: str, call: Callable[[], Any], count: int) -> list[Any]:
+    """Make concurrent calls with a client of the given kind."""
+    if kind.endswith("asyncio"):
+        return await asyncio.gather(*(call() for _ in range(count)))
+    if not kind.endswith("trio"):
+        with ThreadPoolExecutor(count) as threads:
+            return list(threads.map(lambda _: call(), range(count)))
+    results = []
+
+    async def collect() -> None:
+        results.append(await call())
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(count):
+            nursery.start_soon(collect)
+    return results
+
+
+@pytest.mark.parametrize(
+    "kind", [kind if kind == "bundled-asyncio" else pytest.param(kind, marks=pytest.mark.slow) for kind in CLIENTS]
+)
+def test_a_burst_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
+    async def scenario(client: Any) -> None:
+        limiter = FixedWindow(client, limit=10, period=3600, on_outage="open")
+        decisions = await gather(kind, lambda: limiter.hit(kind), 8000 if hasattr(client, "aclose") else 300)
+        assert sum(map(bool, decisions)) == 10
+        await wait_for_abandoned_requests(kind)
+
+    run_with_client(kind, one_shard.url, scenario)
+
+
+@pytest.mark.parametrize("kind", ["bundled-asyncio", "redis-py-asyncio"])
+def test_a_blocked_event_loop_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
+    async def scenario(client: Any) -> None:
+        limiter = FixedWindow(client, limit=1, period=3600, on_outage="open", timeout=AMPLE_S)
+        loop, hits = asyncio.get_running_loop(), asyncio.gather(*(limiter.hit(kind) for _ in range(5)))
+        loop.call_soon(loop.call_soon, time.sleep, 1.1 * AMPLE_S)  # while the client is connecting
+        assert not any(decision.allowed and decision.degraded for decision in await hits)
+
+    run_with_client(kind, one_shard.url, scenario, socket_connect_timeout=AMPLE_S)
+
+
+def test_a_full_pool_is_not_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def check(client: Any) -> None:
+        with closing(client), client.pipeline() as holder:
+            holder.watch("k")
+            options: dict[str, Any] = {"on_outage": "open", "timeout": AMPLE_S}
+            assert FixedWindow(client, limit=1, period=3600, **options).hit("k") == Decision(False, 0, AMPLE_S, True)
+            with pytest.raises(OverloadedError, match="no free connection within"):
+                Cache(client, "test", ttl=3600, **options).get_or_load("k", pytest.fail)
+            release = threading.Timer(0.05, holder.reset)
+            release.start()
+            assert Cache(client, "test", ttl=3600, timeout=PATIENT_S).set("other", 1)
+            release.join()
+            wait_until(lambda: count_threads() == 0, "the requests end")
+
+    with LocalNode(tls=True, password="secret", settings={"unixsocket": "socket"}) as node:
+        path = Path(node.call("CONFIG", "GET", "dir")[1].decode(), "socket")
+        monkeypatch.chdir(tmp_path)
+        Path("node").symlink_to(path)  # The path of a Unix socket must be short.
+        clients = [
+            ClusterClient.from_url(node.url, max_connections=1),
+            ClusterClient.from_url(node.url, max_connections=1, pool_wait_ms=1),
+            redis.Redis.from_url(node.url, max_connections=1),
+            redis.Redis(unix_socket_path="node", password="secret", max_connections=1),
+            redis.Redis.from_pool(redis.BlockingConnectionPool.from_url(node.url, max_connections=1)),
+            redis.Redis.from_pool(redis.BlockingConnectionPool.from_url(node.url, max_connections=1, timeout=0.001)),
+        ]
+        with ThreadPoolExecutor(len(clients)) as threads:
+            list(threads.map(check, clients))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", CLUSTER_CLIENTS)
+def test_an_outage_affects_only_the_keys_of_its_shard(redis_cluster: LocalCluster, kind: str) -> None:
+    paused = redis_cluster.primary_for("a")
+    assert redis_cluster.primary_for("b").port != paused.port
+
+    async def scenario(client: Any) -> None:
+        limiter = FixedWindow(client, limit=1, period=3600, on_outage="open", timeout=AMPLE_S)
+        await resolve(client.get("b"))
+        paused.call("CLIENT", "PAUSE", PATIENT_S * 1000, "WRITE")
+        try:
+            assert set(await gather(kind, lambda: limiter.hit("{a}"), 300)) == {Decision(True, 0, 0, degraded=True)}
+            assert sum(map(bool, await gather(kind, lambda: limiter.hit("{b}"), 5))) == 1
+        finally:
+            paused.call("CLIENT", "UNPAUSE")
+        await wait_for_abandoned_requests(kind)
+
+    run_with_client(kind, redis_cluster.url, scenario)
+
+
+def test_a_slow_server_is_an_outage(client: redis.Redis, redis_node: LocalNode) -> None:
+    redis_node.slow(500)
+    assert FixedWindow(client, limit=1, period=1, on_outage="open", timeout=BRIEF_S).hit("k") == Decision(
+        True, 0, 0, True
+    )
+    wait_until(lambda: count_threads() == 0, "the request ends")
 
 
 def test_a_client_with_a_longer_timeout_still_finds_a_frozen_primarys_successor() -> None:
@@ -153,27 +256,26 @@ def test_a_wrong_password_does_not_fail_open(one_shard: LocalCluster, kind: str)
     run_with_client(kind, one_shard.url, scenario, username="nobody", password="wrong")
 
 
-def test_a_slow_login_failure_does_not_fail_open_until_a_request_succeeds() -> None:
-    outcomes: queue.Queue[Any] = queue.Queue()
+def test_a_login_that_the_client_retries_and_the_node_delays_does_not_fail_open() -> None:
+    with LocalNode(password="secret") as node:
+        for _ in range(12):  # The next logins wait for 0.4 and 0.8 seconds.
+            with pytest.raises(Exception, match="WRONGPASS"):
+                node.call("AUTH", "wrong")
+        with redis.Redis("127.0.0.1", node.port, password="wrong", retry=Retry(ConstantBackoff(0), 1)) as client:
+            with pytest.raises(redis.AuthenticationError):
+                FixedWindow(client, limit=1, period=1, on_outage="open", timeout=0.3).hit("k")
+            node.kill()
+            wait_until(lambda: count_threads() == 0, "the request ends")
 
-    class Client:
-        def execute_command(self, *args: Any, **options: Any) -> Any:
-            if isinstance(outcome := outcomes.get(timeout=PATIENT_S), Exception):
-                raise outcome
-            return outcome
 
-    def answer(outcome: Any) -> None:
-        outcomes.put(outcome)
-        wait_until(lambda: not cache._driver._abandoned, "the abandoned request")
+def test_an_untrusted_certificate_does_not_fail_open() -> None:
+    async def scenario(client: Any) -> None:
+        with pytest.raises(redis.ConnectionError, match="certificate"):
+            await resolve(FixedWindow(client, limit=1, period=1, on_outage="open", timeout=PATIENT_S).hit("k"))
 
-    cache = Cache(Client(), "test", ttl=60, on_outage="open", timeout=BRIEF_S)
-    assert not cache.invalidate("k")
-    answer(redis.AuthenticationError("wrong password"))
-    with pytest.raises(redis.AuthenticationError):
-        cache.invalidate("k")
-    answer(1)
-    assert not cache.invalidate("k")
-    answer(1)
+    with LocalNode(tls=True) as node:
+        for kind in ("bundled", "bundled-asyncio", "bundled-trio", "redis-py", "redis-py-asyncio"):
+            run_with_client(kind, node.url.partition("?")[0], scenario)
 
 
 @pytest.mark.parametrize("code", ["OOM", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "BUSY", "NOREPLICAS"])
@@ -204,7 +306,7 @@ def test_flush_skips_an_unavailable_partition(client: redis.Redis, redis_node: L
 
 
 def test_abandoned_requests_are_bounded(one_shard: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(drivers, "ABANDONED_MAX", 3)
+    monkeypatch.setattr(sender, "RUNNING_MAX", 3)
     (node,) = one_shard.nodes
     wait_until(lambda: count_threads() == 0, "the requests of earlier tests end")
     with ClusterClient.from_url(node.url, socket_timeout=PATIENT_S, retry_timeout_ms=PATIENT_S * 1000) as client:
@@ -212,7 +314,7 @@ def test_abandoned_requests_are_bounded(one_shard: LocalCluster, monkeypatch: py
         node.freeze()
         try:
             assert all(limiter.hit("k").degraded for _ in range(10))
-            assert count_threads() == 3
+            wait_until(lambda: count_threads() == 3, "only three requests are running")
         finally:
             node.thaw()
         wait_until(lambda: not limiter.hit("k").degraded, "the limiter recovers")

@@ -1,0 +1,50 @@
+"""What an operation can ask its driver to do.
+
+An operation is a generator that yields effects. Its driver performs each one, and resumes the generator with the result
+or raises the exception in it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+Command = tuple[str | bytes | int, ...]
+
+
+@dataclass(slots=True)
+class Request:
+    """Send a command and return its undecoded reply, or raise `UnavailableError`.
+
+    Attributes:
+        key: The command's first key.
+        fallback: A command to send instead if the reply is NOSCRIPT.
+        undo: A command to send if this one succeeds after the caller has stopped waiting for it.
+    """
+
+    command: Command
+    key: bytes
+    fallback: Command | None = None
+    undo: Command | None = None
+
+
+@dataclass(slots=True)
+class Call:
+    """Call a function. With an async client, await its result if that is awaitable."""
+
+    function: Callable[[], Any]
+
+
+@dataclass(slots=True)
+class Sleep:
+    """Wait for `duration_s`, or until a future is done. Any thread may complete the future."""
+
+    duration_s: float
+    until: Future[Any] | None = None
+
+
+Effect = Request | Call | Sleep
+Operation = Generator[Effect, Any, T]

@@ -1,0 +1,293 @@
+"""Send requests in the background, and tell an outage from a client that is overloaded.
+
+A request runs in a thread or task of its own, and is abandoned rather than interrupted when the caller stops waiting.
+A blocking client cannot be interrupted, and an async cluster client must reach its own timeout to find out that a
+frozen primary has been replaced.
+
+A late reply says nothing about the server: the request may be waiting for the event loop, for a connection or for
+another login attempt. It is an outage only if the key's node fails a probe, and answers no other request in time.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from typing import Any, Protocol
+from weakref import WeakSet, WeakValueDictionary
+
+from pyredis_cluster.client.transport.process_local import ProcessLocal
+
+from .effects import Call, Operation, Request, Sleep
+from .errors import OUTAGES, Failure, OverloadedError, UnavailableError, classify
+from .health import Address, NodeHealth, find_primary
+
+RUNNING_MAX = 64
+"""The most requests for one node that are in the client at a time, including abandoned ones."""
+
+# These durations are multiples of the recipe's timeout.
+_TICK = 0.1
+_PROBE_INTERVAL = 0.5
+_WAIT_MAX = 10
+"""How long a request for a healthy node waits while others are being answered."""
+
+_STALLED_TICKS_MAX = 20
+"""How long it waits while none is. Ticks, unlike seconds, do not pass while the event loop is blocked."""
+
+_POOL_POLL_MIN_S = 0.005
+_POOL_POLL_MAX_S = 0.1
+_UNDO_TIMEOUT_S = 1
+
+_OVERLOADED = (
+    "Redis is healthy, but the client had no free connection within the timeout, or no reply on it: "
+    "check the client's max_connections and the application's load"
+)
+
+
+class Scheduler(Protocol):
+    """Runs operations in the background."""
+
+    def spawn(self, operation: Operation[None]) -> None:
+        """Start a thread or task, with a copy of the current context."""
+
+    def current_loop(self) -> Hashable:
+        """Return what identifies the running event loop, or None for threads."""
+
+
+class _Job:
+    """A request and its future outcome."""
+
+    def __init__(self, request: Request, timeout_s: float) -> None:
+        self.request = request
+        self.context = copy_context()
+        self.outcome: Future[Any] = Future()
+        self.due_s = time.monotonic() + timeout_s
+        self._expires_s = time.monotonic() + _WAIT_MAX * timeout_s
+
+    @property
+    def is_expired(self) -> bool:
+        """Whether it must no longer be sent."""
+        return time.monotonic() >= self._expires_s
+
+    def fail(self, error: Exception) -> None:
+        """Raise an error in the caller, if it is still waiting."""
+        self._expires_s = -math.inf
+        with suppress(InvalidStateError):
+            self.outcome.set_exception(error)
+
+
+class _NodeQueue:
+    """A client's requests for one node.
+
+    One watchdog times all requests that are late. With timers of their own, the callers of a large burst would leave
+    the event loop no time to serve them.
+
+    There is no lock, which an exception from a signal handler could leave held. Threads that race may therefore start a
+    request or a watchdog too many.
+    """
+
+    def __init__(
+        self,
+        client: Any,
+        address: Address | None,
+        timeout_s: float,
+        scheduler: Scheduler,
+        find_queue: Callable[[bytes], _NodeQueue],
+    ) -> None:
+        self._client = client
+        self._timeout_s = timeout_s
+        self._scheduler = scheduler
+        self._find_queue = find_queue
+        self._health = NodeHealth(client, address, timeout_s)
+        self._waiting: OrderedDict[_Job, bool] = OrderedDict()
+        self._running: WeakSet[_Job] = WeakSet()  # weak, so that a job whose thread never started frees its place
+        self._late: OrderedDict[_Job, int] = OrderedDict()
+        """The tick at which each job became late."""
+        self._tick = self._answered_tick = 0
+        self._has_watchdog = False
+        self._none_late: Future[None] = Future()
+
+    def send(self, job: _Job) -> Operation[Any]:
+        """Queue a job and return its reply."""
+        self._submit(job)
+        try:
+            if job not in self._waiting:
+                yield Sleep(_TICK * self._timeout_s, job.outcome)
+            if not job.outcome.done():
+                self._watch(job)
+                yield Sleep(_WAIT_MAX * self._timeout_s + 2 * self._health.probe_max_s, job.outcome)
+        except GeneratorExit:  # The task is being destroyed, and can start no other.
+            raise
+        except BaseException:
+            if not job.outcome.cancel() and not job.outcome.exception():
+                self._undo(job.request)
+            raise
+        if not job.outcome.done():
+            job.fail(OverloadedError(_OVERLOADED))
+        return job.outcome.result()
+
+    # Running jobs
+
+    def _submit(self, job: _Job) -> None:
+        while (oldest := _find_oldest(self._waiting)) and oldest.is_expired:
+            self._waiting.pop(oldest, None)
+        self._waiting[job] = True
+        self._start_waiting()
+
+    def _start_waiting(self) -> None:
+        while len(self._running) < RUNNING_MAX and (job := _find_oldest(self._waiting)):
+            if self._waiting.pop(job, False) and not job.is_expired:
+                self._running.add(job)
+                job.context.run(self._scheduler.spawn, self._run(job))
+
+    def _run(self, job: _Job) -> Operation[None]:
+        started_s = time.monotonic()
+        try:
+            job.outcome.set_result((yield from self._execute(job)))
+        except InvalidStateError:  # The caller has stopped waiting.
+            self._undo(job.request)
+        except Exception as error:
+            if not job.outcome.done():
+                job.fail((yield from self._diagnose(error, job.request.key, started_s)))
+        finally:
+            self._running.discard(job)
+        self._start_waiting()
+
+    def _execute(self, job: _Job) -> Operation[Any]:
+        command, fallback, delay_s = job.request.command, job.request.fallback, _POOL_POLL_MIN_S
+        while not job.is_expired:
+            sent_s = time.monotonic()
+            try:
+                reply = yield Call(partial(self._client.execute_command, *command, NEVER_DECODE=True))
+            except Exception as error:
+                if fallback and classify(error) is Failure.NO_SCRIPT:
+                    command, fallback = fallback, None
+                    continue
+                if classify(error) is not Failure.POOL_FULL:
+                    raise
+            else:
+                self._answered_tick = self._tick
+                self._health.record_reply(sent_s)
+                return reply
+            yield Sleep(random.uniform(delay_s / 2, delay_s))
+            delay_s = min(2 * delay_s, _POOL_POLL_MAX_S)
+        raise TimeoutError("the request was not sent in time")
+
+    def _diagnose(self, error: Exception, key: bytes, started_s: float) -> Operation[Exception]:
+        """Return what to raise for a client's error. Its own timeouts and disconnects can hide the cause too."""
+        kind = classify(error)
+        if kind in (Failure.TIMEOUT, Failure.DISCONNECTED):
+            for health in {self._health, self._find_queue(key)._health}:  # The request may have been redirected.
+                ended = health.start_probe(key, unless_since_s=started_s)
+                if health.failure is None:
+                    yield Sleep(health.probe_max_s, ended)
+                if (failure := health.failure) is not None:
+                    return _to_public_error(failure)
+        return OverloadedError(_OVERLOADED) if kind is Failure.TIMEOUT else _to_public_error(error)
+
+    def _undo(self, request: Request) -> None:
+        if request.undo:
+            self._submit(_Job(Request(request.undo, request.key), _UNDO_TIMEOUT_S))
+
+    # Late jobs
+
+    def _watch(self, job: _Job) -> None:
+        self._late[job] = self._tick
+        job.outcome.add_done_callback(lambda _: self._unwatch(job))
+        self._start_watchdog()
+
+    def _unwatch(self, job: _Job) -> None:
+        self._late.pop(job, None)
+        if not self._late:
+            with suppress(InvalidStateError):
+                self._none_late.set_result(None)
+
+    def _start_watchdog(self) -> None:
+        if self._late and not self._has_watchdog:
+            try:
+                self._has_watchdog = True
+                self._scheduler.spawn(self._run_watchdog())
+            except BaseException:
+                self._has_watchdog = False
+                raise
+
+    def _run_watchdog(self) -> Operation[None]:
+        tick_s = _TICK * self._timeout_s
+        try:
+            while job := _find_oldest(self._late):
+                now_s, self._none_late = time.monotonic(), Future()
+                if self._health.replied_s < now_s - tick_s:
+                    self._health.start_probe(job.request.key, unless_since_s=now_s - _PROBE_INTERVAL * self._timeout_s)
+                yield Sleep(tick_s, self._none_late)
+                self._tick += 1
+                while (job := _find_oldest(self._late)) and self._resolve(job):
+                    self._unwatch(job)
+        finally:
+            self._has_watchdog = False
+        self._start_watchdog()  # Another thread may have just added a job.
+
+    def _resolve(self, job: _Job) -> bool:
+        """Fail a late job, or hand it over if its key has another node by now. Return False if it has to wait."""
+        is_probing, failure = self._health.is_probing, self._health.failure
+        stalled_ticks = self._tick - max(self._late.get(job, self._tick), self._answered_tick)
+        if (queue := self._find_queue(job.request.key)) is not self:
+            if self._waiting.pop(job, False):
+                queue._submit(job)
+            queue._watch(job)
+        elif failure is not None and time.monotonic() >= job.due_s:
+            job.fail(_to_public_error(failure))
+        elif not is_probing and (job.is_expired or stalled_ticks >= _STALLED_TICKS_MAX):
+            job.fail(OverloadedError(_OVERLOADED))
+        else:
+            return False
+        return True
+
+
+_queues: ProcessLocal[WeakValueDictionary[Hashable, _NodeQueue]] = ProcessLocal(WeakValueDictionary)
+"""The queues that have requests. Recipes share them if they have the same client and timeout."""
+
+
+class Sender:
+    """Performs a recipe's `Request` effects."""
+
+    def __init__(self, client: Any, timeout_s: float, scheduler: Scheduler) -> None:
+        self._client = client
+        self._timeout_s = timeout_s
+        self._scheduler = scheduler
+
+    def send(self, request: Request) -> Operation[Any]:
+        """Return a request's reply. If the caller is cancelled, the request is still sent.
+
+        Raises:
+            OverloadedError: If it has timed out although its node is healthy.
+            UnavailableError: In an outage.
+        """
+        return self._find_queue(request.key).send(_Job(request, self._timeout_s))
+
+    def _find_queue(self, key: bytes) -> _NodeQueue:
+        address, queues = find_primary(self._client, key), _queues.get()
+        name = id(self._client), address, self._timeout_s, self._scheduler.current_loop()
+        return queues.get(name) or queues.setdefault(
+            name, _NodeQueue(self._client, address, self._timeout_s, self._scheduler, self._find_queue)
+        )
+
+
+def _find_oldest(jobs: OrderedDict[_Job, Any]) -> _Job | None:
+    while jobs:
+        with suppress(RuntimeError):  # Another thread has changed the dict.
+            return next(iter(jobs), None)
+    return None
+
+
+def _to_public_error(error: Exception) -> Exception:
+    if classify(error) not in OUTAGES:
+        return error
+    unavailable = UnavailableError(f"Redis is unavailable: {error}")
+    unavailable.__cause__ = error
+    return unavailable
