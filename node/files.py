@@ -15,6 +15,22 @@ INCREMENTAL_FSYNC_BYTES: Final = 4 << 20
 """The interval of incremental fsyncs (Redis: REDIS_AUTOSYNC_BYTES)."""
 
 
+class TrackedPath:
+    """A path that follows the working directory when that is renamed, but not when the process changes to another."""
+
+    def __init__(self, path: str | Path) -> None:
+        self._given = Path(path)
+        self._absolute = self._given.absolute()
+        self._directory = None if self._given.is_absolute() else os.stat(os.curdir)
+
+    def locate(self) -> Path:
+        """Return the current absolute path."""
+        with contextlib.suppress(OSError):
+            if self._directory is not None and os.path.samestat(self._directory, os.stat(os.curdir)):
+                self._absolute = self._given.absolute()
+        return self._absolute
+
+
 def temporary_rdb_path(pid: int) -> Path:
     """Return the name under which a process writes a snapshot, as in Redis."""
     return Path(f"temp-{pid}.rdb")

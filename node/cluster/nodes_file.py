@@ -7,12 +7,11 @@ import fcntl
 import logging
 import os
 from contextlib import suppress
-from pathlib import Path
 
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 
-from ..files import write_atomically
+from ..files import TrackedPath, write_atomically
 
 log = logging.getLogger("pyredis")
 
@@ -32,12 +31,12 @@ class NodesFile:
     """
 
     def __init__(self, path: str) -> None:
-        self._path = Path(path).absolute()
-        self._lock_path = self._path.with_name(self._path.name + ".lock")
+        self._path = TrackedPath(path)
+        lock_path = f"{self._path.locate()}.lock"
         try:
-            self._lock = os.open(self._lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            self._lock = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError as error:
-            raise NodesFileError(f"Can't open {self._lock_path} in order to acquire a lock: {error.strerror}") from None
+            raise NodesFileError(f"Can't open {lock_path} in order to acquire a lock: {error.strerror}") from None
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
@@ -50,11 +49,11 @@ class NodesFile:
     def load(self) -> SavedState | None:
         """Return the saved state, or None if the file is missing or empty. Raises NodesFileError."""
         try:
-            text = self._path.read_text()
+            text = self._path.locate().read_text()
         except FileNotFoundError:
             return None
         except (OSError, UnicodeDecodeError) as error:
-            raise NodesFileError(f"Loading the cluster node config from {self._path}: {error}") from None
+            raise NodesFileError(f"Loading the cluster node config from {self._path.locate()}: {error}") from None
         if not text.strip():
             return None
         try:
@@ -66,12 +65,12 @@ class NodesFile:
         """Replace the file atomically, with fsync if `durable`. Raises OSError."""
         data = text.encode()
         try:
-            write_atomically(self._path, [data], durable=durable)
+            write_atomically(self._path.locate(), [data], durable=durable)
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
             os.ftruncate(self._lock, 0)
-            write_atomically(self._path, [data], durable=durable)
+            write_atomically(self._path.locate(), [data], durable=durable)
         self._reserve(max(RESERVE_MIN_BYTES, 2 * len(data)))
 
     def _reserve(self, size_bytes: int) -> None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..arguments.glob import matches
 from ..errors import CommandError, SyntaxError_, as_text
+from ..files import TrackedPath
 from ..resp.quoting import split_args
 from ..version import REDIS_VERSION
 from .kinds import ConfigError, Directive, Flags
@@ -53,8 +54,7 @@ class Config:
     def __init__(self, **values: str) -> None:
         """Start from the defaults and apply the given directives, as in `Config(port="7000")`."""
         self.table = by_name()
-        self.path: Path | None = None
-        """The absolute path of the config file. CONFIG REWRITE requires one."""
+        self._path: TrackedPath | None = None
         self.renames: list[tuple[str, str]] = []
         """rename-command lines: (command, new name or "" to remove it)."""
         self.users: dict[bytes, list[bytes]] = {}
@@ -73,11 +73,20 @@ class Config:
             setattr(self, directive.attribute, directive.default)
         self._set_values(values)
 
+    @property
+    def path(self) -> Path | None:
+        """The absolute path of the config file. CONFIG REWRITE requires one."""
+        return self._path.locate() if self._path else None
+
+    @path.setter
+    def path(self, path: Path) -> None:
+        self._path = TrackedPath(path)
+
     # Loading
 
     def load_file(self, path: str | Path) -> None:
         """Apply a config file on top of the current values, or raise ConfigFileError."""
-        self.path = Path(path).absolute()
+        self.path = Path(path)
         self._load(self._read(str(path)).split(b"\n"))
 
     def load_args(self, args: Sequence[str]) -> None:
@@ -88,7 +97,7 @@ class Config:
         """
         content = b""
         if args and not args[0].startswith("-"):
-            self.path = Path(args[0]).absolute()
+            self.path = Path(args[0])
             content = self._read(args[0])
             args = args[1:]
         elif not args:

@@ -397,6 +397,16 @@ SECRET_LINES = frozenset(
 DEPRECATED = ("list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands")
 """Accepted in a config file with one argument, and ignored, as Redis does."""
 
+PATH_LINES = frozenset(
+    {"include", "loadmodule", "unixsocket", *(each.name for each in DIRECTIVES if each.name.endswith(("file", "-dir")))}
+)
+"""Lines whose argument is a path. A relative one starts at `dir`."""
+
+
+def is_per_node(name: str) -> bool:
+    """Return whether a directive cannot have the same value on all nodes."""
+    return name.startswith(("port", "tls-port", "bind", "dir")) or "-announce-" in name
+
 
 def by_name() -> dict[str, Directive]:
     """Map each name and alias to its directive, in table order."""

@@ -8,8 +8,10 @@ from typing import Final
 
 from pyredis_cluster.gossip.model.slots import key_slot
 
+from ..config.table import is_per_node
 from ..dispatch.command import Command, CommandTable
 from ..dispatch.dispatcher import SUBSCRIPTION_COMMANDS
+from ..errors import as_text
 from .protocol import Args
 
 
@@ -45,11 +47,6 @@ _ROUTES: Final = {name: route for route, names in _NAMES.items() for name in nam
 SPLITTABLE: Final = frozenset({"mget", "mset", "del", "unlink", "exists", "touch"})
 """Commands that are split by slot in a sharded database."""
 
-_PER_NODE_DIRECTIVES: Final = (
-    *(b"port", b"tls-port", b"bind", b"dir", b"cluster-announce-", b"replica-announce-", b"slave-announce-"),
-)
-"""Prefixes of the directives that cannot have the same value on all nodes."""
-
 _DEBUG_WITH_KEYS: Final = frozenset({b"object", b"listpack", b"expire", b"digest-value"})
 
 
@@ -58,7 +55,7 @@ def route_of(command: Command, args: Sequence[bytes] = ()) -> Route:
     name = command.name
     if name == "config|set":
         directives = [directive.lower() for directive in args[2::2]]
-        if any(directive.startswith(_PER_NODE_DIRECTIVES) for directive in directives):
+        if any(is_per_node(as_text(directive)) for directive in directives):
             return Route.UNSUPPORTED
         if directives in ([b"cluster-unsharded-databases"], [b"cluster-whole-databases"]):
             return Route.PRIMARY  # The nodes agree on it over the cluster bus.

@@ -14,6 +14,7 @@ import traceback
 from logging.handlers import SysLogHandler, WatchedFileHandler
 from typing import TYPE_CHECKING, TextIO
 
+from ..files import TrackedPath
 from ..platform import SYSLOG_SOCKET
 
 if TYPE_CHECKING:
@@ -78,6 +79,18 @@ def set_role(letter: str) -> None:
     _formatter.role = letter
 
 
+class _LogFileHandler(WatchedFileHandler):
+    """Follows log rotation, and a rename of the working directory."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(path)
+        self._path = TrackedPath(path)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.baseFilename = str(self._path.locate())
+        super().emit(record)
+
+
 def open_log(config: Config) -> TextIO:
     """Open the log destination for direct writes. The returned file does not follow log rotation."""
     return open(config.logfile, "a") if config.logfile else sys.stdout
@@ -95,7 +108,7 @@ def configure_logging(config: Config) -> None:
     for handler in logger.handlers[:]:
         logger.removeHandler(handler)
         handler.close()
-    target = WatchedFileHandler(config.logfile) if config.logfile else logging.StreamHandler(sys.stdout)
+    target = _LogFileHandler(config.logfile) if config.logfile else logging.StreamHandler(sys.stdout)
     target.setFormatter(_formatter)
     logger.addHandler(target)
     if config.syslog_enabled:

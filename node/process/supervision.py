@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from ..config.config import Config
+from ..files import TrackedPath
 
 log = logging.getLogger("pyredis")
 
@@ -30,7 +31,7 @@ class Supervision:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self._pid_file = ""
+        self._pid_file: TrackedPath | None = None
         self._was_ready = False
         wanted: str = config.supervised
         self._by_upstart = wanted in ("upstart", "auto") and UPSTART_JOB in os.environ
@@ -60,7 +61,7 @@ class Supervision:
             try:
                 with open(path, "w") as file:
                     file.write(f"{os.getpid()}\n")
-                self._pid_file = os.path.abspath(path)
+                self._pid_file = TrackedPath(path)
             except OSError as error:
                 log.warning("Failed to write PID file: %s", error.strerror)
 
@@ -76,7 +77,7 @@ class Supervision:
         self._notify_systemd("STOPPING=1")
         if self._pid_file:
             with contextlib.suppress(OSError):
-                os.unlink(self._pid_file)
+                self._pid_file.locate().unlink()
 
     def info(self) -> dict[str, object]:
         """Return the supervision field of INFO server."""
