@@ -243,6 +243,9 @@ class UnreachableNode:
     view: NodeView
     reason: str
 
+    def __str__(self) -> str:
+        return f"{self.view.address or self.view.node_id} is unreachable: {self.reason}"
+
 
 @dataclass
 class Topology:
@@ -314,7 +317,7 @@ class Topology:
         if len(matches) == 1:
             return matches[0]
         if matches:
-            raise OperatorError(f"'{name}' matches {len(matches)} nodes. Use a longer ID prefix or HOST:PORT.")
+            raise _ambiguity_error(name, len(matches))
         for unreachable_node in self.unreachable.values():
             if _matches(name, unreachable_node.view.node_id, unreachable_node.view.address):
                 raise OperatorError(f"node {unreachable_node.view.node_id} is unreachable: {unreachable_node.reason}")
@@ -322,10 +325,13 @@ class Topology:
 
     def find_id(self, name: str) -> str:
         """Return the ID of a node named as in `find`. It may be unreachable."""
-        for view in (unreachable_node.view for unreachable_node in self.unreachable.values()):
-            if _matches(name, view.node_id, view.address):
-                return view.node_id
-        return self.find(name).node_id
+        # Unreachable nodes come first, so that an address names the dead node rather than its replacement.
+        addresses = {node_id: node.view.address for node_id, node in self.unreachable.items()}
+        addresses |= {node_id: member.address for node_id, member in self.members.items()}
+        matches = [node_id for node_id, address in addresses.items() if _matches(name, node_id, address)]
+        if len({addresses[node_id] for node_id in matches}) > 1:
+            raise _ambiguity_error(name, len(matches))
+        return matches[0] if matches else self.find(name).node_id
 
     def close(self) -> None:
         """Close the links to all members."""
@@ -342,6 +348,10 @@ class Topology:
         traceback: TracebackType | None,
     ) -> None:
         self.close()
+
+
+def _ambiguity_error(name: str, count: int) -> OperatorError:
+    return OperatorError(f"'{name}' matches {count} nodes. Use a longer ID prefix or HOST:PORT.")
 
 
 def _matches(name: str, node_id: str, address: Address | None) -> bool:

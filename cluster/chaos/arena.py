@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
@@ -94,7 +95,7 @@ class Arena:
     _start_lock: threading.Lock = field(default_factory=threading.Lock)
 
     def read(self) -> Topology:
-        return read_topology(self.cluster.addresses, self.access)
+        return read_topology(self.cluster.running_addresses(), self.access)
 
     def permit_loss(self, window: LossWindow) -> None:
         if not self.is_sync:
@@ -209,13 +210,17 @@ class Injection:
         self.slots |= {slot for member in members for slot in member.myself.slots}
 
     def local(self, member: Member) -> LaunchedNode:
-        return self.arena.cluster.node_at(member.address.port)
+        return self.arena.cluster.require_node(member.node_id)
+
+    def directory(self, member: Member) -> Path:
+        return self.arena.cluster.node_directory(self.local(member).port)
 
     def kill(self, *members: Member, importing: Iterable[int] = ()) -> None:
         """Send SIGKILL to all at once. `importing` are slots that they may have taken over since the fault began."""
+        handles = [self._process(member) for member in members]
         self.hit_s = self.hit_s or self.arena.history.now()
         self.arena.stopped.update(member.address.port for member in members)
-        processes.kill([self._process(member) for member in members])
+        processes.kill(handles)
         self.hit(*members)  # This takes a millisecond, which must not delay the kill.
         for member in members:
             if member.is_primary:
@@ -226,12 +231,12 @@ class Injection:
         self.hit(*members)
         self.arena.stopped.update(member.address.port for member in members)
         history = self.arena.history
-        nodes = {node.process: node for node in map(self.local, members) if node.process is not None}
-        for killed in processes.stop(nodes):
-            node = nodes[killed]
-            detail = f"{node.port} was killed {processes.STOP_TIMEOUT_S:.0f} s after SIGTERM"
+        by_process = {self._process(member): member for member in members}
+        for killed in processes.stop(by_process):
+            member = by_process[killed]
+            detail = f"{member.address.port} was killed {processes.STOP_TIMEOUT_S:.0f} s after SIGTERM"
             history.add(Incident("slow-shutdown", detail, history.now(), is_violation=False))
-            self.allow_loss(self.topology.find(str(node.port)))
+            self.allow_loss(member)
 
     def start(self, *members: Member) -> None:
         self.arena.start([self.local(member) for member in members])

@@ -223,7 +223,7 @@ def _failover(run: Injection) -> Steps:
 def _old_disk(run: Injection) -> Steps:
     """Kill a node and restart it from an earlier copy of its directory."""
     member = run.rng.choice(run.shards[0].members)
-    directory = run.arena.cluster.node_directory(member.address.port)
+    directory = run.directory(member)
     with tempfile.TemporaryDirectory(dir=directory.parent) as copy:
         # Frozen, so that the copy is the disk of one moment. A forked child goes on, but writes only temporary files.
         run.set_frozen(member, frozen=True)
@@ -245,7 +245,7 @@ def _empty_disk(run: Injection) -> Steps:
     """Kill a node and restart it with its identity, but without its data."""
     member = run.rng.choice(run.shards[0].members)
     run.kill(member)
-    _erase_data(run.arena.cluster.node_directory(member.address.port))
+    _erase_data(run.directory(member))
     yield
     run.start(member)
 
@@ -317,7 +317,7 @@ def _kill_shard_and_disk(run: Injection) -> Steps:
     wait_for(describe_missing_aof, HEAL_TIMEOUT_S)
     run.checkpoint()
     run.kill(emptied, *others)  # In this order, so that it cannot commit anything alone.
-    _erase_data(run.arena.cluster.node_directory(emptied.address.port))
+    _erase_data(run.directory(emptied))
     run.start(emptied)
     yield
     run.start(*others)
@@ -483,7 +483,7 @@ def _resharder(
     run: Injection, source: Member, target: Member, slots: frozenset[int], tick: Callable[[Progress], None]
 ) -> Resharder:
     goals = plan_goals([Move(source.node_id, target.node_id, tuple(sorted(slots)))], run.topology)
-    return Resharder([source.address, *run.arena.cluster.addresses], run.arena.access, goals, tick)
+    return Resharder([source.address, *run.arena.cluster.running_addresses()], run.arena.access, goals, tick)
 
 
 @_fault("reshard", Impact.PLANNED, shards=2)
@@ -521,7 +521,7 @@ def _reshard_kill_target(run: Injection) -> Steps:
 def _reshard_kill_handoff(run: Injection) -> Steps:
     """Kill the target of a slot migration as it claims the slots, and maybe erase its data."""
     source, target, slots = _choose_slots(run, RESHARD_SLOTS)
-    directory = run.arena.cluster.node_directory(target.primary.address.port)
+    directory = run.directory(target.primary)
     erase = run.rng.random() < 0.5
     run.detail += f", {target.primary.address} killed{' and emptied' if erase else ''}"
 

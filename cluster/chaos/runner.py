@@ -90,7 +90,9 @@ class Experiment:
         # Not derived from the seed: keys left by an earlier run must not hide the loss of this run's keys.
         series = secrets.token_hex(4)
         arena, seed = self.arena, self.rng.randrange(SEED_MAX)
-        return OutageLoad(arena.cluster.addresses, arena.access, topology.owned, series, self.rate_per_s, seed)
+        return OutageLoad(
+            arena.cluster.running_addresses(), arena.access, topology.owned, series, self.rate_per_s, seed
+        )
 
     def choose_shards(self, topology: Topology, count: int, first: str = "") -> list[Shard]:
         """Return random shards that have a replica in sync, starting with that of the primary `first`, if given.
@@ -188,9 +190,12 @@ def choose_faults(names: Sequence[str], arena: Arena) -> list[Fault]:
     """Return the named faults, or all that the cluster is large enough for.
 
     Raises:
-        OperatorError: If the cluster is too small for a named fault, or for all of them.
+        OperatorError: If a node is not local, or the cluster is too small for a named fault, or for all of them.
     """
     with arena.read() as topology:
+        for member in topology.members.values():
+            if arena.cluster.find_node(member.node_id) is None:
+                raise OperatorError(f"cannot inject faults into {member.address}, because it is not a local node")
         replicated = sum(1 for shard in list_shards(topology) if shard.replicas)
 
     def shards_needed(fault: Fault) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 import click
 
@@ -59,11 +59,12 @@ def attached(cluster: LaunchedCluster) -> Iterator[None]:
 
 
 def _stop(cluster: LaunchedCluster) -> None:
-    try:
-        with cluster.lock():
-            cluster.stop(cluster.nodes)
-    except DirectoryLocked:  # A supervisor would kill the nodes next, before they have saved.
-        cluster.reload()
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(cluster.lock())
+        except LaunchError:  # Locked or renamed. A supervisor would kill the nodes next, before they have saved.
+            with suppress(LaunchError):
+                cluster.reload()
         cluster.stop(cluster.nodes)
 
 

@@ -18,6 +18,7 @@ from .commands.acl import acl
 from .commands.backup import backup, restore
 from .commands.chaos import chaos
 from .commands.completion import COMPLETION_VARIABLE, completion
+from .commands.config import config
 from .commands.create import create
 from .commands.dashboard import dashboard
 from .commands.functions import functions
@@ -80,6 +81,7 @@ for _command in (
     events,
     list_command,
     functions,
+    config,
     acl,
     check,
     reshard,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -13,8 +13,7 @@ import click
 from pyredis_cluster.client.transport.options import parse_url
 from rich.console import Console
 
-from .._util.invocation import format_command
-from .._util.terminal import counted, make_console
+from .._util.terminal import make_console
 from ..admin.connections import Access, TlsFiles
 from ..admin.plan import Address
 from ..admin.topology import Topology, read_topology
@@ -22,6 +21,7 @@ from ..errors import LaunchError, OperatorError
 from ..local.launcher import DEFAULT_DIRECTORY, LaunchedCluster, NodeCommand, directory_arguments
 from ..local.locate import find_cluster
 
+CANCELLED = "cancelled: nothing was changed"
 _READABLE = click.Path(exists=True, dir_okay=False)
 
 
@@ -75,35 +75,17 @@ class Target:
     local: LaunchedCluster | None
     database: int = 0
 
-    @contextmanager
-    def lock(self) -> Iterator[None]:
+    def lock(self) -> AbstractContextManager[None]:
         """Hold `LaunchedCluster.lock`, if the cluster is local."""
-        if self.local is None:
-            yield
-            return
-        with self.local.lock():
-            self.seeds = self.local.addresses
-            yield
+        return nullcontext() if self.local is None else self.local.lock()
 
     def running_seeds(self) -> list[Address]:
         """Return the seeds without stopped local nodes, or raise LaunchError if all are stopped."""
-        if self.local is None:
-            return self.seeds
-        self._require_running()
-        nodes = zip(self.seeds, self.local.nodes, strict=True)
-        return [address for address, node in nodes if node.alive]
+        return self.seeds if self.local is None else self.local.running_addresses()
 
     def read(self) -> Topology:
         """Read the topology. The caller closes it."""
-        self._require_running()
-        return read_topology(self.seeds, self.access)
-
-    def _require_running(self) -> None:
-        if self.local is not None and not any(node.alive for node in self.local.nodes):
-            raise LaunchError(
-                f"the cluster in {self.directory} is stopped ({counted(len(self.local.nodes), 'node')}). "
-                f"Run `{format_command('start', *self.where)}` to start it."
-            )
+        return read_topology(self.running_seeds(), self.access)
 
     @property
     def where(self) -> tuple[object, ...]:
@@ -255,12 +237,17 @@ def confirm(question: str, yes: bool) -> None:
     """Ask for confirmation unless `yes` is set. Raise OperatorError if the answer is no or stdin is closed."""
     if yes:
         return
+    with prompting("no confirmation received, so nothing was changed. Use --yes to skip it."):
+        if not click.confirm(question):
+            raise OperatorError(CANCELLED)
+
+
+@contextmanager
+def prompting(eof_message: str = CANCELLED) -> Iterator[None]:
+    """Turn Click's Abort into KeyboardInterrupt after Ctrl-C, and into OperatorError at the end of the input."""
     try:
-        agreed = click.confirm(question)
+        yield
     except click.Abort as error:
-        # Click raises Abort for both Ctrl-C and EOF.
         if isinstance(error.__context__, KeyboardInterrupt):
             raise KeyboardInterrupt from None
-        raise OperatorError("no confirmation received, so nothing was changed. Use --yes to skip it.") from None
-    if not agreed:
-        raise OperatorError("cancelled: nothing was changed")
+        raise OperatorError(eof_message) from None

@@ -49,13 +49,13 @@ class ForkServer:
         with theirs:
             self.process = processes.spawn(program, Path(os.devnull), stdin=theirs.fileno())
 
-    def spawn(self, arguments: Sequence[str], log_path: Path) -> ProcessHandle:
+    def spawn(self, arguments: Sequence[str], log_path: Path, cwd: Path = Path()) -> ProcessHandle:
         """Start a node in its own session, with its output appended to `log_path`.
 
         Raises:
             LaunchError: If the server does not respond or cannot import the node's modules.
         """
-        request = {"arguments": list(arguments), "log": str(log_path)}
+        request = {"arguments": list(arguments), "log": str(log_path), "cwd": str(cwd)}
         with self._lock:
             try:
                 _send(self._socket, request)
@@ -168,7 +168,7 @@ def _fork(requests: socket.socket, request: dict[str, Any], *, bound: bool) -> P
     if pid == 0:
         os.close(ready_write)
         os.read(ready_read, 1)  # wait until the parent has our start time, which is gone once we exit
-        _become_node(request["arguments"], request["log"], server_pid if bound else 0)
+        _become_node(request["arguments"], request["log"], request["cwd"], server_pid if bound else 0)
     os.close(ready_read)
     try:
         return processes.get_handle(pid)
@@ -176,7 +176,7 @@ def _fork(requests: socket.socket, request: dict[str, Any], *, bound: bool) -> P
         os.close(ready_write)
 
 
-def _become_node(arguments: list[str], log_path: str, server_pid: int) -> NoReturn:
+def _become_node(arguments: list[str], log_path: str, cwd: str, server_pid: int) -> NoReturn:
     """In the forked child, reset the process state and run `pyredis-node ARGUMENTS`."""
     status = 1
     try:
@@ -187,6 +187,7 @@ def _become_node(arguments: list[str], log_path: str, server_pid: int) -> NoRetu
         for source, target in ((devnull, 0), (log, 1), (log, 2)):
             os.dup2(source, target)
         os.closerange(3, max(int(name) for name in os.listdir("/dev/fd")) + 1)
+        os.chdir(cwd)
         if not platform.IS_FORK_SAFE:
             os.execv(sys.executable, [*_PROGRAM, _AS_NODE, str(server_pid), *arguments])
         _run_node(arguments, server_pid)

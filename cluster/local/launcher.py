@@ -1,4 +1,7 @@
-"""Start and stop the node processes of a local cluster, which is described in DIR/cluster.json."""
+"""Start and stop the node processes of a local cluster, which is described in DIR/cluster.json.
+
+The directory can be moved or copied: each node runs in its own subdirectory, and its config has paths relative to that.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +14,8 @@ import shutil
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
@@ -22,14 +25,18 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.nodes_conf import initial_text
 from pyredis_cluster.gossip.model.slot_set import range_mask
+from pyredis_cluster.node.config.kinds import quote_text
+from pyredis_cluster.node.config.table import PATH_LINES
 from pyredis_cluster.node.resp.quoting import split_args
 
 from .._util import interrupts
 from .._util.files import write_atomically
 from .._util.invocation import format_command
+from .._util.terminal import counted
 from ..admin.acl import Login
 from ..admin.connections import Access, NodeLink, TlsFiles
 from ..admin.plan import Address, ShardLayout
+from ..admin.settings import canonical_name
 from ..admin.topology import Member
 from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_members
 from ..errors import DirectoryLocked, LaunchError, NodeRefused, NodeUnreachable
@@ -52,6 +59,7 @@ DATABASES = 16
 LOG_NAME = "node.log"
 IGNORE_NAME = ".gitignore"
 IGNORE_TEXT = "# Made by pyredis-cluster: data, logs and the secret of a local cluster.\n*\n"
+_CLUSTER_FROM_NODE = Path(os.pardir)
 
 NODES_MAX = 1_000
 PORTS_TRIED_MAX = 100
@@ -89,7 +97,7 @@ RESERVED_DIRECTIVES = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class NodeCommand:
-    """The command line that starts a node. The config file's path is appended to `argv`.
+    """The command line that starts a node. The config file's name is appended to `argv`.
 
     An empty `argv` means `pyredis-node`, started through a `ForkServer`.
     """
@@ -159,25 +167,20 @@ class LaunchedCluster:
             raise LaunchError(f"there is no cluster in {directory}. Run `{command_line}` to create one.") from None
         except (ValueError, KeyError, TypeError) as error:
             raise LaunchError(f"{path} is not a valid cluster description: {error!r}") from error
-        cluster._require_original()
+        cluster._disown_copied_processes()
         return cluster
 
-    def _require_original(self) -> None:
-        """Reject a copy of a cluster's directory, whose files name the original's processes and data."""
+    def _disown_copied_processes(self) -> None:
+        """In a copy of a running cluster's directory, treat the original's processes as having exited."""
         for node in self.nodes:
-            with suppress(OSError, ValueError):
-                lines = (self.node_directory(node.port) / CONFIG_NAME).read_bytes().splitlines()
-                ((_, data_directory),) = (split_args(line) or [] for line in lines if line.startswith(b"dir "))
-                original = Path(os.fsdecode(data_directory)).parent
-                if (original / DESCRIPTION_NAME).exists() and not original.samefile(self.directory):
-                    raise LaunchError(
-                        f"{self.directory} is a copy of the cluster in {original}, and would use its nodes and data. "
-                        "Use `backup` and `restore` to copy a cluster."
-                    )
+            if node.process is None or (cwd := processes.read_cwd(node.process)) is None:
+                continue
+            if os.path.exists(cwd.parent / DESCRIPTION_NAME) and not cwd.parent.samefile(self.directory):
+                node.process = replace(node.process, start_ticks=-1)
 
     @contextmanager
     def lock(self, *, wait: bool = True) -> Iterator[None]:
-        """Exclude other commands, and reload `nodes`, which they may have changed. The lock is not reentrant.
+        """Exclude other commands, and reload what they may have changed. The lock is not reentrant.
 
         Raises:
             DirectoryLocked: If another command holds the lock, with `wait` for longer than LOCK_TIMEOUT_S.
@@ -188,14 +191,14 @@ class LaunchedCluster:
             yield
 
     def reload(self) -> None:
-        """Read `nodes` from cluster.json again, or raise LaunchError if the cluster has been destroyed."""
+        """Read `nodes` and `settings` again, or raise LaunchError if the cluster has been destroyed."""
         current = self.load(self.directory)
         if current.id != self.id:
             raise LaunchError(f"the cluster in {self.directory} was destroyed and replaced by another one")
-        self.nodes = current.nodes
+        self.nodes, self.settings = current.nodes, current.settings
 
     def save(self) -> None:
-        """Write cluster.json atomically."""
+        """Write cluster.json atomically, or raise LaunchError."""
         description = {
             "version": DESCRIPTION_VERSION,
             "id": self.id,
@@ -205,7 +208,11 @@ class LaunchedCluster:
             "tls": self.tls,
             "nodes": [_node_to_json(node) for node in self.nodes],
         }
-        write_atomically(self.directory / DESCRIPTION_NAME, json.dumps(description, indent=2) + "\n", 0o600)
+        path = self.directory / DESCRIPTION_NAME
+        try:
+            write_atomically(path, json.dumps(description, indent=2) + "\n", 0o600)
+        except OSError as error:
+            raise LaunchError(f"cannot write {path}: {error.strerror}") from error
 
     @property
     def host(self) -> str:
@@ -216,11 +223,23 @@ class LaunchedCluster:
     def addresses(self) -> list[Address]:
         return [Address(self.host, node.port) for node in self.nodes]
 
+    def running_addresses(self) -> list[Address]:
+        """Return the addresses of the running nodes. A stopped node's port may belong to another cluster by now.
+
+        Raises:
+            LaunchError: If all nodes are stopped.
+        """
+        if addresses := [Address(self.host, node.port) for node in self.nodes if node.alive]:
+            return addresses
+        raise LaunchError(
+            f"the cluster in {self.directory} is stopped ({counted(len(self.nodes), 'node')}). "
+            f"Run `{format_command('start', *directory_arguments(self.directory))}` to start it."
+        )
+
     @property
     def password(self) -> str | None:
         """The default user's password from the `requirepass` setting, if any."""
-        words = split_args(os.fsencode(dict(self.settings).get("requirepass", "")))
-        return os.fsdecode(words[0]) if words and words[0] else None
+        return _unquote(dict(self.settings).get("requirepass", "")) or None
 
     @property
     def tls_files(self) -> TlsFiles | None:
@@ -244,6 +263,15 @@ class LaunchedCluster:
     def find_node(self, node_id: str) -> LaunchedNode | None:
         """Return the node whose nodes.conf has this ID. A port is not conclusive: another host may use it too."""
         return next((node for node in self.nodes if self._read_node_id(node) == node_id), None)
+
+    def require_node(self, id_prefix: str) -> LaunchedNode:
+        """Return the one node, running or not, whose ID starts with a prefix, or raise LaunchError."""
+        found = [node for node in self.nodes if (self._read_node_id(node) or "").startswith(id_prefix.lower())]
+        if not found or not id_prefix:
+            raise LaunchError(f"the cluster in {self.directory} has no local node '{id_prefix}'")
+        if len(found) > 1:
+            raise LaunchError(f"'{id_prefix}' matches {len(found)} nodes. Use a longer ID prefix.")
+        return found[0]
 
     def _read_node_id(self, node: LaunchedNode) -> str | None:
         try:
@@ -278,10 +306,16 @@ class LaunchedCluster:
         except FileExistsError:
             raise LaunchError(f"{directory} already exists. Remove it, or choose another port or --dir.") from None
         node = LaunchedNode(port, chosen_gateway_port=gateway_port)
-        template = self if login is None else replace(self, settings=_with_login(self.settings, login))
+        template = self if login is None else replace(self, settings=_with_values(self.settings, login))
         write_atomically(directory / CONFIG_NAME, template._config_text(node, witness=witness), 0o600)
         self.nodes.append(node)
         return node
+
+    def save_settings(self, values: Mapping[str, str]) -> None:
+        """Record values, by canonical name, for logging in and for the config of later nodes."""
+        # A node that lacks a module cannot start with its directives. `add-node` copies those from running nodes.
+        self.settings = _with_values(self.settings, {name: value for name, value in values.items() if "." not in name})
+        self.save()
 
     def remove_node(self, node: LaunchedNode) -> None:
         """Stop a node that has left the cluster, and delete its directory."""
@@ -323,9 +357,8 @@ class LaunchedCluster:
         port = node.port
         directives = [
             *([("port", "0"), ("tls-port", str(port))] if self.tls else [("port", str(port))]),
-            *(tls_directives(self.directory / TLS_NAME) if self.tls else []),
+            *(tls_directives(_CLUSTER_FROM_NODE / TLS_NAME) if self.tls else []),
             ("bind", self.bind),
-            ("dir", quote_argument(str(self.node_directory(port)))),
         ]
         if not self.standalone:
             directives += [("cluster-enabled", "yes"), ("cluster-config-file", NODES_FILE_NAME)]
@@ -333,7 +366,7 @@ class LaunchedCluster:
             directives.append(("cluster-witness", "yes"))
         if self.command.takes_secret and not self.standalone:
             directives += [
-                ("cluster-secret-file", quote_argument(str(self.directory / SECRET_NAME))),
+                ("cluster-secret-file", str(_CLUSTER_FROM_NODE / SECRET_NAME)),
                 ("cluster-databases", str(DATABASES)),
                 ("cluster-unsharded-databases", f"1-{DATABASES - 1}"),
                 ("gateway-port", str(node.gateway_port)),
@@ -356,14 +389,19 @@ class LaunchedCluster:
         """
         starting = list(nodes)
         new = [node for node in starting if node.process is None]
+        self._require_no_running_copy(access)
         for node in starting:
             require_free_ports(self.bind, node.port, node.gateway_port)
+            config_path = self.node_directory(node.port) / CONFIG_NAME
+            try:
+                _unpin_config(config_path)
+            except OSError as error:
+                raise LaunchError(f"cannot use {config_path}: {error.strerror}") from error
         try:
             with self._spawner() as spawn:
                 for node in starting:
                     with interrupts.deferred():  # an unrecorded process could never be stopped
-                        config_path = self.node_directory(node.port) / CONFIG_NAME
-                        node.process = spawn([str(config_path)], self.log_path(node.port))
+                        node.process = spawn([CONFIG_NAME], self.log_path(node.port), self.node_directory(node.port))
                         if node not in new:
                             self._save_or_kill(node.process)
             if new:
@@ -374,22 +412,35 @@ class LaunchedCluster:
             processes.kill([node.process for node in new if node.process is not None])
             raise
 
+    def _require_no_running_copy(self, access: Access) -> None:
+        """Keep the nodes of two copies from forming one cluster, as they have the same IDs, ports and secret."""
+        for node in self.nodes:
+            if node.process is None or node.alive:
+                continue
+            link = NodeLink(Address(self.host, node.port), replace(access, timeout_ms=_START_CALL_TIMEOUT_MS))
+            with closing(link), suppress(NodeUnreachable, NodeRefused):
+                if link.text("CLUSTER", "MYID") == self._read_node_id(node):
+                    raise LaunchError(
+                        f"another copy of the cluster in {self.directory} is running on port {node.port}. "
+                        f"Stop it first. Run `{format_command('list')}` to find it."
+                    )
+
     def _save_or_kill(self, process: ProcessHandle) -> None:
         try:
             self.save()
-        except OSError as error:
+        except LaunchError:
             processes.kill([process])
-            raise LaunchError(f"cannot write {self.directory / DESCRIPTION_NAME}: {error.strerror}") from error
+            raise
 
     @contextmanager
-    def _spawner(self) -> Iterator[Callable[[Sequence[str], Path], ProcessHandle]]:
-        """Yield a function that starts a node from its arguments and log path."""
+    def _spawner(self) -> Iterator[Callable[[Sequence[str], Path, Path], ProcessHandle]]:
+        """Yield a function that starts a node from its arguments, log path and working directory."""
         if not self.command.argv:
             with nullcontext(self.fork_server) if self.fork_server else ForkServer() as forks:
                 yield forks.spawn
             return
         try:
-            yield lambda arguments, log_path: processes.spawn([*self.command.argv, *arguments], log_path)
+            yield lambda arguments, log, cwd: processes.spawn([*self.command.argv, *arguments], log, cwd=cwd)
         except OSError as error:
             raise LaunchError(f"cannot run {self.command.argv[0]}: {error.strerror}") from error
 
@@ -510,9 +561,8 @@ def prepare(
     gateway_ports = {ports[0]: first_gateway_port}
     for port in ports:
         require_free_ports(bind, port, gateway_ports.get(port))
-    cluster = LaunchedCluster(
-        directory.absolute(), bind, list(settings), command=command, standalone=standalone, tls=tls
-    )
+    movable = [_make_setting_movable(name, value, directory) for name, value in settings]
+    cluster = LaunchedCluster(directory.absolute(), bind, movable, command=command, standalone=standalone, tls=tls)
     try:
         make_private_directory(directory)
         # Exclusive creation locks the directory against a concurrent `create`.
@@ -562,10 +612,39 @@ def _lock_directory(directory: Path, timeout_s: float) -> Iterator[None]:
         os.close(fd)
 
 
-def _with_login(settings: Sequence[tuple[str, str]], login: Login) -> list[tuple[str, str]]:
-    replaced = {*login, "primaryuser", "primaryauth"}
-    kept = [(name, value) for name, value in settings if name.lower() not in replaced]
-    return [*kept, *((name, quote_argument(value)) for name, value in login.items() if value)]
+def _with_values(settings: Sequence[tuple[str, str]], values: Mapping[str, str]) -> list[tuple[str, str]]:
+    kept = [(name, value) for name, value in settings if canonical_name(name) not in values]
+    return [*kept, *((name, quote_argument(value)) for name, value in values.items())]
+
+
+def make_movable(name: str, value: str, directory: Path) -> str:
+    """Return a directive's value, with a path in the project's folder made relative to a node's directory.
+
+    The project's folder is the parent of the cluster's `directory`. For one such as var/cluster, it is the working
+    directory.
+    """
+    if name.lower() not in PATH_LINES or not os.path.isabs(value):
+        return value
+    directory, path = directory.resolve(), Path(value).parent.resolve() / Path(value).name
+    is_nested = directory.name != DEFAULT_DIRECTORY.name and Path.cwd() in directory.parents[:-1]
+    if not path.is_relative_to(Path.cwd() if is_nested else directory.parent):
+        return value
+    return str(_CLUSTER_FROM_NODE / os.path.relpath(path, directory))
+
+
+def _make_setting_movable(name: str, quoted: str, directory: Path) -> tuple[str, str]:
+    value = _unquote(quoted)
+    movable = make_movable(name, value, directory)
+    return name, quoted if movable == value else quote_argument(movable)
+
+
+def _unpin_config(path: Path) -> None:
+    """Remove the absolute `dir` that CONFIG REWRITE adds, and make the paths that move with it relative."""
+    lines = [line.partition(" ")[::2] for line in map(os.fsdecode, path.read_bytes().splitlines())]
+    pinned = Path(_unquote(dict(lines).get("dir", "")))
+    if pinned.name == path.parent.name:
+        kept = [_make_setting_movable(name, value, pinned.parent) for name, value in lines if name != "dir"]
+        write_atomically(path, format_config(kept), 0o600)
 
 
 def require_no_cluster(directory: Path) -> None:
@@ -648,14 +727,18 @@ def module_directive(source: str | os.PathLike[str]) -> tuple[str, str]:
 
 def format_config(directives: Iterable[tuple[str, str]]) -> str:
     """Return the text of a redis.conf. The values must already be quoted."""
-    return "".join(f"{name} {value}\n" for name, value in directives)
+    return "".join(f"{name} {value}".rstrip(" ") + "\n" for name, value in directives)
 
 
 def quote_argument(text: str) -> str:
     """Quote a redis.conf argument if necessary."""
-    if text and not set(text) & set(" \"'\\#\t"):
-        return text
-    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+    return text if text and text.isprintable() and not set(text) & set(" \"'\\#") else quote_text(text)
+
+
+def _unquote(text: str) -> str:
+    """Undo `quote_argument`. Return "" unless the text is exactly one argument."""
+    words = split_args(os.fsencode(text)) or []
+    return os.fsdecode(words[0]) if len(words) == 1 else ""
 
 
 def _node_to_json(node: LaunchedNode) -> dict[str, Any]:

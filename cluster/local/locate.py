@@ -1,4 +1,4 @@
-"""Find the local cluster that a command refers to."""
+"""Find the local cluster and nodes that a command refers to."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from .._util.invocation import format_command
 from ..errors import LaunchError
 from . import registry
-from .launcher import DEFAULT_DIRECTORY, DESCRIPTION_NAME, LaunchedCluster, NodeCommand
+from .launcher import DEFAULT_DIRECTORY, DESCRIPTION_NAME, LaunchedCluster, LaunchedNode, NodeCommand
 
 _SUGGESTED_CLUSTERS_MAX = 3
 _PORT_DIGITS_MAX = 5
@@ -41,16 +41,22 @@ def find_cluster(
     Without a directory, use the default one, or else a registered cluster that has all the ports in `names`.
     """
     if directory is not None:
-        return LaunchedCluster.load(directory, command)
-    ports = [port for name in names if (port := port_of(name)) is not None]
-    here = LaunchedCluster.load(DEFAULT_DIRECTORY, command) if (DEFAULT_DIRECTORY / DESCRIPTION_NAME).exists() else None
+        return _load_and_register(directory, command)
+    ports = [port for name in names if (port := _port_of(name)) is not None]
+    here = _load_and_register(DEFAULT_DIRECTORY, command) if (DEFAULT_DIRECTORY / DESCRIPTION_NAME).exists() else None
     if here is not None and _has_ports(here, ports):
         return here
     others = local_clusters(command)
     if ports and len(ports) == len(names):
-        for cluster in others:
-            if _has_ports(cluster, ports):
-                return cluster
+        found = [cluster for cluster in others if _has_ports(cluster, ports)]
+        found = [cluster for cluster in found if any(node.alive for node in cluster.nodes)] or found
+        if len(found) > 1:
+            raise LaunchError(
+                f"{len(found)} local clusters have a node {' and '.join(names)}. "
+                f"Run `{format_command('list')}`, and select one with --dir."
+            )
+        if found:
+            return found[0]
     if here is not None:
         return here
     if ports and others:
@@ -61,7 +67,36 @@ def find_cluster(
     raise LaunchError(f"there is no cluster in this directory. Run `{format_command('create')}` to create one{hint}.")
 
 
-def port_of(name: str) -> int | None:
+def _load_and_register(directory: Path, command: NodeCommand | None) -> LaunchedCluster:
+    cluster = LaunchedCluster.load(directory, command)
+    registry.register(cluster.directory)  # It may have been moved or copied here.
+    return cluster
+
+
+def find_named_node(cluster: LaunchedCluster, name: str) -> LaunchedNode:
+    """Find a local node by port, HOST:PORT, ID or ID prefix, or raise LaunchError."""
+    port, host = _port_of(name), name.rpartition(":")[0].strip("[]")
+    if port is None:
+        return cluster.require_node(name)
+    if host and not _is_bound_to(cluster, host):
+        raise LaunchError(f"the cluster in {cluster.directory} has no local node {name}: it listens on {cluster.bind}")
+    return cluster.node_at(port)
+
+
+def _is_bound_to(cluster: LaunchedCluster, host: str) -> bool:
+    """Return whether the nodes listen on a name or address of this machine."""
+    bound = {ip for word in cluster.bind.split() for ip in _resolve(word.lstrip("-"))}
+    return any(bound & {ip, "::" if ":" in ip else "0.0.0.0"} for ip in _resolve(host))
+
+
+def _resolve(host: str) -> set[str]:
+    try:
+        return {str(address[0]) for *_, address in socket.getaddrinfo({"*": "0.0.0.0", "::*": "::"}.get(host, host), 0)}
+    except OSError:
+        return set()
+
+
+def _port_of(name: str) -> int | None:
     """Return the port in "7000" or "127.0.0.1:7000", or None for a node ID. A remote host raises LaunchError."""
     host, _, port = name.rpartition(":")
     if not port.isdecimal() or len(port) > _PORT_DIGITS_MAX:

@@ -60,6 +60,14 @@ def is_frozen(process: ProcessHandle) -> bool:
     return _read_status(process) == psutil.STATUS_STOPPED
 
 
+def read_cwd(process: ProcessHandle) -> Path | None:
+    """Return the working directory of a process, or None if it has exited or cannot be inspected."""
+    with suppress(psutil.Error):
+        if is_alive(process) and (cwd := psutil.Process(process.pid).cwd()):
+            return Path(cwd)
+    return None
+
+
 def send_signal(process: ProcessHandle, signal_number: int) -> bool:
     """Send a signal, and return whether the process still existed."""
     if not is_alive(process):
@@ -77,7 +85,12 @@ def get_handle(pid: int) -> ProcessHandle:
 
 
 def spawn(
-    argv: Sequence[str], log_path: Path, environment: Mapping[str, str] | None = None, *, stdin: int | None = None
+    argv: Sequence[str],
+    log_path: Path,
+    environment: Mapping[str, str] | None = None,
+    *,
+    stdin: int | None = None,
+    cwd: Path | None = None,
 ) -> ProcessHandle:
     """Start a process in its own session, with its output appended to `log_path`.
 
@@ -90,6 +103,7 @@ def spawn(
     with log_path.open("ab") as log:
         process = subprocess.Popen(
             argv,
+            cwd=cwd,
             env=environment,
             stdin=subprocess.DEVNULL if stdin is None else stdin,
             stdout=log,

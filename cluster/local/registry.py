@@ -31,9 +31,10 @@ def _link(directory: Path) -> Path | None:
 
 
 def register(directory: Path) -> None:
-    """Record the absolute path of a cluster's directory."""
+    """Record the absolute path of a cluster's directory. Idempotent."""
+    directory = directory.resolve()
     link = _link(directory)
-    if link is not None:
+    if link is not None and str(directory) not in map(os.path.realpath, registered()):
         with suppress(OSError):
             link.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             link.unlink(missing_ok=True)

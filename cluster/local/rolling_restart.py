@@ -24,7 +24,7 @@ def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[
         raise OperatorError(f"node {stopped[0]} is not running. Start it before a rolling restart.")
     cluster.wait_until_ready(access)
     with read_topology(cluster.addresses, access) as topology:
-        for primary in topology.primaries:
+        for primary in (each for each in topology.primaries if cluster.find_node(each.node_id)):
             is_serving = primary.myself.slot_count or primary.myself.importing
             if is_serving and not topology.replicas_of(primary.node_id):
                 raise OperatorError(f"{primary.address} has no replica to serve its slots during the restart")
@@ -33,16 +33,19 @@ def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[
                     f"{primary.address} would reject writes while a node of its shard restarts. "
                     "Add a replica, or lower `min-sync-replicas`."
                 )
-        ports = [member.address.port for member in sorted(topology.members.values(), key=_rank)]
+        members = sorted(topology.members.values(), key=_rank)
+        nodes = {member.node_id: node for member in members if (node := cluster.find_node(member.node_id))}
     with _shared_fork_server(cluster):
-        for port in ports:
+        for node_id, node in nodes.items():
             with read_topology(cluster.addresses, access) as topology:
-                _hand_over(topology, topology.find(str(port)), report)
-            node = cluster.node_at(port)
+                _hand_over(topology, topology.find(node_id), report)
             cluster.stop([node])
             cluster.start([node], access)
             cluster.wait_until_ready(access)
-            report(f"{port} restarted")
+            report(f"{node.port} restarted")
+    for member in members:
+        if member.node_id not in nodes:
+            report(f"{member.address} was not restarted, because it is not a local node")
 
 
 @contextmanager

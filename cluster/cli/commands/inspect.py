@@ -72,6 +72,8 @@ def _watch(operator: Operator, target: Target, hot_keys: bool) -> None:
 def _render_frame(target: Target, hot_keys: bool) -> RenderableType:
     """Render the status, or the error if the cluster is unreachable, so that --watch keeps running."""
     try:
+        if target.local is not None:
+            target.local.reload()  # Its nodes may have been restarted.
         return render_status(_read_status(target, hot_keys))
     except OperatorError as error:
         return Text(str(error), "bold red")

@@ -16,11 +16,10 @@ from ..._util import interrupts
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
 from ...admin.connections import Access
-from ...admin.topology import read_topology
 from ...errors import LaunchError
 from ...local import processes
 from ...local.launcher import LaunchedCluster, LaunchedNode
-from ...local.locate import local_clusters, port_of
+from ...local.locate import find_named_node, local_clusters
 from ...local.logs import Logs
 from ...local.rolling_restart import rolling_restart
 from ..foreground import attached, foreground_option, show_log
@@ -81,7 +80,7 @@ def logs(
 
     NODE is a port, HOST:PORT or node ID. The default is all nodes.
     """
-    paths = {node.port: cluster.log_path(node.port) for node in _select(cluster, nodes, access)}
+    paths = {node.port: cluster.log_path(node.port) for node in _select(cluster, nodes)}
     if lines is None and following:
         lines = FOLLOWED_LINES
     source = Logs(paths)
@@ -102,7 +101,7 @@ def start(
     if foreground and nodes:
         raise click.UsageError("--foreground runs all nodes and takes no NODE arguments")
     with attached(cluster) if foreground else nullcontext(), cluster.lock():
-        stopped = [node for node in _select(cluster, nodes, access) if not node.alive]
+        stopped = [node for node in _select(cluster, nodes) if not node.alive]
         _start(operator, cluster, stopped, access)
         operator.console.print(f"{counted(len(stopped), 'node')} started, {_format_running(cluster)}")
 
@@ -129,7 +128,7 @@ def stop(operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tu
     A node that cannot save its data within five minutes is left running, and the exit code is 1.
     """
     with cluster.lock():
-        _stop(operator, cluster, _select(cluster, nodes, access))
+        _stop(operator, cluster, _select(cluster, nodes))
     operator.console.print(_format_running(cluster))
 
 
@@ -152,7 +151,7 @@ def restart(
         if rolling:
             rolling_restart(cluster, access, operator.console.print)
             return
-        selected = _select(cluster, nodes, access)
+        selected = _select(cluster, nodes)
         try:
             _stop(operator, cluster, selected)
         except LaunchError as stop_error:
@@ -182,7 +181,7 @@ def kill(
     """Send SIGKILL or another signal to nodes of a local cluster."""
     # No lock is taken, so that this can end a node that another command is waiting for.
     signalled = []
-    for node in _select(cluster, nodes, access):
+    for node in _select(cluster, nodes):
         if node.process is None or not processes.send_signal(node.process, signal.Signals[f"SIG{signal_name}"]):
             raise LaunchError(f"node {node.port} is not running")
         operator.console.print(f"SIG{signal_name} sent to node {node.port} (pid {node.process.pid})")
@@ -203,19 +202,7 @@ def destroy(operator: Operator, cluster: LaunchedCluster, access: Access, yes: b
     operator.console.print(f"{count} removed")
 
 
-def _select(cluster: LaunchedCluster, names: Sequence[str], access: Access) -> list[LaunchedNode]:
+def _select(cluster: LaunchedCluster, names: Sequence[str]) -> list[LaunchedNode]:
     """Return the named nodes without duplicates, or all nodes if `names` is empty."""
-    named = [local_node(cluster, name, access) for name in names]
+    named = [find_named_node(cluster, name) for name in names]
     return [node for node in cluster.nodes if node in named or not names]
-
-
-def local_node(cluster: LaunchedCluster, name: str, access: Access) -> LaunchedNode:
-    """Find a local node by port, HOST:PORT or ID, or raise OperatorError."""
-    port = port_of(name)
-    if port is not None:
-        return cluster.node_at(port)
-    with read_topology(cluster.addresses, access) as topology:
-        for unreachable_node in topology.unreachable.values():
-            if unreachable_node.view.node_id.startswith(name) and unreachable_node.view.address is not None:
-                return cluster.node_at(unreachable_node.view.address.port)
-        return cluster.node_at(topology.find(name).address.port)

@@ -14,8 +14,9 @@ from ...admin.connections import Access, NodeLink
 from ...admin.durability import copy_min_replicas
 from ...admin.membership import add_node, choose_primary, choose_successor, fail_over, forget_node
 from ...admin.plan import Address
+from ...admin.settings import apply_settings, find_missing_settings, persist_settings
 from ...admin.topology import Member, Topology, read_member
-from ...errors import OperatorError
+from ...errors import NodeRefused, OperatorError
 from ..options import Operator, Target, address_value, allow_data_loss_option, with_target
 from .create import warn_of_unsaved_setting
 
@@ -36,7 +37,7 @@ def add_node_command(
 ) -> None:
     """Add the empty node at HOST:PORT, or start a new local node.
 
-    By default it becomes a primary without slots.
+    It gets the cluster's settings, and by default becomes a primary without slots.
     """
     if new_address is not None and port is not None:
         raise click.UsageError("--port is for a new local node and cannot be combined with HOST:PORT")
@@ -106,12 +107,24 @@ def _join(
         require_empty(member)
         if replica and primary is None:
             primary = choose_primary(topology, member.location)
+        is_local = target.local is not None and target.local.find_node(member.node_id) is not None
+        if values := find_missing_settings(topology, link, with_defaults=is_local):
+            _copy_settings(operator, link, values)
         if not copy_min_replicas(topology, link):  # Before the join, because an interrupted one may leave a member.
             warn_of_unsaved_setting(operator, [address])
         with operator.console.status("joining"):
             return add_node(topology, link, primary)
     finally:
         link.close()
+
+
+def _copy_settings(operator: Operator, link: NodeLink, values: dict[str, str]) -> None:
+    apply_settings(link, values)
+    operator.console.print(f"{link.address} now has the cluster's {', '.join(values)}")
+    try:
+        persist_settings(link, values)
+    except NodeRefused as error:
+        operator.console.print(f"{error}. Add these settings to its configuration before it restarts.", style="yellow")
 
 
 @click.command("del-node")

@@ -5,14 +5,20 @@ from __future__ import annotations
 import sys
 
 import click
+from pyredis_cluster.client.protocol.errors import ResponseError
 from rich.text import Text
 
+from ..._util.invocation import format_command
 from ...admin.connections import in_parallel
 from ..options import Operator, Target, with_named_target, with_target
+from ..shell.cluster_wide import is_cluster_wide
 from ..shell.loop import Shell, both_are_terminals, show, show_push, show_redirect
 from ..shell.replies import format_reply, is_text_command
 from ..shell.session import Session
 
+_SAME_ON_ANY_NODE = (b"PING", b"ECHO", b"PUBLISH")
+_KEY_SPECS_AT, _SUBCOMMANDS_AT = 8, 9
+"""Positions in an entry of COMMAND INFO."""
 _PASS_THROUGH_ARGUMENTS = {"ignore_unknown_options": True, "allow_interspersed_args": False}
 _database_option = click.option(
     "-n", "--db", "database", type=click.IntRange(0), help="Database number.  [default: that of the URL, or 0]"
@@ -30,8 +36,8 @@ def call(operator: Operator, target: Target, where: str | None, database: int | 
     """Run a Redis command on the node that owns its key: `call get greeting`.
 
     DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL and the commands that load or delete scripts and functions cover
-    all shards. Other commands without a key run on the first node, unless an option selects others:
-    `call --all config get maxmemory`.
+    all shards. Other commands without a key run on one node, which is named on standard error, unless an option
+    selects others: `call --all info memory`.
 
     Options must come before the command. Exits with 1 on an error reply.
     """
@@ -41,10 +47,34 @@ def call(operator: Operator, target: Target, where: str | None, database: int | 
         if where is not None:
             _call_nodes(operator, target, session, where, args)
             return
+        is_node_local = _is_node_local(session, args)
         reply = session.run(args)
     show(reply, args, formatted=sys.stdout.isatty())
+    if is_node_local:
+        name = " ".join(command[:2]).lower()
+        words = name.split() if name in ("config get", "config set") else ["call", "--all"]
+        click.echo(f"Ran on {session.address} only. For every node, use `{format_command(*words)}`.", err=True)
     if reply.is_error:
         sys.exit(1)
+
+
+def _is_node_local(session: Session, args: list[bytes]) -> bool:
+    """Return whether a command would run on an arbitrary node. A gateway or a standalone server is not one."""
+    if is_cluster_wide(args) or args[0].upper() in _SAME_ON_ANY_NODE or _has_keys(session, args):
+        return False
+    return not ResponseError(session.run([b"CLUSTER", b"MYID"]).text).is_cluster_disabled
+
+
+def _has_keys(session: Session, args: list[bytes]) -> bool:
+    """Look a command up in the server's table. COMMAND GETKEYS would expose passwords to MONITOR and the slow log."""
+    if args[0].upper().startswith((b"EVAL", b"FCALL")):
+        return args[2:3] != [b"0"]
+    entries = [entry.items for entry in session.run([b"COMMAND", b"INFO", args[0]]).items]
+    if not entries or len(entries[0]) <= _SUBCOMMANDS_AT:
+        return False
+    full_name = b"|".join(args[:2]).lower()
+    entries += [entry.items for entry in entries[0][_SUBCOMMANDS_AT].items if entry.items[0].data == full_name]
+    return bool(entries[-1][_KEY_SPECS_AT].items)
 
 
 def _call_nodes(operator: Operator, target: Target, session: Session, where: str, args: list[bytes]) -> None:
@@ -53,10 +83,7 @@ def _call_nodes(operator: Operator, target: Target, session: Session, where: str
         addresses = [
             member.address for member in members if where == "all" or member.is_primary == (where == "primary")
         ]
-        absences = [
-            f"{unreachable_node.view.address} is unreachable: {unreachable_node.reason}"
-            for unreachable_node in topology.unreachable.values()
-        ]
+        absences = [*map(str, topology.unreachable.values())]
     replies = in_parallel(lambda address: session.ask(address, args), addresses)
     for address, reply in zip(addresses, replies, strict=True):
         text = format_reply(reply, as_text=is_text_command(args))

@@ -21,6 +21,7 @@ from ...errors import ClusterUnready, OperatorError, PlanError
 from ...resharding.fix import fix_slots
 from ...resharding.reshard import Goal, Progress, Resharder, plan_goals
 from ..options import Operator, Target, allow_data_loss_option, confirm, with_named_target
+from ..prompts import ask_for_reshard, require_without_terminal
 from ..reshard_state import ReshardRequest, delete_request, load_request, request_path, save_request
 from ..slot_memory import find_memory_warnings, slots_bytes
 
@@ -33,12 +34,23 @@ FIX_SETTLE_S = 10.0
     "--from",
     "sources",
     multiple=True,
-    default=("all",),
     metavar="NODE|all",
     help="A primary to take slots from. Can be repeated.  [default: all]",
 )
-@click.option("--to", "target_name", required=True, metavar="NODE", help="The primary that receives the slots.")
-@click.option("--slots", "slot_count", required=True, type=click.IntRange(1), help="The number of slots to move.")
+@click.option(
+    "--to",
+    "target_name",
+    callback=require_without_terminal,
+    metavar="NODE",
+    help="The primary that receives the slots.",
+)
+@click.option(
+    "--slots",
+    "slot_count",
+    callback=require_without_terminal,
+    type=click.IntRange(1),
+    help="The number of slots to move.",
+)
 @click.option("--dry-run", is_flag=True, help="Show the moves without making them.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--start-over", "--afresh", is_flag=True, help="Discard an unfinished reshard to this target.")
@@ -46,9 +58,9 @@ FIX_SETTLE_S = 10.0
 def reshard(
     operator: Operator,
     target: Target,
-    sources: tuple[str, ...],
-    target_name: str,
-    slot_count: int,
+    sources: Sequence[str],
+    target_name: str | None,
+    slot_count: int | None,
     dry_run: bool,
     yes: bool,
     start_over: bool,
@@ -56,7 +68,13 @@ def reshard(
     """Move slots between primaries without downtime.
 
     If it is interrupted, run the same command again to resume. NODE is a node ID, an ID prefix, HOST:PORT or a port.
+    Without --to or --slots, it asks for the missing options in a terminal.
     """
+    if target_name is None or slot_count is None:
+        with target.read() as topology:
+            sources, target_name, slot_count = ask_for_reshard(
+                topology, target.directory, sources, target_name, slot_count
+            )
     with target.read() as topology:
         requested = _resolve_request(topology, sources, target_name, slot_count)
         path = request_path(target.directory, requested.target)
@@ -86,7 +104,7 @@ def reshard(
 
 def _resolve_request(topology: Topology, sources: Sequence[str], target_name: str, slot_count: int) -> ReshardRequest:
     """Resolve the arguments to node IDs, without planning any moves."""
-    if "all" in sources:
+    if not sources or "all" in sources:
         source_ids: tuple[str, ...] = ("all",)
     else:
         source_ids = tuple(sorted({topology.find_id(source) for source in sources}))
@@ -168,7 +186,7 @@ def _run(operator: Operator, target: Target, goals: Sequence[Goal]) -> None:
                 detail=f"{progress.keys_moved} keys, {progress.keys_per_s:,.0f} keys/s",
             )
 
-        progress = Resharder(target.seeds, target.access, goals, tick).run()
+        progress = Resharder(target.running_seeds(), target.access, goals, tick).run()
     before = f" ({progress.slots_done_before} were already there)" if progress.slots_done_before else ""
     retries = f", {progress.retries} retries" if progress.retries else ""
     operator.console.print(

@@ -100,7 +100,7 @@ def plan_job(
             words = ["rebalance", "--use-empty-primaries", "--yes"]
         case "kill" | "restart":
             target.require_local()
-            words = [action, str(_find(topology, node).address)]
+            words = [action, _find(topology, node).node_id]
         case _:
             raise OperatorError(f"unknown action {action!r}")
     if target.local is None:

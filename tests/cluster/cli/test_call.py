@@ -45,6 +45,17 @@ def test_keyspace_commands_cover_all_shards(cluster: LocalCluster, index: int) -
     assert pipe(url, "dbsize", "flushall", "dbsize", "set a 1", "randomkey") == ["40", "OK", "0", "OK", "a"]
 
 
+def test_only_a_node_local_command_names_its_node(cluster: LocalCluster) -> None:
+    node = cluster.nodes[1]
+    for line in ("config set maxmemory 0", "acl log reset", "memory purge", "eval return(1) 0", "info"):
+        result = call(node.url, *line.split())
+        assert f"Ran on 127.0.0.1:{node.port} only" in result.stderr
+        assert "Ran on" not in result.stdout
+    for line in ("get a", "memory usage a", "eval return(1) 1 a", "json.get a", "xread streams a 0", "publish a b"):
+        assert call(node.url, *line.split()).stderr == ""
+    assert call(cluster.gateway_url, "config", "set", "maxmemory", 0).output == "OK\n"
+
+
 def test_scan_continues_through_all_shards(cluster: LocalCluster) -> None:
     cursor, found = "0", []
     for _ in range(100):

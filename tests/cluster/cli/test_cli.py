@@ -33,6 +33,24 @@ def run(*args: object, command: NodeCommand | None = None, answer: str | None = 
     return CliRunner().invoke(cli, [str(arg) for arg in args], obj=operator, input=answer)
 
 
+def succeed(*args: object) -> str:
+    result = run(*args, answer="y\n")
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
+def fail(*args: object) -> str:
+    result = run(*args)
+    assert isinstance(result.exception, SystemExit), result.output
+    return result.output
+
+
+def create(*options: object, directory: str = ".pyredis-cluster") -> list[int]:
+    """Create a local cluster and return its ports."""
+    succeed("create", "--port", 0, "--dir", directory, *options)
+    return [node.port for node in LaunchedCluster.load(Path(directory)).nodes]
+
+
 # Without a cluster
 
 
@@ -56,6 +74,10 @@ def test_without_a_cluster_the_message_says_how_to_make_one(tmp_path: Path) -> N
         (("create", "--nodes", "0"), "0 is not in the range"),
         (("status", "--watch", "--json", "--cluster", "7000"), "cannot be combined"),
         (("reshard", "--slots", "5"), "Missing option '--to'"),
+        (("reshard", "--to", "7000"), "run this in a terminal"),
+        (("config", "set", "--cluster", "1", "save", "60", "1"), "expected pairs"),
+        (("config", "set", "--cluster", "1", "PORT", "1"), "each node has its own 'port'"),
+        (("config", "set", "--cluster", "1", "masterauth", "a", "primaryauth", "b"), "given twice"),
         (("rebalance", "--weight", "7000"), "not of the form NODE=WEIGHT"),
         (("add-node", "7000", "--port", "7001", "--cluster", "7002"), "--port is for a new local node"),
     ],

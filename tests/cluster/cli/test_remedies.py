@@ -5,37 +5,21 @@ from __future__ import annotations
 import re
 import shlex
 import socket
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import redis
 from click.testing import Result
-from pyredis_cluster.local.launcher import DESCRIPTION_NAME, LaunchedCluster
+from pyredis_cluster.local.launcher import LaunchedCluster
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.processes import free_port
 
-from .test_cli import run
+from .test_cli import run, succeed
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("in_empty_directory")]
 
 PASSWORD = "it's a p@ss"
-
-
-@pytest.fixture(autouse=True)
-def _in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    yield
-    for description in tmp_path.glob(f"*/{DESCRIPTION_NAME}"):
-        LaunchedCluster.load(description.parent).destroy()
-
-
-def succeed(*args: object) -> str:
-    result = run(*args, answer="y\n")
-    assert result.exit_code == 0, result.output
-    return result.output
 
 
 def suggested(result: Result, name: str) -> list[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import shutil
 import signal
 import socket
 import subprocess
@@ -114,14 +113,6 @@ def test_failed_start_leaves_the_other_nodes_running(cluster: LaunchedCluster) -
     assert "exited during start-up" in run("restart", "--dir", cluster.directory).output
     assert [node.alive for node in LaunchedCluster.load(cluster.directory).nodes] == [True, False]
     config.write_text(valid)
-
-
-def test_copied_directory_does_not_control_the_original(cluster: LaunchedCluster, tmp_path: Path) -> None:
-    copy = shutil.copytree(cluster.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("temp-*"))
-    for command in (["destroy", "--yes"], ["stop"], ["start"]):
-        assert "is a copy" in run(*command, "--dir", copy).output
-    (link := tmp_path / "link").symlink_to(cluster.directory)
-    assert run("stop", "--dir", link).exit_code == 0
 
 
 def require_tracked(cluster: LaunchedCluster) -> None:

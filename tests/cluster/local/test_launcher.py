@@ -89,17 +89,16 @@ def test_cluster_description_round_trips(tmp_path: Path) -> None:
     assert not loaded.nodes[0].alive
 
 
-def test_the_config_has_the_nodes_port_directory_secret_and_settings(tmp_path: Path) -> None:
+def test_the_config_has_the_nodes_port_secret_and_settings(tmp_path: Path) -> None:
     made = make(tmp_path / "a b", SLEEPING, nodes=1, requirepass="secret")
     port = made.nodes[0].port
     lines = (made.node_directory(port) / "redis.conf").read_text().splitlines()
     assert lines == [
         f"port {port}",
         "bind 127.0.0.1",
-        f'dir "{tmp_path}/a b/{port}"',
         "cluster-enabled yes",
         "cluster-config-file nodes.conf",
-        f'cluster-secret-file "{tmp_path}/a b/cluster.secret"',
+        "cluster-secret-file ../cluster.secret",
         "cluster-databases 16",
         "cluster-unsharded-databases 1-15",
         f"gateway-port {port + GATEWAY_PORT_OFFSET}",

@@ -1,0 +1,83 @@
+"""Read, change and copy the settings that a cluster's nodes share. Errors never quote a value: it may be a password."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from itertools import chain
+
+from pyredis_cluster.node.config.kinds import Flags
+from pyredis_cluster.node.config.table import PATH_LINES, by_name, is_per_node
+
+from ..errors import NodeRefused
+from .acl import DEFAULT_USER
+from .connections import NodeLink, in_parallel
+from .durability import ALLOW_DATA_LOSS, MIN_REPLICAS
+from .topology import Topology
+
+_TABLE = by_name()
+_COPIED_DEFAULTS = {
+    name: directive.text(directive.default)
+    for name, directive in _TABLE.items()
+    if name == directive.name
+    and not directive.flags & (Flags.IMMUTABLE | Flags.SENSITIVE | Flags.PROTECTED)
+    and not (is_per_node(name) or name in PATH_LINES or name.startswith("tls-"))
+    and name not in ("availability-zone", "protected-mode", "cluster-durability", ALLOW_DATA_LOSS, MIN_REPLICAS)
+}
+"""The directives that a new node takes from the cluster, with their defaults.
+
+Its location and access control are its own, and durability has its own rules.
+"""
+_MODULE_DIRECTIVES = "*.*"
+
+
+def canonical_name(name: str) -> str:
+    """Return a directive's name in lower case, with an alias resolved."""
+    name = name.lower()
+    return _TABLE[name].name if name in _TABLE else name
+
+
+def read_settings(link: NodeLink, patterns: Iterable[str]) -> dict[str, str]:
+    """Return a node's values for names or glob patterns."""
+    words = [*map(os.fsdecode, link.call("CONFIG", "GET", *map(os.fsencode, patterns)))]
+    return dict(zip(words[::2], words[1::2], strict=True))
+
+
+def with_replication_password(link: NodeLink, values: Mapping[str, str]) -> dict[str, str]:
+    """Add `masterauth` to a change of `requirepass`, if nodes log in to each other as the default user."""
+    if "requirepass" in values and {**read_settings(link, ["masteruser"]), **values}["masteruser"] in (
+        "",
+        DEFAULT_USER,
+    ):
+        return {"masterauth": values["requirepass"], **values}
+    return dict(values)
+
+
+def apply_settings(link: NodeLink, values: Mapping[str, str]) -> None:
+    """Set all of the values on a node, or none of them and raise NodeRefused."""
+    try:
+        link.call("CONFIG", "SET", *map(os.fsencode, chain.from_iterable(values.items())))
+    except NodeRefused as error:
+        raise NodeRefused(link.address, "CONFIG SET", error.message) from None
+
+
+def persist_settings(link: NodeLink, values: Mapping[str, str]) -> None:
+    """Make applied values survive a node's restart, or raise OperatorError."""
+    link.call("CONFIG", "REWRITE")
+    if "requirepass" in values and read_settings(link, ["aclfile"])["aclfile"]:  # That file overrides the password.
+        link.call("ACL", "SAVE")
+
+
+def find_missing_settings(topology: Topology, new_node: NodeLink, *, with_defaults: bool) -> dict[str, str]:
+    """Return the values that most nodes have and a new node lacks. Default values count only `with_defaults`."""
+    links = [member.link for member in topology.members.values() if not member.myself.is_witness]
+    patterns = [*_COPIED_DEFAULTS, _MODULE_DIRECTIVES]
+    own, *others = in_parallel(lambda link: read_settings(link, patterns), [new_node, *links])
+    return {
+        name: value
+        for (name, value), count in Counter(item for values in others for item in values.items()).items()
+        if 2 * count > len(others)
+        and own.get(name, value) != value
+        and (with_defaults or value != _COPIED_DEFAULTS.get(name))
+    }

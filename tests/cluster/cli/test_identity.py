@@ -1,0 +1,104 @@
+"""A local cluster is not tied to its path, and a node is not identified by its port."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import chdir
+from pathlib import Path
+
+import pytest
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.local.launcher import NodeCommand, prepare
+
+from tests.support.processes import free_port
+
+from .test_cli import create, fail, succeed
+
+pytestmark = pytest.mark.usefixtures("in_empty_directory")
+
+
+def read_pids() -> dict[str, list[int | None]]:
+    clusters = json.loads(succeed("list", "--json"))
+    return {Path(each["directory"]).name: [node["pid"] for node in each["nodes"]] for each in clusters}
+
+
+@pytest.mark.parametrize("is_running", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_renamed_project_starts_with_its_data(tmp_path: Path, is_running: bool) -> None:
+    (old := tmp_path / "old").mkdir()
+    (old / "mine.py").write_text("from pyredis_cluster.modules import Module\nmodule = Module('mine')")
+    (old / "users.acl").write_text("user app on nopass\n")
+    settings = [f"aclfile={old}/users.acl", f"logfile={old}/log", "pidfile=pid", "appendonly=yes"]
+    with chdir(old):
+        create("--nodes", 1, "--tls", "--module", "mine.py", *(f"--set={each}" for each in settings))
+        succeed("call", "set", "k", "kept")
+        succeed("config", "set", "tls-ca-cert-file", old / ".pyredis-cluster/tls/ca.crt")
+        if not is_running:
+            succeed("stop")
+    with chdir(old.rename(tmp_path / "néw [it's] 2")):
+        if is_running:
+            succeed("add-node", "--replica", "--port", free_port())
+            succeed("config", "set", "requirepass", "secret")
+            succeed("stop")
+            assert not [*Path().rglob("pid")]
+        succeed("start")
+        assert succeed("call", "get", "k") == "kept\n"
+        assert "app" in succeed("call", "acl", "users")
+        assert "mine" in succeed("call", "module", "list")
+        assert all(read_pids()[".pyredis-cluster"])
+        assert not any(str(tmp_path) in path.read_text() for path in Path().rglob("*.conf"))
+
+
+@pytest.mark.slow
+def test_copy_never_touches_the_original() -> None:
+    first, second = create("--nodes", 2, directory="original")
+    for line in ("set k original", "--all save", "--all config rewrite"):
+        succeed("call", "--dir", "original", *line.split())
+    succeed("stop", second, "--dir", "original")
+    for name in ("copy", "doomed"):
+        shutil.copytree("original", name, ignore=shutil.ignore_patterns("temp-*"))
+    pids = read_pids()["original"]
+    assert "another copy" in fail("restart", second, "--dir", "copy")
+    assert "not running" in fail("kill", first, "--dir", "copy")
+    assert "is stopped" in fail("chaos", "--dir", "copy")
+    succeed("destroy", "--yes", "--dir", "doomed")
+    assert read_pids() == {"original": pids, "copy": [None, None]}
+    Path("link").symlink_to("original")
+    succeed("stop", "--dir", "link")
+    assert "2 local clusters" in fail("start", first)
+
+    files = {path: path.read_bytes() for path in Path("original").glob("*/*")}
+    succeed("start", "--dir", "copy")
+    assert succeed("call", "--dir", "copy", "getset", "k", "copy") == "original\n"
+    succeed("stop", "--dir", "copy")
+    assert {path: path.read_bytes() for path in files} == files
+
+
+def test_member_with_the_same_port_is_not_taken_for_a_local_node() -> None:
+    (port,) = create("--nodes", 1)
+    secret = Path(".pyredis-cluster/cluster.secret").absolute()
+    remote = prepare(Path("remote"), [port], "127.0.0.2", [("bind-source-addr", "127.0.0.2")], NodeCommand())
+    shutil.copy(secret, remote.directory)
+    remote.start(remote.nodes, Access())
+    succeed("add-node", address := f"127.0.0.2:{port}")
+    local_id, remote_id = (succeed("call", "--cluster", each, "cluster", "myid").strip() for each in (port, address))
+    pids = read_pids()
+    for command in ("kill", "restart", "stop"):
+        for name in (remote_id, address):
+            assert "no local node" in fail(command, name)
+    assert "not a local node" in fail("chaos")
+    remote.stop(remote.nodes)
+    assert "matches 2 nodes" in fail("del-node", port)
+    assert read_pids() == pids
+    succeed("kill", "--signal", "CONT", f"localhost:{port}")
+    succeed("kill", local_id[:8])
+    assert "Ready to accept" in succeed("logs", local_id)
+
+
+@pytest.mark.slow
+def test_other_cluster_on_the_port_of_a_stopped_node_is_left_alone() -> None:
+    first, _ = create("--nodes", 2, "--replicas", 0)
+    succeed("kill", first)
+    create("--nodes", 1, "--port", first, directory="other")
+    assert "a different node is listening" in fail("config", "set", "hz", 20)
+    assert succeed("config", "get", "hz", "--dir", "other") == "hz 10\n"
