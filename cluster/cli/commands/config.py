@@ -111,6 +111,8 @@ def _apply(members: Sequence[Member], values: Mapping[str, str]) -> tuple[list[M
     for member in members:  # One at a time, because some directives start a cluster-wide agreement.
         try:
             apply_settings(member.link, values)
+            if "cluster-unsharded-databases" in values:  # The node has changed it for all, and a repeat would conflict.
+                return [*members], []
             changed.append(member)
         except OperatorError as error:
             failures.append(error)

@@ -53,7 +53,8 @@ def call(operator: Operator, target: Target, where: str | None, database: int | 
     if is_node_local:
         name = " ".join(command[:2]).lower()
         words = name.split() if name in ("config get", "config set") else ["call", "--all"]
-        click.echo(f"Ran on {session.address} only. For every node, use `{format_command(*words)}`.", err=True)
+        remedy = format_command(*words, *target.where)
+        click.echo(f"Ran on {session.address} only. For every node, use `{remedy}`.", err=True)
     if reply.is_error:
         sys.exit(1)
 
