@@ -15,7 +15,7 @@ def test_cluster_wide_commands_reach_a_new_primary(processes: Processes) -> None
         (first,) = cluster.nodes
         clients = [stack.enter_context(ClusterClient(first.host, first.port)) for _ in range(4)]
         clients[0].mset({"a": 1, "b": 1})
-        secret = first.call("CONFIG", "GET", "cluster-secret-file")[1].decode()
+        secret = "/".join(first.call("CONFIG", "GET", name)[1].decode() for name in ("dir", "cluster-secret-file"))
         second = processes.node(cluster_enabled="yes", cluster_secret_file=secret, cluster_databases="16")
         second.call("CLUSTER", "MEET", first.host, first.port)
         wait_until(lambda: b"cluster_state:ok" in second.call("CLUSTER", "INFO"), "the node has joined")

@@ -178,7 +178,7 @@ def test_keys_count_once_during_a_migration(gateway: Deployment, database: int) 
 
 def test_scans_miss_nothing_on_a_node_with_another_hash_seed(gateway: Deployment, processes: Processes) -> None:
     gateway.far.call("FUNCTION", "LOAD", LIBRARY)
-    secret = gateway.far.call("CONFIG", "GET", "cluster-secret-file")[1].decode()
+    secret = "/".join(gateway.far.call("CONFIG", "GET", name)[1].decode() for name in ("dir", "cluster-secret-file"))
     target = processes.node(
         cluster_enabled="yes", cluster_secret_file=secret, cluster_databases="16", cluster_unsharded_databases="1-15"
     )
