@@ -115,7 +115,15 @@ $(BIN)/pip:
 $(BIN)/.runtime: $(BUILD_INPUTS) constraints.txt | $(BIN)/pip
 	$(PIP) --constraint constraints.txt -e .
 	$(BIN)/python scripts/check_extension.py
-	touch $@
+	pwd -P > $@
+
+# A virtual environment holds absolute paths, so a checkout that was renamed or copied needs a new one.
+ifeq ($(shell test -s $(BIN)/.runtime && test "$$(cat $(BIN)/.runtime)" != "$$(pwd -P)" && echo moved),moved)
+.PHONY: remove-venv
+$(BIN)/pip $(BIN)/.runtime $(BIN)/.pip: remove-venv
+remove-venv:
+	rm -rf $(VENV)
+endif
 
 # Dependency groups need a newer pip than Python 3.11 and 3.12 come with.
 $(BIN)/.pip: constraints.txt | $(BIN)/.runtime
