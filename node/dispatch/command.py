@@ -341,8 +341,8 @@ class Command:
         ]
         if self.find_keys is None:
             return found
-        known = dict(found)
-        return [(position, known.get(position, self.key_specs[0].flags)) for position in self.find_keys(args)]
+        known = dict(found)  # It lacks the key after a repeated keyword, such as a second STORE.
+        return [(position, known.get(position, self.key_specs[-1].flags)) for position in self.find_keys(args)]
 
     def with_effective_flags(self, client: Client, args: list[bytes]) -> Command:
         """Return the command whose flags decide whether this call is admitted."""

@@ -157,3 +157,10 @@ def test_search_finds_members_within_radius(
         if distance_m(*centre, *decode(encode(*place))) <= radius and abs(place[0] - centre[0]) < 180
     }
     assert {*node.ask("GEOSEARCH", "g", "FROMLONLAT", *centre, "BYRADIUS", radius, "m")} == near
+
+
+def test_repeated_store_option_needs_write_permission(node: Node) -> None:
+    node.ask("GEOADD", "places", 0, 0, "a")
+    node.ask("ACL", "SETUSER", "reader", "on", "nopass", "+@all", "%R~*", "~own")
+    node.ask("AUTH", "reader", "x")
+    assert node.error("GEORADIUS", "places", 0, 0, 1, "km", "STORE", "own", "STORE", "other").startswith("NOPERM")
