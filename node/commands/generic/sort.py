@@ -9,6 +9,7 @@ from pyredis_cluster.gossip.model.slots import hash_tag, key_slot
 
 from ...arguments.numbers import float_or_none, parse_integer
 from ...arguments.options import Options, choice, flag, option, repeated
+from ...datatypes.rewrite import batched_commands
 from ...dispatch.command import KeySpec, command, key
 from ...errors import CommandError, WrongTypeError
 from ...keyspace.database import Database, Value
@@ -37,8 +38,17 @@ class _Options(Options):
     descending: bool = choice({"ASC": False, "DESC": True}, default=False)
     alpha: bool = flag("ALPHA")
     limit: tuple[int, int] = option("LIMIT", _parse_limit, (0, -1), takes=2)
-    by: bytes | None = option("BY", bytes, None)
+    by_patterns: Sequence[bytes] = repeated("BY", bytes)
     get: Sequence[bytes] = repeated("GET", bytes)
+
+    @property
+    def by(self) -> bytes | None:
+        """The last BY pattern, unless an earlier one disables sorting."""
+        pattern = None
+        for pattern in self.by_patterns:
+            if b"*" not in pattern:
+                break
+        return pattern
 
 
 class _StoreOptions(_Options):
@@ -92,6 +102,9 @@ def sort(client: Client, args: list[bytes]) -> bytes:
         elements = [b"" if element is None else bytes(element) for element in found]
         db.store(options.store, List.of(elements, client.server.config.list_max_listpack_size))
         db.keyspace.dirty += len(elements) - 1
+        if options.alpha and _reads_by(options):
+            # Ties keep the order of iteration, which can differ between copies of a set.
+            client.propagate_as([b"DEL", options.store], *batched_commands([b"RPUSH", options.store], elements))
     elif db.get_raw(options.store) is not None:
         db.drop(options.store)
     return integer(len(found))
@@ -137,10 +150,7 @@ def _run_sort(
     elif unordered:
         elements = _unsorted_range(value, start, stop, options.descending)
     else:
-        elements = _elements(value)
-        if storing and options.alpha and options.by is not None and type(value) is not List:
-            elements.sort()  # Ties keep their input order, which must be the same wherever the command is replayed.
-        elements = _sort_elements(client.db, elements, options, storing=storing)[start:stop]
+        elements = _sort_elements(client.db, _elements(value), options, storing=storing)[start:stop]
     if not options.get:
         return elements
     columns = [_lookup_pattern(client.db, pattern, elements) for pattern in options.get]

@@ -81,6 +81,23 @@ def test_set_is_stored_sorted_even_with_constant_pattern(node: Node) -> None:
     assert node.ask("EVAL", "return redis.call('sort', 'e', 'by', 'nosort')", 0) == [b"a", b"b", b"c"]
 
 
+def test_constant_by_pattern_overrides_a_later_one(node: Node) -> None:
+    node.ask("RPUSH", "l", "c", "a", "b")
+    assert node.ask("SORT", "l", "BY", "nosort", "BY", "w*") == [b"c", b"a", b"b"]
+
+
+def test_stored_ties_keep_their_order_on_every_copy(node: Node, make_node: type[Node]) -> None:
+    replica = make_node()
+    replica.ask("SADD", "s", "b", "c", "a")
+    replica.ask("SET", "o", "old")
+    node.ask("SADD", "s", "c", "a", "b")
+    node.ask("MSET", "wa", 1, "wb", 1, "wc", 1)
+    node.ask("SORT", "s", "BY", "w*", "ALPHA", "STORE", "o")
+    for args in node.propagated():
+        replica.ask(*args)
+    assert node.ask("LRANGE", "o", 0, -1) == replica.ask("LRANGE", "o", 0, -1) == [b"c", b"a", b"b"]
+
+
 @settings(max_examples=30)
 @given(offset=st.integers(-3, 8), count=st.integers(-3, 8), size=st.integers(0, 5))
 def test_limit_selects_a_range(make_node: type[Node], offset: int, count: int, size: int) -> None:
