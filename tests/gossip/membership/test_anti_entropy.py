@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-import contextlib
+from itertools import product
 
 import msgpack
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
-from pyredis_cluster.gossip.membership.anti_entropy import SUMMARY_MAX_BYTES, SyncExchange
+from pyredis_cluster.gossip.membership.anti_entropy import MEMBERS_MAX, SUMMARY_MAX_BYTES, SyncExchange
 from pyredis_cluster.gossip.membership.replay_protection import CHALLENGE_TTL_MS
 from pyredis_cluster.gossip.model.errors import Dropped
+from pyredis_cluster.gossip.model.member import COUNTER_MAX
 from pyredis_cluster.gossip.model.messages import TAG_BYTES, Keyring, Kind
 from pyredis_cluster.gossip.model.sync_set import TERM_BITS, SyncSet
 
 from tests.support.cores import Bench, record
 
 RING = Keyring([b"secret"])
+ID = b"\x22" * 20
+SUMMARY, ANSWER, RECORDS = FRAMES = range(3)
+SENDER, EPOCH, NONCE, ECHOED_NONCE, UNSHARDED_EPOCH, UNSHARDED, BODY, DURABILITY = range(8)
 
 
 def exchange(one: Bench, other: Bench, chunk: int = 1 << 20) -> None:
@@ -121,27 +125,66 @@ def test_datagram_from_a_non_member_is_dropped() -> None:
         bench.receive(9, Kind.MEET_PONG, 1, "10.0.0.1", record(9).packed, 0)
 
 
-@given(st.binary(max_size=120), st.booleans(), st.integers(1, 40))
-def test_signed_garbage_frame_is_dropped(payload: bytes, initiator: bool, chunk: int) -> None:
-    side = SyncExchange(Bench(record(1), record(2)).core, RING, initiator=initiator)
-    frame = (len(payload) + TAG_BYTES).to_bytes(4, "big") + RING.tag(payload, b"sync") + payload
-    try:
-        for start in range(0, len(frame), chunk):
-            side.feed(frame[start : start + chunk], 1000.0)
-    except Dropped as dropped:
-        assert dropped.reason in ("malformed", "oversized", "unknown_sender")
+def intercept(frame: int) -> tuple[SyncExchange, list[object]]:
+    """Run an exchange up to a frame, and return that frame's recipient and fields."""
+    sender = SyncExchange(Bench(record(1), record(2), record(3)).core, RING, initiator=True)
+    recipient = SyncExchange(Bench(record(2), record(1), record(4)).core, RING, initiator=False)
+    data = sender.start()
+    for _ in range(frame):
+        data, sender, recipient = recipient.feed(data, 1000.0), recipient, sender
+    return recipient, msgpack.unpackb(data[4 + TAG_BYTES :])
 
 
-@given(st.lists(st.one_of(st.integers(), st.binary(max_size=20), st.lists(st.booleans(), max_size=3)), max_size=3))
-def test_frame_with_invalid_fields_is_dropped(body: list[object]) -> None:
-    try:
-        payload = msgpack.packb([b"\x22" * 20, 1, 5, 6, body])
-    except OverflowError:
-        return
-    for initiator in (False, True):
-        side = SyncExchange(Bench(record(1), record(2)).core, RING, initiator=initiator)
-        with contextlib.suppress(Dropped):
-            side.feed((len(payload) + TAG_BYTES).to_bytes(4, "big") + RING.tag(payload, b"sync") + payload, 1000.0)
+def sign(payload: bytes) -> bytes:
+    return (len(payload) + TAG_BYTES).to_bytes(4, "big") + RING.tag(payload, b"sync") + payload
+
+
+@pytest.mark.parametrize("frame", FRAMES)
+def test_intercepted_frame_is_accepted_even_with_a_later_versions_field(frame: int) -> None:
+    recipient, fields = intercept(frame)
+    assert recipient.feed(sign(msgpack.packb([*fields, "new"])), 1000.0) or recipient.done
+
+
+@given(st.binary(min_size=1, max_size=120), st.sampled_from(FRAMES))
+@example(b"\xc1", SUMMARY)
+@example(msgpack.packb(1), SUMMARY)
+def test_signed_garbage_frame_is_dropped(payload: bytes, frame: int) -> None:
+    recipient, _ = intercept(frame)
+    with pytest.raises(Dropped, match="malformed"):
+        recipient.feed(sign(payload), 1000.0)
+
+
+BAD_RECORDS = [{}, [1], [[record(5).packed]], [[record(5).packed, 0]], [[record(5).packed, False], [b"x", False]]]
+BAD_SUMMARIES = [{}, [1], [[ID, 1, 0, 1]], [[ID[1:], 1, False, 1]], [[ID, 1, False, 1]] * (MEMBERS_MAX + 1)]
+BAD_DURABILITY = [1, [0, 0, []], [-1, False, []], [COUNTER_MAX, False, []], [0, False, [1]], [0, False, [b"x"]]]
+
+
+@pytest.mark.parametrize(
+    ("frames", "field", "values", "reason"),
+    [
+        *((FRAMES, field, [None, "x", True, 1.0], "malformed") for field in range(DURABILITY)),
+        *((FRAMES, field, [-1, COUNTER_MAX + 1], "malformed") for field in (EPOCH, NONCE, UNSHARDED_EPOCH)),
+        (FRAMES, SENDER, [b"", b"\x99" * 20], "unknown_sender"),
+        ([ANSWER, RECORDS], ECHOED_NONCE, [0, 1], "replayed"),
+        (FRAMES, BODY, [[]], "malformed"),
+        ([SUMMARY], BODY, [[summary] for summary in BAD_SUMMARIES], "malformed"),
+        ([ANSWER], BODY, [[[]], [[], [], []], [[], {}], [[], ["x" * 20]], [[], [ID[1:]]]], "malformed"),
+        ([ANSWER], BODY, [[records, []] for records in BAD_RECORDS], "malformed"),
+        ([RECORDS], BODY, [[records] for records in BAD_RECORDS], "malformed"),
+        ([ANSWER, RECORDS], DURABILITY, BAD_DURABILITY, "malformed"),
+    ],
+)
+def test_frame_with_one_invalid_field_is_dropped(
+    frames: list[int], field: int, values: list[object], reason: str
+) -> None:
+    for frame, value in product(frames, values):
+        recipient, fields = intercept(frame)
+        fields[field], digest = value, recipient.core.digest
+        with pytest.raises(Dropped, match=reason):
+            recipient.feed(sign(msgpack.packb(fields)), 1000.0)
+        assert not recipient.done
+        if field != DURABILITY:  # It is read after the valid records have been merged.
+            assert recipient.core.digest == digest
 
 
 def test_unauthenticated_peer_cannot_announce_a_large_frame() -> None:

@@ -86,15 +86,9 @@ def test_another_version_is_dropped_by_its_first_byte() -> None:
     assert reason(bytes([PROTOCOL_VERSION + 1]) + encode(PING, RING)[1:]) == "version"
 
 
-@given(st.binary(max_size=200))
-def test_signed_garbage_is_malformed_or_decodes(payload: bytes) -> None:
-    data = bytes([PROTOCOL_VERSION]) + RING.tag(payload, b"datagram") + payload
-    try:
-        message = decode(data, RING)
-    except Dropped as dropped:
-        assert dropped.reason in ("malformed", "truncated")
-    else:
-        assert message.kind in BODIES
+@given(st.binary(min_size=1, max_size=200))
+def test_signed_garbage_is_malformed(payload: bytes) -> None:
+    assert reason(bytes([PROTOCOL_VERSION]) + RING.tag(payload, b"datagram") + payload) == "malformed"
 
 
 @given(
@@ -172,19 +166,6 @@ def test_signed_datagram_with_hostile_fields_is_dropped_or_handled(
 )
 def test_deep_nesting_and_false_sizes_are_malformed(payload: bytes) -> None:
     assert reason(bytes([PROTOCOL_VERSION]) + RING.tag(payload, b"datagram") + payload) == "malformed"
-
-
-@pytest.mark.parametrize("rumor", [({},), (None,), (1.0,), (True,), ((),)])
-def test_rumor_kind_must_be_an_integer(rumor: tuple[object, ...]) -> None:
-    payload = msgpack.packb([int(Kind.GOSSIP), b"\x22" * 20, 5, 6, 1, 7, 7, [], [rumor]])
-    assert reason(bytes([PROTOCOL_VERSION]) + RING.tag(payload, b"datagram") + payload) == "malformed"
-
-
-def test_counters_above_the_limit_are_malformed() -> None:
-    payload = msgpack.packb([int(Kind.GOSSIP), b"\x22" * 20, 5, 6, 2**64 - 1, 7, 7, [], []])
-    assert reason(bytes([PROTOCOL_VERSION]) + RING.tag(payload, b"datagram") + payload) == "malformed"
-    with pytest.raises(Dropped):
-        unpack_record(record(2, config_epoch=2**63).packed)
 
 
 def test_unknown_rumor_kinds_are_skipped() -> None:
