@@ -94,8 +94,9 @@ class Lane:
             self.batch.append(_select(database))
         self.batch.append(encoded)
 
-    def begin_commit(self, position: Position | None) -> None:
-        new = " ".join(map(str, (secrets.token_hex(8), self.fingerprint, *(position or ())))).encode()
+    def begin_commit(self, position: Position | None, *, is_resumable: bool = True) -> None:
+        saved = position if position is not None and is_resumable else ()
+        new = " ".join(map(str, (secrets.token_hex(8), self.fingerprint, *saved))).encode()
         self.link.begin([("CLUSTER", "IMPORTBATCH", self.key, self.checkpoint, new, b"".join(self.batch))])
         self.checkpoint, self.position, self.batch, self.selected = new, position, [], None
 
@@ -150,12 +151,15 @@ class Destination:
             lane.add(database, encoded)
             self.queued_bytes += len(encoded)
 
-    def commit(self, position: Position | None) -> None:
-        """Apply the queued writes, which lead to `position`. None marks the copy as incomplete."""
+    def commit(self, position: Position | None, *, is_resumable: bool = True) -> None:
+        """Apply the queued writes, which lead to `position`.
+
+        The checkpoints mark the copy as incomplete unless there is a position and it `is_resumable`.
+        """
         self.queued_bytes = 0
         lanes = [lane for lane in self.lanes if position is None or not lane.has_applied(position.offset)]
         for lane in lanes:
-            lane.begin_commit(position)
+            lane.begin_commit(position, is_resumable=is_resumable)
         for lane in lanes:
             lane.finish_commit()
 

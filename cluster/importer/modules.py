@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from typing import Any, NoReturn
 
-from pyredis_cluster.node.dispatch.command import KeySpec
+from pyredis_cluster.node.dispatch.command import FLAGS, Command, CommandTable, KeySpec
 
 from ..backup.layout import Servers
 from ..backup.records import Record
@@ -30,38 +30,53 @@ def check_value_types(target: Servers, samples: Collection[Record]) -> None:
                 raise
 
 
-class ModuleCommands:
-    """The key specifications of the target's module commands, read with COMMAND INFO on first use."""
+class TargetCommands:
+    """The target's commands: those in `table`, and those of its modules, read with COMMAND INFO on first use."""
 
-    def __init__(self, target: Servers) -> None:
+    def __init__(self, table: CommandTable, target: Servers) -> None:
+        self._table = table
         self._target = target
-        self._specs: dict[bytes, dict[bytes, list[KeySpec]]] = {}
-        """By command and subcommand. A command without subcommands has the one entry b""."""
+        self._fetched: dict[bytes, Command] = {}
 
-    def key_positions(self, args: list[bytes]) -> list[int]:
-        """Return the indexes of the keys, or [] unless the command is a write of one of the target's modules."""
+    def find(self, args: list[bytes]) -> Command | None:
+        """Return the command or subcommand, or None if the target lacks it."""
+        if (command := self._table.find_for_replay(args)) is not None:
+            return command
         name = args[0].lower()
-        if name not in self._specs:
-            self._specs[name] = self._fetch(name)
-        by_subcommand = self._specs[name]
-        specs = by_subcommand.get(b"") or by_subcommand.get(b"".join(args[1:2]).lower(), [])
-        return [position for spec in specs for position in spec.positions(args)]
+        if name not in self._fetched:
+            with self._target.read() as layout:
+                (entry,) = layout.shards[0].link.call("COMMAND", "INFO", name)
+            if entry is None:
+                return None
+            self._fetched[name] = _parse_command(entry)
+        command = self._fetched[name]
+        return command.subcommands.get(b"".join(args[1:2]).lower()) if command.subcommands else command
 
-    def _fetch(self, name: bytes) -> dict[bytes, list[KeySpec]]:
-        with self._target.read() as layout:
-            (command,) = layout.shards[0].link.call("COMMAND", "INFO", name)
-        entries = [] if command is None else command[9] or [command]
-        return {
-            full_name.partition(b"|")[2]: [*map(_parse_key_spec, key_specs)]
-            for full_name, _, flags, *_, key_specs, _ in entries
-            if b"module" in flags and b"write" in flags
-        }
+
+def _parse_command(entry: list[Any]) -> Command:
+    name, arity, flags, *_, tips, key_specs, subcommands = entry
+    return Command(
+        name=name.decode(),
+        function=_reject_call,
+        arity=arity,
+        flags=frozenset(map(bytes.decode, flags)).intersection(FLAGS),
+        key_specs=tuple(map(_parse_key_spec, key_specs)),
+        categories=(),
+        since="",
+        group="module",
+        tips=tuple(map(bytes.decode, tips)),
+        subcommands={each[0].partition(b"|")[2]: _parse_command(each) for each in subcommands},
+    )
+
+
+def _reject_call(*_: object) -> NoReturn:
+    raise AssertionError("only the target runs module commands")
 
 
 def _parse_key_spec(reply: list[Any]) -> KeySpec:
     begin, find = (_to_dict(_to_dict(_to_dict(reply)[part])[b"spec"]) for part in (b"begin_search", b"find_keys"))
     return KeySpec(
-        "",
+        b" ".join(_to_dict(reply)[b"flags"]).decode(),
         index=begin.get(b"index", 0),
         keyword=(begin[b"keyword"], begin[b"startfrom"]) if b"keyword" in begin else None,
         last=find.get(b"lastkey", 0),

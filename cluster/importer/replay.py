@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
+from itertools import product
 
-from pyredis_cluster.client.protocol.command_table import COMMAND_TABLE, Target
 from pyredis_cluster.client.protocol.multi_slot import split_by_slot
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slots import hash_tag
-from pyredis_cluster.node.dispatch.command import Command, CommandTable
+from pyredis_cluster.node.dispatch.command import Command
 from pyredis_cluster.node.journal.open_slots import is_setslot
 from pyredis_cluster.node.journal.optional import unwrap_optional
 from pyredis_cluster.node.security.database_rules import databases_used, names_databases
@@ -18,14 +18,18 @@ from ..errors import OperatorError
 from ..resharding.slot_keys import slot_in
 from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys
 from .errors import CopyNeeded
-from .modules import ModuleCommands
+from .modules import TargetCommands
+from .refetch import UncertainKeys, is_reproducible
 from .stream import StreamEntry
 
-_KEYLESS_COMMANDS = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"FUNCTION"})
+_KEYLESS_COMMANDS = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"FUNCTION", b"EXEC"})
 """Commands that change no key. Function libraries are copied separately, because every shard repeats them."""
 
 _NEED_COPY = frozenset({b"SWAPDB", b"CLUSTER", b"TRIMSLOTS", b"SFLUSH"})
 """Commands that move or drop whole databases or slots."""
+
+_ALL_OR_NOTHING = frozenset({"msetnx", "json.mset"})
+"""Commands that a client must not split. They are replicated only if they have set all keys, so the importer can."""
 
 
 class Replayer:
@@ -45,15 +49,15 @@ class Replayer:
         position: Position,
         slots: Collection[int],
         map_database: Callable[[int], int],
-        table: CommandTable,
-        modules: ModuleCommands,
+        commands: TargetCommands,
+        uncertain: UncertainKeys,
     ) -> None:
         self.position = position
         self._destination = destination
         self._slots = slots
         self._map_database = map_database
-        self._table = table
-        self._modules = modules
+        self._commands = commands
+        self._uncertain = uncertain
         self._offset, self._database = position.offset, position.database
         self._transaction: list[StreamEntry] | None = None
         """The commands since MULTI, which are held back so that each target node gets its share in one batch."""
@@ -77,35 +81,69 @@ class Replayer:
                     for held in self._transaction:
                         self._apply(*held)
                     self._transaction = None if name == b"EXEC" else []
+        self._replace_uncertain_keys()
         self._commit()
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the target is known to equal the source at `position`."""
+        return not self._uncertain
 
     def _commit(self) -> None:
         position = Position(self.position.replid, self._offset, self._database)
-        self._destination.commit(position)
+        self._destination.commit(position, is_resumable=self.is_exact)
         self.position = position
+
+    def _replace_uncertain_keys(self) -> None:
+        destination = self._destination
+        while dumps := self._uncertain.take_dumps(self._offset):
+            for (source_database, key), dump in dumps.items():
+                if dump is None:
+                    args = [b"UNLINK", key]
+                else:
+                    args = [b"RESTORE", key, b"%d" % (dump.expiry_ms or 0), dump.payload, b"ABSTTL", b"REPLACE"]
+                database = self._map_database(source_database)
+                destination.add(
+                    database, slot_in(database, key, destination.unsharded), encode_command(args), self._offset
+                )
+                if destination.queued_bytes > BATCH_MAX_BYTES:
+                    destination.commit(None)
 
     def _apply(self, args: list[bytes], encoded: bytes, offset: int) -> None:
         name = args[0].upper()
         if name == b"SELECT":
             self._database = int(args[1])
+        elif self._changes_no_key(name, args):
+            pass
         elif name in (b"FLUSHALL", b"FLUSHDB"):
             self._commit()
+            self._uncertain.discard_dumps()
             self._destination.delete_keys(self._map_database(self._database) if name == b"FLUSHDB" else None, offset)
         elif name in _NEED_COPY:
-            if not is_setslot(args):
-                raise CopyNeeded(f"the source ran {command_text(args[:2])}")
-        elif name not in _KEYLESS_COMMANDS and name != b"EXEC":
+            raise CopyNeeded(f"the source ran {command_text(args[:2])}")
+        else:
             self._write(args, encoded, offset)
         self._offset = offset
 
+    def _changes_no_key(self, name: bytes, args: list[bytes]) -> bool:
+        # A database that cannot be imported is empty, because its first key would have stopped the import.
+        if name in (b"FLUSHDB", b"DEL", b"UNLINK"):
+            return not self._can_import(self._database)
+        if name == b"SWAPDB":
+            return args[1] == args[2] or not any(self._can_import(int(arg)) for arg in args[1:])
+        return name in _KEYLESS_COMMANDS or is_setslot(args)
+
+    def _can_import(self, database: int) -> bool:
+        try:
+            self._map_database(database)
+        except OperatorError:
+            return False
+        return True
+
     def _write(self, original: list[bytes], encoded: bytes, offset: int) -> None:
         args = unwrap_optional(original)
-        command = self._table.find_for_replay(args)
-        if command is None:
-            positions = self._modules.key_positions(args)
-        else:
-            positions = command.key_positions(args) if command.changes_data else []
-        if not positions:
+        command = self._commands.find(args)
+        if command is None or not command.changes_data or not (positions := command.key_positions(args)):
             raise OperatorError(
                 f"the source ran `{command_text(args[:2])}`, which this cluster does not support. "
                 "Load its module and run the import again. Or stop using it, delete such keys at the source, "
@@ -115,22 +153,30 @@ class Replayer:
         keys = [args[position] for position in positions]
         reject_reserved_keys(keys)
         slots = {slot_in(database, key, unsharded) for key in keys}
-        if command is not None and names_databases(command):
+        if (self._uncertain or not is_reproducible(args)) and any(slot in self._slots for slot in slots):
+            self._track_uncertain_keys(command, args, keys)
+        if names_databases(command):
             args = self._map_arguments(command, args)
             used = [index for index, _ in databases_used(command, args, database)]
             slots.update(slot_in(index, keys[-1], unsharded) for index in used)
-        elif command is not None and command.name == "sort" and database not in unsharded:
+        elif command.name == "sort" and database not in unsharded:
             # A pattern without a fixed hash tag can match keys in any slot.
             patterns = [arg for at, arg in enumerate(args) if b"*" in arg and at not in positions]
             slots.update(-1 if b"*" in hash_tag(each) else slot_in(database, each, ()) for each in patterns)
         if len(slots) == 1:
             parts = {slots.pop(): encoded if args is original else encode_command(args)}
         else:
-            parts = {slot: encode_command(part) for slot, part in _split(args).items()}
+            parts = {slot: encode_command(part) for slot, part in _split(command, args, positions).items()}
         for slot, part in parts.items():
             # Skip slots that are still migrating into the source shard. Once it owns them, it is copied again.
             if slot in self._slots:
                 self._destination.add(database, slot, part, offset)
+
+    def _track_uncertain_keys(self, command: Command, args: list[bytes], keys: Sequence[bytes]) -> None:
+        databases = {database for database, _ in databases_used(command, args, self._database)}
+        if not is_reproducible(args) or any(key in self._uncertain for key in product(databases, keys)):
+            written = [args[position] for position, flags in command.key_accesses(args) if "RO" not in flags.split()]
+            self._uncertain.add(product(databases, written))
 
     def _map_arguments(self, command: Command, args: list[bytes]) -> list[bytes]:
         mapped = [*args]
@@ -140,16 +186,19 @@ class Replayer:
         return mapped
 
 
-def _split(args: list[bytes]) -> dict[int, list[bytes]]:
+def _split(command: Command, args: list[bytes], positions: Sequence[int]) -> dict[int, list[bytes]]:
     """Return the command for each slot, or raise OperatorError if its keys depend on each other."""
-    name = args[0].upper()
-    if name == b"MSETNX":  # It is replicated only if it has set all keys.
-        name = b"MSET"
-    spec = COMMAND_TABLE.get(name)
-    if spec is None or spec.target is not Target.SPLIT:
+    if "request_policy:multi_shard" not in command.tips and command.name not in _ALL_OR_NOTHING:
         raise OperatorError(
             f"the source ran `{command_text(args)}`, whose keys are in different slots of this cluster. Give them "
             "a common {hash tag}, or use --map-db to import into an unsharded database. "
             "Then run `import --abandon` and start again."
         )
-    return split_by_slot([name, *args[1:]], spec.step)[0]
+    step = positions[1] - positions[0]
+    end = positions[-1] + step
+    parts, _ = split_by_slot([args[0], *args[positions[0] : end]], step)
+    for part in parts.values():
+        if command.key_specs[0].keynum is not None:
+            part.insert(1, b"%d" % ((len(part) - 1) // step))
+        part += args[end:]
+    return parts

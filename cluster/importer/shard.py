@@ -6,7 +6,7 @@ import tempfile
 import threading
 from collections import Counter
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cache, partial
@@ -16,6 +16,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 from pyredis_cluster.node.dispatch.command import CommandTable
 
 from .._util.terminal import counted
+from ..admin.connections import NodeLink
 from ..admin.plan import Address
 from ..admin.topology import Member
 from ..backup.fetch_rdb import SnapshotLink
@@ -27,7 +28,8 @@ from ..errors import ClusterUnready, NodeRefused, OperatorError
 from ..resharding.slot_keys import slot_in
 from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys
 from .errors import CopyNeeded, PsyncForbidden, is_transient
-from .modules import ModuleCommands, check_value_types
+from .modules import TargetCommands, check_value_types
+from .refetch import UncertainKeys
 from .replay import Replayer
 from .stream import ReplicationStream
 
@@ -174,7 +176,9 @@ class ShardImport:
         else:
             raise ClusterUnready(f"{link.address} has just changed its replication ID")
         start = start._replace(replid=replid)
-        replayer = Replayer(destination, start, self.slots, map_database, job.table, ModuleCommands(job.target))
+        uncertain = UncertainKeys(stack.enter_context(closing(NodeLink(link.address, primary.link.access))), replid)
+        commands = TargetCommands(job.table, job.target)
+        replayer = Replayer(destination, start, self.slots, map_database, commands, uncertain)
         try:
             self._follow(stream, replayer, int(primary.info["master_repl_offset"]) if snapshot_offset is None else 0)
         except CopyNeeded as reason:
@@ -260,6 +264,8 @@ class ShardImport:
             self.position, self._last_problem = replayer.position, ""
             if stream.is_drained:
                 self._stopping.wait(LINGER_S)
+        if not replayer.is_exact:
+            raise CopyNeeded("the source was still writing when the results of SORT or geo searches were read")
         self._enter(Phase.DONE)
 
 

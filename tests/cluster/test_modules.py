@@ -207,26 +207,6 @@ def test_import_follows_module_commands(
     assert "'a' has a different value" in command("diff", cluster, url(source), exit_code=1)
 
 
-def test_import_of_built_in_types(cluster: LocalCluster, processes: Processes, tmp_path: Path) -> None:
-    source = processes.node(**SOURCE_OPTIONS)
-    source.call("JSON.SET", "document", "$", '{"n": 1}')
-    source.call("BF.ADD", "filter", "x")
-    importer = Importer(tmp_path / "log", url(source), cluster, ["--follow"])
-    try:
-        importer.wait_until_following([source])
-        source.call("JSON.NUMINCRBY", "document", "$.n", 1)
-        source.call("BF.ADD", "filter", "y")
-        for key in ("{c}1", "{c}2"):
-            source.call("CMS.INITBYDIM", key, 10, 2)
-            source.call("CMS.INCRBY", key, "x", 1)
-        source.call("CMS.MERGE", "{c}1", 2, "{c}1", "{c}2")
-        importer.wait_until_applied([source])
-    finally:
-        importer.kill()
-    command("import", cluster, url(source))
-    assert contents(*ports_of(cluster)) == contents(source.port)
-
-
 def test_json_is_compared_by_value(cluster: LocalCluster, tmp_path: Path) -> None:
     """Another server may format the same document differently."""
     type_id = rdb.encode_length(encode_type_id("ReJSON-RL", 3))

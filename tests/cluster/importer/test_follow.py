@@ -75,6 +75,8 @@ def test_commands_that_span_slots_or_databases(
     )
     write(source, "RPUSH {t}l 1 2", "MSET {t}w1 9 {t}w2 8", "SORT {t}l BY {t}w* STORE {t}sorted")
     source.call("EVAL", "redis.call('INCR', 'x'); redis.call('INCR', 'y')", 0)
+    write(source, "MSETEX 3 g 1 h 2 {g}i 3 NX EX 500", "MSETEX 2 g 4 h 5 XX KEEPTTL")
+    write(source, "SELECT 9", "FLUSHDB", "SWAPDB 9 10", "SET expired 1 PXAT 1", "PUBLISH news x")
     source.call("SADD", "wide", *range(20_000))
     source.call("FUNCTION", "LOAD", LIBRARY)
     importer.wait_until_applied([source])
