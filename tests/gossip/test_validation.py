@@ -133,8 +133,10 @@ def test_datagram_from_a_forgotten_node_is_dropped() -> None:
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_wrong_or_late_proof_is_dropped(is_late: bool) -> None:
+def test_unsolicited_wrong_or_late_proof_is_dropped(is_late: bool) -> None:
     bench = Bench(record(1), record(2))
+    with pytest.raises(Dropped, match="unproved"):
+        bench.receive(3, Kind.PROOF, 1)
     challenge = bench.core.replay_protection.challenge(record(3).id)
     if is_late:
         bench.now_ms = challenge.expires_at_ms

@@ -181,7 +181,7 @@ def _range(limit: tuple[int, int], size: int) -> tuple[int, int]:
 
 
 def _elements(value: List | Set | SortedSet) -> list[bytes]:
-    return [*value.scores] if isinstance(value, SortedSet) else [*value]
+    return value.members(0, len(value)) if isinstance(value, SortedSet) else [*value]
 
 
 def _unsorted_range(value: List | Set | SortedSet, start: int, stop: int, descending: bool) -> list[bytes]:

@@ -51,6 +51,7 @@ class Source:
     def __init__(self) -> None:
         self.node = Node()
         self.pending: list[StreamEntry] = []
+        self.writes_before_info: list[str] = []
         self._offset = 0
         self._importer = self.node.connect()
 
@@ -68,6 +69,8 @@ class Source:
 
     def call(self, *args: Any) -> Any:
         if args[0] == "INFO":
+            while self.writes_before_info:
+                self.write(self.writes_before_info.pop())
             return b"master_replid:id\r\nmaster_repl_offset:%d\r\n" % self._offset
         return self.node.ask(*args, client=self._importer)
 
@@ -160,6 +163,17 @@ def test_import_cannot_resume_while_a_key_is_uncertain(
     assert not is_resumable(target)
     replayer.apply(source.take())
     assert is_resumable(target)
+
+
+@pytest.mark.parametrize("line", ["FLUSHDB", "LPOP {t}o"])
+def test_write_just_after_a_key_was_read_is_not_undone(
+    source: Source, replayer: Replayer, target: LocalCluster, line: str
+) -> None:
+    source.write("SADD {t}s a b | SORT {t}s BY {t}w* ALPHA STORE {t}o")
+    source.writes_before_info.append(line)
+    while source.pending:
+        replayer.apply(source.take())
+    assert target.primary_for("t", 0).call("LLEN", "{t}o") == source.node.ask("LLEN", "{t}o")
 
 
 def test_every_module_write_is_followed_and_compared(
