@@ -9,12 +9,14 @@ from __future__ import annotations
 import importlib
 import logging
 import socket
+from functools import partial
 from http import HTTPStatus
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
 import trio
 
+from ...networking.fairness import serve_fairly
 from ...networking.listeners import is_allowed_by_protected_mode, listen
 
 if TYPE_CHECKING:
@@ -32,9 +34,6 @@ REQUEST_TIMEOUT_S = 10
 
 TIME_SLICE_NS = 500_000
 
-_BACKLOG = 16
-_ACCEPT_RETRY_S = 0.1
-
 
 class MetricsServer:
     """Serves the metrics on each address of `bind`, one request per connection."""
@@ -42,7 +41,6 @@ class MetricsServer:
     def __init__(self, server: Server) -> None:
         self._server = server
         self._sockets: list[socket.socket] = []
-        self._open = 0
 
     def listen(self) -> None:
         """Open the port if one is configured. Raise `ListenError` on failure."""
@@ -51,38 +49,17 @@ class MetricsServer:
             return
         for name in (".collector", "h11"):  # These imports are slow, so do them before clients are served.
             importlib.import_module(name, __package__)
-        sockets = [listen(address, config.metrics_port, _BACKLOG) for address in config.bind]
+        sockets = [listen(address, config.metrics_port, config.tcp_backlog) for address in config.bind]
         self._sockets = [sock for sock in sockets if sock is not None]
         log.info("Serving metrics on port %d", config.metrics_port)
 
     async def run(self) -> None:
-        async with trio.open_nursery() as nursery:
-            for sock in self._sockets:
-                nursery.start_soon(self._accept, trio.SocketListener(trio.socket.from_stdlib_socket(sock)), nursery)
-
-    async def _accept(self, listener: trio.SocketListener, nursery: trio.Nursery) -> None:
-        while True:
-            try:
-                stream = await listener.accept()
-            except OSError:  # out of file descriptors
-                await trio.sleep(_ACCEPT_RETRY_S)
-                continue
-            if self._open < CONNECTIONS_MAX:
-                self._open += 1
-                nursery.start_soon(self._serve, stream)
-            else:
-                await trio.aclose_forcefully(stream)
+        is_allowed = partial(is_allowed_by_protected_mode, self._server)
+        await serve_fairly(map(trio.socket.from_stdlib_socket, self._sockets), self._serve, CONNECTIONS_MAX, is_allowed)
 
     async def _serve(self, stream: trio.SocketStream) -> None:
-        try:
-            if is_allowed_by_protected_mode(self._server, stream.socket.getpeername()[0]):
-                with trio.move_on_after(REQUEST_TIMEOUT_S):
-                    await self._exchange(stream)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
-            pass
-        finally:
-            self._open -= 1
-            await trio.aclose_forcefully(stream)
+        with trio.move_on_after(REQUEST_TIMEOUT_S):
+            await self._exchange(stream)
 
     async def _exchange(self, stream: trio.SocketStream) -> None:
         import h11

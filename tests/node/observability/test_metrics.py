@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import socket
-import time
 import urllib.request
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
@@ -97,16 +97,17 @@ def test_requests_get_the_right_http_status(served: tuple[Any, int], request_: b
     assert exchange(served[1], request_).startswith(b"HTTP/1.1 " + status)
 
 
-def test_idle_connections_are_bounded(served: tuple[Any, int]) -> None:
+def test_idle_connections_displace_only_those_of_their_address(served: tuple[Any, int]) -> None:
     _, port = served
-    idle = [socket.create_connection(("127.0.0.1", port)) for _ in range(CONNECTIONS_MAX)]
-    time.sleep(0.1)
-    with socket.create_connection(("127.0.0.1", port), timeout=10) as one_too_many:
-        assert one_too_many.recv(1) == b""
-    for client in idle:
-        client.close()
-    time.sleep(0.1)
-    assert scrape(port)["redis_up"] == {(): 1}
+    with ExitStack() as stack:
+        scraper, *idle = (
+            stack.enter_context(socket.create_connection(("127.0.0.1", port), 5, (source, 0)))
+            for source in ["127.0.0.1", *["127.0.0.2"] * 2 * CONNECTIONS_MAX]
+        )
+        assert scrape(port)["redis_up"] == {(): 1}
+        assert all(each.recv(1) == b"" for each in idle[:CONNECTIONS_MAX])
+        scraper.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
+        assert scraper.recv(12) == b"HTTP/1.1 200"
 
 
 def test_sync_mode_exports_the_in_sync_set_and_the_commit_lag(processes: Processes) -> None:

@@ -1,0 +1,156 @@
+"""Limits that no visitor of an HTTP port can exhaust for the others.
+
+Whatever counts toward a limit has an `Owner`. At the limit, the owner that has the most loses its oldest item, so a
+newcomer is never turned away because of what others hold. The limits are small, and operations are linear in them.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections import Counter, defaultdict, deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable
+from contextlib import asynccontextmanager, closing, suppress
+from typing import Generic, TypeVar
+
+import trio
+
+Owner = tuple[Hashable, ...]
+"""Nested groups from the widest to the narrowest, such as a network and an address. Wider groups are compared first."""
+
+Item = TypeVar("Item", bound=Hashable)
+
+WAITING_MAX = 64
+WAIT_TIMEOUT_S = 20.0
+_ADMISSIONS_REMEMBERED = 256
+_ACCEPT_RETRY_S = 0.1
+
+
+def owner_of_address(host: str) -> Owner:
+    """Return the network and the host of an IP address: its /24 and itself, or its /48 and /64 for IPv6."""
+    address = ipaddress.ip_address(host)
+    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is None:
+        return address.packed[:6], address.packed[:8]
+    return address.packed[-4:-1], address.packed[-4:]
+
+
+def _groups(owner: Owner) -> list[Owner]:
+    """Return the groups that an owner is in, starting with the group of all owners."""
+    return [owner[:length] for length in range(len(owner) + 1)]
+
+
+class FairSet(Generic[Item]):
+    """A bounded set. `owners` has its items, oldest first."""
+
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
+        self.owners: dict[Item, Owner] = {}
+
+    def add(self, item: Item, owner: Owner) -> Item | None:
+        """Add an item, and return the one that was evicted for it, if any."""
+        self.owners[item] = owner
+        if len(self.owners) <= self._capacity:
+            return None
+        candidates = list(self.owners)
+        for level in range(len(owner)):
+            by_group = defaultdict(list)
+            for each in candidates:
+                by_group[self.owners[each][level]].append(each)
+            candidates = max(by_group.values(), key=len)
+        self.discard(candidates[0])
+        return candidates[0]
+
+    def discard(self, item: Item) -> None:
+        self.owners.pop(item, None)
+
+
+class OverloadedError(Exception):
+    """A task was evicted from the queue of a `FairLimiter`, or has waited for WAIT_TIMEOUT_S."""
+
+
+class FairLimiter:
+    """Limits concurrent tasks. The owners of the waiting ones are served round-robin.
+
+    Args:
+        limits: The most tasks in all, then in each of the widest groups, and so on.
+    """
+
+    def __init__(self, *limits: int) -> None:
+        self._limits = limits
+        self._waiting: FairSet[trio.Event] = FairSet(WAITING_MAX)
+        self._running: dict[trio.Event, Owner] = {}
+        self._admitted: deque[Owner] = deque(maxlen=_ADMISSIONS_REMEMBERED)
+
+    @asynccontextmanager
+    async def admit(self, owner: Owner) -> AsyncIterator[None]:
+        """Wait until the block may run, or raise OverloadedError."""
+        ticket = trio.Event()
+        if (evicted := self._waiting.add(ticket, owner)) is not None:
+            evicted.set()
+        try:
+            self._admit_next()
+            with trio.move_on_after(WAIT_TIMEOUT_S):
+                await ticket.wait()
+            if ticket not in self._running:
+                raise OverloadedError
+            yield
+        finally:
+            self._waiting.discard(ticket)
+            if self._running.pop(ticket, None) is not None:
+                self._admit_next()
+
+    def _admit_next(self) -> None:
+        running = Counter(group for owner in self._running.values() for group in _groups(owner))
+        waiting = self._waiting.owners
+        eligible = [
+            ticket
+            for ticket, owner in waiting.items()
+            if all(running[group] < limit for group, limit in zip(_groups(owner), self._limits, strict=False))
+        ]
+        if eligible:
+            last_admitted = {group: index for index, owner in enumerate(self._admitted) for group in _groups(owner)}
+            ticket = min(eligible, key=lambda each: [last_admitted.get(group, -1) for group in _groups(waiting[each])])
+            self._running[ticket] = waiting.pop(ticket)
+            self._admitted.append(self._running[ticket])
+            ticket.set()
+
+
+async def serve_fairly(
+    listeners: Iterable[trio.socket.SocketType],
+    handle: Callable[[trio.SocketStream], Awaitable[None]],
+    connections_max: int,
+    is_allowed: Callable[[str], bool] = lambda _host: True,
+) -> None:
+    """Handle connections until cancelled, sharing `connections_max` among their addresses."""
+    connections: FairSet[trio.CancelScope] = FairSet(connections_max)
+
+    async def handle_and_cancel(sock: trio.socket.SocketType, scope: trio.CancelScope) -> None:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+            await handle(trio.SocketStream(sock))
+        scope.cancel()
+
+    async def serve(sock: trio.socket.SocketType, host: str) -> None:
+        async with trio.open_nursery() as connection:
+            if (evicted := connections.add(connection.cancel_scope, owner_of_address(host))) is not None:
+                evicted.cancel()
+            connection.start_soon(handle_and_cancel, sock, connection.cancel_scope)
+            with closing(sock):  # This also ends a write that the handler has shielded from cancellation.
+                await trio.sleep_forever()
+        connections.discard(connection.cancel_scope)
+
+    async def accept(listener: trio.socket.SocketType) -> None:
+        while True:
+            try:
+                sock, (host, *_) = await listener.accept()
+            except ConnectionError:
+                continue
+            except OSError:  # out of file descriptors
+                await trio.sleep(_ACCEPT_RETRY_S)
+                continue
+            if is_allowed(host):
+                nursery.start_soon(serve, sock, host)
+            else:
+                sock.close()
+
+    async with trio.open_nursery() as nursery:
+        for listener in listeners:
+            nursery.start_soon(accept, listener)
