@@ -134,7 +134,7 @@ class Shell:
         click.echo(text, err=not self._is_formatted)
 
     def _help(self, topic: str) -> None:
-        """Print help for a command, for all subcommands of a container, or for an @group."""
+        """Print help for a command, for a family such as CONFIG or JSON, or for an @group."""
         if not topic:
             click.echo(_HELP)
             groups = ", ".join(sorted({f"@{doc.group}" for doc in self.docs.values()}))
@@ -143,15 +143,15 @@ class Shell:
         found = [
             doc
             for name, doc in self.docs.items()
-            if topic in (name, f"@{doc.group.upper()}") or name.startswith(f"{topic} ")
+            if topic in (name, f"@{doc.group.upper()}") or name.startswith((f"{topic} ", f"{topic}."))
         ]
         if not found:
             self._fail(f"No help for '{topic.lower()}'.")
         for doc in found:
-            click.echo(
-                f"\n  {click.style(doc.name, bold=True)} {doc.syntax}\n  summary: {doc.summary}\n"
-                f"  since: {doc.since}\n  group: {doc.group}"
-            )
+            click.echo(f"\n  {click.style(doc.name, bold=True)} {doc.syntax}")
+            for label, text in (("summary", doc.summary), ("since", doc.since), ("group", doc.group)):
+                if text:
+                    click.echo(f"  {label}: {text}")
 
 
 def show_push(reply: Reply) -> None:
