@@ -120,6 +120,18 @@ def test_hostile_keys_and_values_are_only_text(page: Page, cluster: LocalCluster
     assert not page.locator("#page img, #page script").count()
 
 
+def test_json_key_is_found_by_type_and_shown(page: Page, cluster: LocalCluster) -> None:
+    cluster.primary_for("document").call("JSON.SET", "document", "$", f'{{"a":"{HOSTILE}"}}')
+    cluster.primary_for("text").call("SET", "text", 1)
+    open_page(page, "Keys")
+    expect(page.locator(".keys button")).to_have_count(2)
+    page.get_by_label("Type").fill("ReJSON-RL")
+    page.keyboard.press("Enter")
+    expect(page.locator(".keys button")).to_have_text(["document"])
+    page.get_by_role("button", name="document").click()
+    expect(page.locator("#value pre")).to_have_text(f'{{"a":"{HOSTILE}"}}')
+
+
 def test_pages_work_with_the_keyboard_and_in_both_themes(page: Page, cluster: LocalCluster) -> None:
     for key in ("Tab", "Tab", "Enter"):
         page.keyboard.press(key)

@@ -24,19 +24,22 @@ TIMEOUT_S = 30.0
 
 @dataclass(frozen=True)
 class Api:
-    """A dashboard's URL and the token of a session."""
+    """A dashboard's URL, the token of a session, and the address to connect from."""
 
     url: str
     token: str
     tls: ssl.SSLContext | None = None
+    source: str = "127.0.0.1"
 
     def request(self, method: str, path: str, body: str = "", **headers: str) -> tuple[int, Any, bytes]:
         """Return the status, headers and body of a response."""
         address = urlsplit(self.url).netloc
         if self.tls is None:
-            connection = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
+            connection = http.client.HTTPConnection(address, timeout=TIMEOUT_S, source_address=(self.source, 0))
         else:
-            connection = http.client.HTTPSConnection(address, timeout=TIMEOUT_S, context=self.tls)
+            connection = http.client.HTTPSConnection(
+                address, timeout=TIMEOUT_S, source_address=(self.source, 0), context=self.tls
+            )
         defaults = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         with closing(connection):
             connection.request(method, path, body, defaults | headers)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import trio
+from pyredis_cluster.node.networking.fairness import FairLimiter, OverloadedError, Owner, owner_of_address
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.middleware.trustedhost import TrustedHostMiddleware
@@ -28,16 +29,20 @@ from ...admin.topology import Topology
 from ...diagnostics.events import merge_events
 from ...errors import NodeRefused, NodeUnreachable, OperatorError
 from ..options import Target
-from . import actions, keys, views
+from ..shell.session import Session
+from . import actions, keys, values, views
 from .monitor import Monitor, connect, responding_addresses
 from .security import Login, Logins, Proposal, SameOriginMiddleware, authorize, verify_user
 from .views import Json
 
 BODY_MAX_BYTES = 65_536
 BODY_TIMEOUT_S = 10.0
-THREADS_MAX = 16
-LOGIN_ATTEMPTS_MAX = 4
-"""The most concurrent login attempts. A failed one counts for another LOGIN_FAILURE_DELAY_S."""
+LOGIN_ATTEMPTS_MAX = (16, 8, 2)
+"""The most at a time: in all, per network and per address. A failed one counts for another LOGIN_FAILURE_DELAY_S."""
+NODE_REQUESTS_MAX = (16, 6, 6, 4)
+"""The most at a time: in all, per user, and per network and address of a user. Likewise for the next two."""
+PREVIEWS_MAX = (3, 1)
+VERIFICATIONS_MAX = (8, 2)
 LOGIN_FAILURE_DELAY_S = 1.0
 VERIFY_PERIOD_S = 5.0
 VERIFY_WAIT_S = 0.5
@@ -63,25 +68,26 @@ class Dashboard:
         self._nursery = nursery
         self._is_read_only = read_only
         self._logins = Logins()
-        self.token = None if acl_login else self._logins.add(target.access, math.inf)
+        self.token = None if acl_login else self._logins.add(target.access, (), math.inf)
         self._job: actions.Job | None = None
-        self._threads = trio.CapacityLimiter(THREADS_MAX)
-        self._login_attempts = trio.CapacityLimiter(LOGIN_ATTEMPTS_MAX)
-        self._previewing = trio.Lock()
-        self._endpoints: dict[str, Callable[[Login, Json], Awaitable[Json]]] = {
-            "cluster": self._cluster,
-            "history": self._history,
-            "events": self._events,
-            "check": partial(self._read_nodes, partial(views.check_all_slots, target=target)),
-            "slots": partial(self._read_nodes, views.measure_slots),
-            "slow-commands": partial(self._read_nodes, views.list_slow_commands),
-            "hot-keys": partial(self._read_nodes, views.list_hot_keys),
-            "big-keys": partial(self._read_nodes, views.list_big_keys),
-            "scan": self._scan,
-            "key": self._key,
-            "command": self._command,
-            "preview": self._preview,
-            "confirm": self._confirm,
+        self._login_attempts = FairLimiter(*LOGIN_ATTEMPTS_MAX)
+        self._verifications = FairLimiter(*VERIFICATIONS_MAX)
+        # Separate queues, so that a request that needs only the CPU never waits for a node.
+        cpu, nodes, previews = FairLimiter(1), FairLimiter(*NODE_REQUESTS_MAX), FairLimiter(*PREVIEWS_MAX)
+        self._endpoints: dict[str, tuple[FairLimiter, Callable[[Login, Json], Awaitable[Json]]]] = {
+            "cluster": (cpu, self._cluster),
+            "history": (cpu, self._history),
+            "events": (cpu, self._events),
+            "check": (nodes, partial(self._read_nodes, partial(views.check_all_slots, target=target))),
+            "slots": (nodes, partial(self._read_nodes, views.measure_slots)),
+            "slow-commands": (nodes, partial(self._read_nodes, views.list_slow_commands)),
+            "hot-keys": (nodes, partial(self._read_nodes, views.list_hot_keys)),
+            "big-keys": (nodes, partial(self._read_nodes, views.list_big_keys)),
+            "scan": (nodes, self._scan),
+            "key": (nodes, self._key),
+            "command": (nodes, self._command),
+            "preview": (previews, self._preview),
+            "confirm": (nodes, self._confirm),
         }
 
     def make_app(self, hosts: Sequence[str]) -> ASGIApp:
@@ -97,51 +103,51 @@ class Dashboard:
             return JSONResponse(await self._dispatch(request))
         except HTTPException as error:
             return JSONResponse({"error": error.detail, "acl_login": self.token is None}, error.status_code)
+        except OverloadedError:
+            return JSONResponse({"error": "Too many requests are waiting. This one did not run. Try again."}, 429)
         except OperatorError as error:
             return JSONResponse({"error": str(error).encode(errors="replace").decode()}, 409)
 
     async def _dispatch(self, request: Request) -> Json:
         name = request.path_params["name"]
+        assert request.client is not None
+        visitor = owner_of_address(request.client.host)
         if name == "login" and self.token is None:
-            return await self._log_in(await _read_body(request))
+            return await self._log_in(visitor, await _read_body(request))
         token = request.headers.get("authorization", "").removeprefix("Bearer ")
         login = await self._authenticate(token)
         if name == "logout" and self.token is None:
-            self._logins.remove(token)
+            self._logins.remove_if(lambda each: each is login)
             return {}
         if name not in self._endpoints:
             raise HTTPException(404)
-        return await self._endpoints[name](login, await _read_body(request))
-
-    async def _in_thread(self, function: Callable[..., Value], *args: Any) -> Value:
-        if self._threads.statistics().tasks_waiting >= THREADS_MAX:
-            raise HTTPException(503, "Too many requests are waiting for nodes. Try again.")
-        return await trio.to_thread.run_sync(function, *args, limiter=self._threads)
+        limiter, endpoint = self._endpoints[name]
+        body = await _read_body(request)
+        async with limiter.admit((login.access.username, *visitor)):
+            return await endpoint(login, body)
 
     # Sessions
 
-    async def _log_in(self, body: Json) -> Json:
+    async def _log_in(self, visitor: Owner, body: Json) -> Json:
         access = replace(
             self._target.access, username=_field(body, "username", str), password=_field(body, "password", str)
         )
         if not (access.username and access.password and f"{access.username}{access.password}".isprintable()):
             raise HTTPException(401, "Enter a user name and a password.")
-        if not self._login_attempts.available_tokens:
-            raise HTTPException(429, "Too many login attempts. Try again.")
-        async with self._login_attempts:
+        async with self._login_attempts.admit((*visitor, access.username)):
             try:
-                await self._in_thread(verify_user, self._any_address(), access, self._target.access)
+                await _in_thread(verify_user, self._any_address(), access, self._target.access)
             except NodeRefused as error:
                 with trio.CancelScope(shield=True):  # Disconnecting must not shorten the delay.
                     await trio.sleep(LOGIN_FAILURE_DELAY_S)
                 raise HTTPException(401, error.message) from None
-        return {"token": self._logins.add(access)}
+        return {"token": self._logins.add(access, visitor)}
 
     async def _authenticate(self, token: str) -> Login:
         if self.token is None and (login := self._logins.find(token)) is not None:
             if time.monotonic() - login.verified_s > VERIFY_PERIOD_S:
                 login.verified_s, login.verification_ended = time.monotonic(), trio.Event()
-                self._nursery.start_soon(self._verify_again, token, login.access, login.verification_ended)
+                self._nursery.start_soon(self._verify_again, login.access, login.verification_ended)
             if login.verification_ended is not None:
                 with trio.move_on_after(VERIFY_WAIT_S):
                     await login.verification_ended.wait()
@@ -149,14 +155,15 @@ class Dashboard:
             raise HTTPException(401, "")
         return login
 
-    async def _verify_again(self, token: str, access: Access, ended: trio.Event) -> None:
-        """End a session whose user has lost access. It survives an outage."""
+    async def _verify_again(self, access: Access, ended: trio.Event) -> None:
+        """End the sessions of credentials that have lost access. They survive an outage."""
         try:
-            await self._in_thread(verify_user, self._any_address(), access, self._target.access)
+            async with self._verifications.admit((access.username, access.password)):
+                await _in_thread(verify_user, self._any_address(), access, self._target.access)
         except NodeRefused as error:
-            if not error.message.startswith("BUSY"):
-                self._logins.remove(token)
-        except (NodeUnreachable, HTTPException):
+            if not error.message.startswith(("BUSY", "LOADING", "ERR max number of clients")):
+                self._logins.remove_if(lambda login: login.access == access)
+        except (NodeUnreachable, OverloadedError):
             pass
         ended.set()
 
@@ -194,24 +201,28 @@ class Dashboard:
 
     async def _read_nodes(self, read: Callable[[Topology], Json], login: Login, body: Json) -> Json:
         with connect(self._monitor.topology(), login.access) as topology:
-            return await self._in_thread(read, topology)
+            return await _in_thread(read, topology)
 
-    async def _in_session(self, login: Login, body: Json, function: Callable[..., Json], *args: Any) -> Json:
-        with keys.open_session(self._monitor.topology(), login.access, _field(body, "database", int)) as session:
-            return await self._in_thread(function, session, *args)
+    def _open_session(self, login: Login, body: Json, reply_max_bytes: int = keys.REPLY_MAX_BYTES) -> Session:
+        return keys.open_session(self._monitor.topology(), login.access, _field(body, "database", int), reply_max_bytes)
 
     async def _scan(self, login: Login, body: Json) -> Json:
-        cursor, pattern = _field(body, "cursor", str), _field(body, "pattern", str)
-        return await self._in_session(login, body, keys.scan_page, self._monitor.topology(), cursor, pattern)
+        cursor, pattern, kind = (_field({"type": "", **body}, name, str) for name in ("cursor", "pattern", "type"))
+        with self._open_session(login, body) as session:
+            return await _in_thread(keys.scan_page, session, self._monitor.topology(), cursor, pattern, kind)
 
     async def _key(self, login: Login, body: Json) -> Json:
-        return await self._in_session(login, body, keys.describe_key, keys.parse_line(_field(body, "key", str))[0])
+        with self._open_session(login, body, values.REPLY_MAX_BYTES) as session:
+            return await _in_thread(values.describe_key, session, keys.parse_line(_field(body, "key", str))[0])
 
     async def _command(self, login: Login, body: Json) -> Json:
         args = keys.parse_line(_field(body, "line", str))
-        if not keys.is_read(args):
+        if self._is_read_only and not await _in_thread(
+            keys.is_read, self._monitor.topology(), self._target.access, args
+        ):
             self._require_writable()
-        return await self._in_session(login, body, keys.run_command, args)
+        with self._open_session(login, body) as session:
+            return await _in_thread(keys.run_command, session, args)
 
     # Actions
 
@@ -222,10 +233,7 @@ class Dashboard:
         action, node, source = (_field(body, name, str) for name in ("action", "node", "source"))
         job = actions.plan_job(self._target, login.access, topology, action, node, source, _field(body, "slots", int))
         await self._authorize(job)
-        if self._previewing.locked():
-            raise HTTPException(429, "Another preview is being computed. Try again.")
-        async with self._previewing:
-            text = await actions.preview(job, topology)
+        text = await actions.preview(job, topology)
         login.proposal = Proposal(job, actions.fingerprint(topology))
         return {"ticket": login.proposal.ticket, "command": job.command, "text": text}
 
@@ -251,7 +259,12 @@ class Dashboard:
 
     async def _authorize(self, job: actions.Job) -> None:
         if self.token is None:
-            await self._in_thread(authorize, self._any_address(), job, self._target.access)
+            await _in_thread(authorize, self._any_address(), job, self._target.access)
+
+
+async def _in_thread(function: Callable[..., Value], *args: Any) -> Value:
+    """Call a function in a thread, bypassing Trio's shared queue. A `FairLimiter` must have admitted the caller."""
+    return await trio.to_thread.run_sync(function, *args, limiter=trio.CapacityLimiter(1))
 
 
 async def _read_body(request: Request) -> Json:

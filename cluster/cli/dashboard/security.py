@@ -9,10 +9,12 @@ from __future__ import annotations
 import hashlib
 import secrets
 import time
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
 
 import trio
+from pyredis_cluster.node.networking.fairness import FairSet, Owner
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -55,10 +57,7 @@ class SameOriginMiddleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
-            if scope["type"] == "lifespan":
-                await self._app(scope, receive, send)
-            else:
-                await send({"type": "websocket.close"})
+            await send({"type": "websocket.close"})
             return
 
         async def send_with_headers(message: Message) -> None:
@@ -99,12 +98,14 @@ class Logins:
 
     def __init__(self) -> None:
         self._by_hash: dict[bytes, Login] = {}
+        self._hashes: FairSet[bytes] = FairSet(LOGINS_MAX)
 
-    def add(self, access: Access, lifetime_s: float = LOGIN_LIFETIME_S) -> str:
-        """Start a session and return its token. The oldest one ends if there are too many."""
-        if len(self._by_hash) >= LOGINS_MAX:
-            del self._by_hash[next(iter(self._by_hash))]
+    def add(self, access: Access, visitor: Owner, lifetime_s: float = LOGIN_LIFETIME_S) -> str:
+        """Start a session and return its token. If there are too many, the user with the most loses one."""
+        self.remove_if(lambda login: login.expires_s <= time.monotonic())
         token = secrets.token_urlsafe(TOKEN_BYTES)
+        if (evicted := self._hashes.add(_hash(token), (access.username, *visitor))) is not None:
+            del self._by_hash[evicted]
         self._by_hash[_hash(token)] = Login(access, time.monotonic() + lifetime_s)
         return token
 
@@ -112,8 +113,11 @@ class Logins:
         login = self._by_hash.get(_hash(token))
         return login if login is not None and time.monotonic() < login.expires_s else None
 
-    def remove(self, token: str) -> None:
-        self._by_hash.pop(_hash(token), None)
+    def remove_if(self, should_end: Callable[[Login], bool]) -> None:
+        for token_hash, login in list(self._by_hash.items()):
+            if should_end(login):
+                del self._by_hash[token_hash]
+                self._hashes.discard(token_hash)
 
 
 def _hash(token: str) -> bytes:

@@ -1,4 +1,4 @@
-"""Serve the dashboard with Hypercorn's Trio worker."""
+"""Serve the dashboard with Hypercorn."""
 
 from __future__ import annotations
 
@@ -6,12 +6,17 @@ import ipaddress
 import signal
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, cast
 
 import trio
+from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
-from hypercorn.trio import serve
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from pyredis_cluster.node.networking.fairness import serve_fairly
+from starlette.types import ASGIApp
 
 from ...admin.plan import Address
 from ...errors import OperatorError
@@ -20,7 +25,8 @@ from ..options import Target
 from .app import Dashboard
 from .monitor import Monitor
 
-READ_TIMEOUT_S = 75
+CONNECTIONS_MAX = 128
+READ_TIMEOUT_S = 90
 """How long a browser's connection may be silent. It exceeds the time that a response can take."""
 
 
@@ -47,6 +53,7 @@ def run_dashboard(target: Target, settings: Settings, on_ready: Callable[[str], 
     config.certfile, config.keyfile = settings.https_cert, settings.https_key or settings.https_cert
     config.loglevel, config.include_server_header, config.alpn_protocols = "WARNING", False, ["http/1.1"]
     config.read_timeout = READ_TIMEOUT_S
+    config.h2_max_concurrent_streams = 0  # HTTP/2 needs no ALPN, and would multiply the requests per connection.
     try:
         config.create_ssl_context()
     except OSError as error:
@@ -54,9 +61,7 @@ def run_dashboard(target: Target, settings: Settings, on_ready: Callable[[str], 
     with _listen(settings) as listener:
         with target.read() as topology:
             monitor = Monitor(topology, target.access)
-        address = Address(reachable_host(settings.bind), listener.getsockname()[1])
-        config.bind = [f"fd://{listener.detach()}"]
-    trio.run(_serve, target, settings, monitor, config, address, on_ready)
+        trio.run(_serve, target, settings, monitor, config, listener, on_ready)
 
 
 def _listen(settings: Settings) -> socket.socket:
@@ -81,17 +86,32 @@ async def _serve(
     settings: Settings,
     monitor: Monitor,
     config: Config,
-    address: Address,
+    listener: socket.socket,
     on_ready: Callable[[str], None],
 ) -> None:
+    address = Address(reachable_host(settings.bind), listener.getsockname()[1])
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
             dashboard = Dashboard(target, monitor, nursery, read_only=settings.read_only, acl_login=settings.acl_login)
             app = dashboard.make_app(["localhost", str(address).rpartition(":")[0], *settings.hosts])
             nursery.start_soon(monitor.run)
-            await nursery.start(serve, cast("Any", app), config)
+            nursery.start_soon(_serve_http, app, config, listener)
             # A browser does not send the fragment, so the token appears in no log and no Referer.
             fragment = f"#token={dashboard.token}" if dashboard.token else ""
             on_ready(f"{'https' if config.ssl_enabled else 'http'}://{address}/{fragment}")
             await anext(signals)
             nursery.cancel_scope.cancel()
+
+
+async def _serve_http(app: ASGIApp, config: Config, listener: socket.socket) -> None:
+    """Accept connections for Hypercorn, whose own `serve` cannot limit them."""
+    tls, context, wrapped = config.create_ssl_context(), WorkerContext(None), ASGIWrapper(cast("Any", app))
+
+    async def handle(stream: Any) -> None:
+        if tls is not None:
+            stream = trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
+        # Hypercorn logs the application's errors, but raises for some malformed requests, which would stop the server.
+        with suppress(Exception):
+            await TCPServer(wrapped, config, context, {}, stream).run()
+
+    await serve_fairly([trio.socket.from_stdlib_socket(listener)], handle, CONNECTIONS_MAX)

@@ -1,6 +1,6 @@
 // Requests to the dashboard's server. The session's token is kept per tab, and is never a cookie.
 
-const TIMEOUT_MS = 70_000;
+const TIMEOUT_MS = 85_000;
 
 export function setToken(token) {
   sessionStorage.setItem("token", token);

@@ -42,7 +42,7 @@ export function workload(root) {
 }
 
 export function keys(root) {
-  const [pattern, database] = [h("input.mono", { value: "*" }), databaseInput()];
+  const [pattern, type, database] = [h("input.mono", { value: "*" }), h("input.mono", { placeholder: "any", size: 9 }), databaseInput()];
   const [list, value] = [h("div"), h("div", { id: "value" }, h("p.muted", "Select a key."))];
 
   /** Show the page that starts at the last of `cursors`. The others lead back. */
@@ -72,13 +72,13 @@ export function keys(root) {
         h("p.mono", h("b", unquote(key))),
         h("p", badge("info", found.type), h("span.muted", ` ${bytes(found.size_bytes)} · ${ttl} · ${found.address}`)),
         h("pre", { tabindex: 0 }, found.value),
-        h("p.muted.small", found.type === "string" ? "At most the first 4 KiB." : "At most about 100 elements."),
+        h("p.muted.small", found.note),
       ];
     });
   }
 
-  const search = () => showPage({ pattern: pattern.value || "*", database: database.valueAsNumber }, ["0"]);
-  const fields = form(search, h("label.grow", "Pattern", pattern), h("label", "Database", database), h("button.primary", "Search"));
+  const search = () => showPage({ pattern: pattern.value || "*", type: type.value.trim(), database: database.valueAsNumber }, ["0"]);
+  const fields = form(search, h("label.grow", "Pattern", pattern), h("label", "Type", type), h("label", "Database", database), h("button.primary", "Search"));
   root.append(h(".columns", card("Browse", null, fields, list), card("Value", null, value)));
   search();
 }
