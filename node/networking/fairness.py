@@ -21,7 +21,7 @@ Item = TypeVar("Item", bound=Hashable)
 
 WAITING_MAX = 64
 WAIT_TIMEOUT_S = 20.0
-_ADMISSIONS_REMEMBERED = 256
+_TASKS_REMEMBERED = 256
 _ACCEPT_RETRY_S = 0.1
 
 
@@ -68,7 +68,7 @@ class OverloadedError(Exception):
 
 
 class FairLimiter:
-    """Limits concurrent tasks. The owners of the waiting ones are served round-robin.
+    """Limits concurrent tasks. Of those that wait, the one whose owner has lately used the least time is next.
 
     Args:
         limits: The most tasks in all, then in each of the widest groups, and so on.
@@ -77,8 +77,8 @@ class FairLimiter:
     def __init__(self, *limits: int) -> None:
         self._limits = limits
         self._waiting: FairSet[trio.Event] = FairSet(WAITING_MAX)
-        self._running: dict[trio.Event, Owner] = {}
-        self._admitted: deque[Owner] = deque(maxlen=_ADMISSIONS_REMEMBERED)
+        self._running: dict[trio.Event, tuple[Owner, float]] = {}  # with the start time
+        self._finished: deque[tuple[Owner, float]] = deque(maxlen=_TASKS_REMEMBERED)  # with the duration
 
     @asynccontextmanager
     async def admit(self, owner: Owner) -> AsyncIterator[None]:
@@ -95,11 +95,13 @@ class FairLimiter:
             yield
         finally:
             self._waiting.discard(ticket)
-            if self._running.pop(ticket, None) is not None:
+            if ticket in self._running:
+                _, started_s = self._running.pop(ticket)
+                self._finished.append((owner, trio.current_time() - started_s))
                 self._admit_next()
 
     def _admit_next(self) -> None:
-        running = Counter(group for owner in self._running.values() for group in _groups(owner))
+        running = Counter(group for owner, _ in self._running.values() for group in _groups(owner))
         waiting = self._waiting.owners
         eligible = [
             ticket
@@ -107,11 +109,18 @@ class FairLimiter:
             if all(running[group] < limit for group, limit in zip(_groups(owner), self._limits, strict=False))
         ]
         if eligible:
-            last_admitted = {group: index for index, owner in enumerate(self._admitted) for group in _groups(owner)}
-            ticket = min(eligible, key=lambda each: [last_admitted.get(group, -1) for group in _groups(waiting[each])])
-            self._running[ticket] = waiting.pop(ticket)
-            self._admitted.append(self._running[ticket])
+            used_s = self._time_used_s()
+            ticket = min(eligible, key=lambda each: [used_s[group] for group in _groups(waiting[each])])
+            self._running[ticket] = waiting.pop(ticket), trio.current_time()
             ticket.set()
+
+    def _time_used_s(self) -> dict[Owner, float]:
+        used_s: dict[Owner, float] = defaultdict(float)
+        running = [(owner, trio.current_time() - started_s) for owner, started_s in self._running.values()]
+        for owner, duration_s in (*self._finished, *running):
+            for group in _groups(owner):
+                used_s[group] += duration_s
+        return used_s
 
 
 async def serve_fairly(

@@ -57,6 +57,8 @@ async def test_flood_is_throttled_and_a_visitor_goes_first(
         assert len(nursery.child_tasks) <= fairness.WAITING_MAX
         async with limiter.admit(owner_of_address(visitor)):
             assert trio.current_time() == 5.5 + wait_s
+        async with limiter.admit(owner_of_address(visitor)):
+            assert trio.current_time() <= 7
     assert max(admitted.values()) == rate_per_s
     assert max(admitted) <= fairness.WAIT_TIMEOUT_S
 
