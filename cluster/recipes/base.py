@@ -54,6 +54,8 @@ class Recipe(Generic[ClientT]):
         self._warned_at_s = -math.inf
 
     def _request(self, request: Request) -> Operation[Any]:
+        # The caller wants no error for a lost connection, but may not fail open if the node is healthy.
+        request.can_resend = self._on_outage == "open"
         return (yield request)
 
     def _send(self, name: str, key: bytes, *args: str | bytes | int, undo: Command | None = None) -> Operation[Any]:

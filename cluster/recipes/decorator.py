@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from types import FunctionType, MethodType
+from types import MethodType
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, overload
 from uuid import UUID
 
@@ -78,96 +78,110 @@ def cached(cache: Cache[Any], *, name: str | None = None, key: Callable[..., obj
         function = definition.__func__ if isinstance(definition, classmethod | staticmethod) else definition
         if inspect.iscoroutinefunction(function) != cache._is_async:
             raise TypeError(f"Cannot cache {function!r}: the function and the client must both be async or neither")
-        entries = _Entries(cache, function, _name_of(function) if name is None else check_name(name), key)
+        wrapper = _wrap(function, cache, _name_of(function) if name is None else check_name(name), key)
         if isinstance(definition, staticmethod):
-            return staticmethod(entries.create_wrapper())
-        if entries.class_name or entries.receiver_name or isinstance(definition, classmethod):
-            return _CachedMethod(entries, binds_class=isinstance(definition, classmethod))
-        return entries.create_wrapper()
+            return staticmethod(wrapper)
+        if isinstance(definition, classmethod) or _find_class_name(function) or _find_receiver_name(function):
+            return _Method(wrapper, binds_class=isinstance(definition, classmethod))
+        return wrapper
 
     return decorate
 
 
-class _Entries:
-    """One function's entries in a cache.
+def _wrap(function: Callable[..., Any], cache: Cache[Any], prefix: str, key: Callable[..., object] | None) -> Any:
+    signature = inspect.signature(function)
 
-    Attributes:
-        class_name: The name of the class whose body defines the function, if any.
-        receiver_name: The first parameter, if it is `self` or `cls`.
-    """
+    def key_for(args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+        bound = signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        identity = dict(bound.arguments) if key is None else key(*bound.args, **bound.kwargs)
+        return f"{prefix}:{hashlib.sha256(_describe(identity).encode()).hexdigest()}"
 
-    def __init__(
-        self, cache: Cache[Any], function: Callable[..., Any], prefix: str, key: Callable[..., object] | None
-    ) -> None:
-        self._cache = cache
-        self._function = function
-        self._prefix = prefix
-        self._key = key
-        self._signature = inspect.signature(function)
-        scopes = function.__qualname__.split(".")[:-1] if inspect.isfunction(function) else []
-        self.class_name = scopes[-1] if scopes and scopes[-1].isidentifier() else None
-        first = next(iter(self._signature.parameters), None)
-        self.receiver_name = first if first in ("self", "cls") else None
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return cache.get_or_load(key_for(args, kwargs), lambda: function(*args, **kwargs))
 
-    def create_wrapper(self, *receiver: object) -> Any:
-        """Return a `CachedFunction` whose `invalidate` is bound to `receiver`, if there is one."""
+    # Web frameworks inspect a function to decide whether to await it.
+    async def call_async(*args: Any, **kwargs: Any) -> Any:
+        return await call(*args, **kwargs)
 
-        def call(*args: Any, **kwargs: Any) -> Any:
-            return self._cache.get_or_load(self._key_for(args, kwargs), lambda: self._function(*args, **kwargs))
+    def invalidate(*args: Any, **kwargs: Any) -> Any:
+        if args:
+            _check_receiver(function, args[0])
+        return wrapper._invalidate(*args, **kwargs)
 
-        # Web frameworks inspect a function to decide whether to await it.
-        async def call_async(*args: Any, **kwargs: Any) -> Any:
-            return await call(*args, **kwargs)
+    wrapper: Any = functools.wraps(function)(call_async if cache._is_async else call)
+    wrapper.invalidate = invalidate
+    wrapper._invalidate = lambda *args, **kwargs: cache.invalidate(key_for(args, kwargs))
+    return wrapper
 
-        def invalidate(*args: Any, **kwargs: Any) -> Any:
-            if args and not receiver:
-                self._check_receiver(args[0])
-            return self._cache.invalidate(self._key_for((*receiver, *args), kwargs))
 
-        wrapper: Any = functools.wraps(self._function)(call_async if self._cache._is_async else call)
-        wrapper.invalidate = invalidate
-        return wrapper
+def _find_class_name(function: Callable[..., Any]) -> str | None:
+    """Return the name of the class whose body defines a function, if any."""
+    scopes = function.__qualname__.split(".")[:-1] if inspect.isfunction(function) else []
+    return scopes[-1] if scopes and scopes[-1].isidentifier() else None
 
-    def _check_receiver(self, receiver: object) -> None:
-        """Raise TypeError if another argument has taken the place of `self`, which would invalidate the wrong entry."""
+
+def _find_receiver_name(function: Callable[..., Any]) -> str | None:
+    first = next(iter(inspect.signature(function).parameters), None)
+    return first if first in ("self", "cls") else None
+
+
+def _check_receiver(function: Callable[..., Any], receiver: object) -> None:
+    """Raise TypeError if another argument has taken the place of `self`, which would invalidate the wrong entry."""
+    if (class_name := _find_class_name(function)) and (parameter := _find_receiver_name(function)):
         classes = receiver.__class__.__mro__ + (receiver.__mro__ if isinstance(receiver, type) else ())
-        if self.receiver_name and self.class_name and self.class_name not in [each.__name__ for each in classes]:
+        if class_name not in [each.__name__ for each in classes]:
             raise TypeError(
-                f"Invalid {self.receiver_name} {receiver!r} for {self._function.__qualname__}.invalidate(): "
-                f"pass {self.receiver_name} first, or write @cached above the method's other decorators"
+                f"Invalid {parameter} {receiver!r} for {function.__qualname__}.invalidate(): "
+                f"pass {parameter} first, or write @cached above the method's other decorators"
             )
 
-    def _key_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
-        bound = self._signature.bind(*args, **kwargs)
-        bound.apply_defaults()
-        identity = dict(bound.arguments) if self._key is None else self._key(*bound.args, **bound.kwargs)
-        return f"{self._prefix}:{hashlib.sha256(_describe(identity).encode()).hexdigest()}"
+
+class _Proxy:
+    """Passes for a function or a bound method, even with `inspect` and metaclasses."""
+
+    __slots__ = ("__dict__", "__weakref__", "_target")
+
+    def __init__(self, target: Any) -> None:
+        self._target = target
+        functools.update_wrapper(self, target)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        return self._target(*args, **kwargs)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._target, name)
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self._target == other)
+
+    def __hash__(self) -> int:
+        return hash(self._target)
+
+    def __reduce__(self) -> Any:
+        return self._target.__reduce__()
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return type(self._target)
 
 
-class _CachedMethod:
-    """A descriptor that binds `invalidate` together with the method. To other decorators it looks like a function."""
+class _Method(_Proxy):
+    """A descriptor that binds `invalidate` together with the method, which a function cannot do."""
 
-    __wrapped__: Any
-
-    def __init__(self, entries: _Entries, *, binds_class: bool) -> None:
-        functools.update_wrapper(self, entries.create_wrapper())
-        self._entries = entries
+    def __init__(self, function: Any, *, binds_class: bool) -> None:
+        super().__init__(function)
         self._binds_class = binds_class
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         receiver = (owner or type(instance)) if self._binds_class else instance
-        return self.__wrapped__ if receiver is None else MethodType(self._entries.create_wrapper(receiver), receiver)
+        return self._target if receiver is None else _BoundMethod(self._target, receiver)
 
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        return self.__wrapped__(*args, **kwargs)
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(object.__getattribute__(self, "__wrapped__"), name)
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> type:
-        # Metaclasses such as pydantic's take any attribute that is not a function for a field.
-        return FunctionType
+class _BoundMethod(_Proxy):
+    def __init__(self, function: Any, receiver: object) -> None:
+        super().__init__(MethodType(function, receiver))
+        self.invalidate = MethodType(function._invalidate, receiver)
 
 
 def _name_of(function: Callable[..., Any]) -> str:

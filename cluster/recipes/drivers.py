@@ -6,13 +6,13 @@ import asyncio
 import inspect
 import threading
 from collections.abc import Callable, Coroutine, Hashable
-from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
 from typing import Any
 
 from .effects import Effect, Operation, Request, Sleep, T
 from .sender import Sender
+from .threads import Future, start_thread
 
 
 class BlockingDriver:
@@ -40,9 +40,7 @@ class BlockingDriver:
         if isinstance(effect, Request):
             return self.run(self._sender.send(effect))
         if isinstance(effect, Sleep):
-            with suppress(TimeoutError):
-                (effect.until or Future()).exception(effect.duration_s)
-            return None
+            return (effect.until or Future()).wait(effect.duration_s)
         result = effect.function()
         if inspect.iscoroutine(result):
             result.close()
@@ -50,8 +48,7 @@ class BlockingDriver:
         return result
 
     def spawn(self, operation: Operation[None]) -> None:
-        # Unlike an executor's threads, a daemon thread does not keep the process from exiting.
-        threading.Thread(target=copy_context().run, args=(self.run, operation), name=__name__, daemon=True).start()
+        start_thread(self.run, operation)
 
     def current_loop(self) -> None:
         return None
@@ -107,7 +104,7 @@ class _Asyncio:
         task.add_done_callback(cls._tasks.discard)
 
     @staticmethod
-    async def wait(future: Future[Any], timeout_s: float) -> None:
+    async def wait(future: Future, timeout_s: float) -> None:
         loop, done = asyncio.get_running_loop(), asyncio.Event()
         _call_when_done(future, done.set, loop.call_soon_threadsafe)
         timer = loop.call_later(timeout_s, done.set)
@@ -131,7 +128,7 @@ class _Trio:
         trio.lowlevel.spawn_system_task(function, context=copy_context())
 
     @staticmethod
-    async def wait(future: Future[Any], timeout_s: float) -> None:
+    async def wait(future: Future, timeout_s: float) -> None:
         import trio
 
         done = trio.Event()
@@ -140,11 +137,11 @@ class _Trio:
             await done.wait()
 
 
-def _call_when_done(future: Future[Any], callback: Callable[[], None], schedule: Callable[..., object]) -> None:
+def _call_when_done(future: Future, callback: Callable[[], None], schedule: Callable[..., object]) -> None:
     """Call `callback` on this thread. If another thread completes the future, it passes the callback to `schedule`."""
     thread = threading.get_ident()
 
-    def on_done(_: Future[Any]) -> None:
+    def on_done() -> None:
         if threading.get_ident() == thread:
             callback()
         else:

@@ -7,9 +7,10 @@ or raises the exception in it.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, TypeVar
+
+from .threads import Future
 
 T = TypeVar("T")
 Command = tuple[str | bytes | int, ...]
@@ -23,12 +24,14 @@ class Request:
         key: The command's first key.
         fallback: A command to send instead if the reply is NOSCRIPT.
         undo: A command to send if this one succeeds after the caller has stopped waiting for it.
+        can_resend: Whether to send it once more if it gets no reply from a healthy node.
     """
 
     command: Command
     key: bytes
     fallback: Command | None = None
     undo: Command | None = None
+    can_resend: bool = False
 
 
 @dataclass(slots=True)
@@ -43,7 +46,7 @@ class Sleep:
     """Wait for `duration_s`, or until a future is done. Any thread may complete the future."""
 
     duration_s: float
-    until: Future[Any] | None = None
+    until: Future | None = None
 
 
 Effect = Request | Call | Sleep

@@ -11,8 +11,8 @@ from pyredis_cluster.client.protocol.errors import NotRoutableError, RequestTime
 
 _REJECTION_CODES = ("BUSY ", "CLUSTERDOWN ", "MASTERDOWN ", "MISCONF ", "NOREPLICAS ", "TRYAGAIN ")
 """Temporary errors for which some of redis-py's clients have no exception class."""
-_POOL_FULL_MESSAGES = ("No connection available.", "Too many connections")
-"""Some of redis-py's pools raise a plain ConnectionError."""
+_NO_CONNECTION_MESSAGES = ("No connection available.", "Too many connections", "max number of clients")
+"""Errors that some versions of redis-py raise as a plain ConnectionError or ResponseError."""
 _CAUSES_MAX = 16
 
 
@@ -21,7 +21,7 @@ class UnavailableError(Exception):
 
 
 class OverloadedError(UnavailableError):
-    """A request timed out in the client while the server was healthy. This is no outage, so nothing fails open."""
+    """The client got no reply although the server was healthy. This is no outage, so nothing fails open."""
 
 
 class BacklogFullError(Exception):
@@ -35,7 +35,7 @@ class Failure(Enum):
     NO_SCRIPT = auto()
     MISTAKE = auto()  # Waiting would not help, as with a key of the wrong type.
     REJECTED = auto()  # The server cannot serve it at present.
-    POOL_FULL = auto()  # It was not sent, for lack of a connection or a file descriptor.
+    NO_CONNECTION = auto()  # It was not sent: the pool, the file descriptors or `maxclients` are used up.
     TIMEOUT = auto()
     DISCONNECTED = auto()
 
@@ -69,6 +69,8 @@ def _classify_specific(error: BaseException) -> Failure | None:
             return Failure.LOGIN
         case ssl.SSLError() if "CERTIFICATE" in str(error) or "UNKNOWN_CA" in str(error):
             return Failure.LOGIN
+        case exceptions.RedisError() if str(error).startswith(_NO_CONNECTION_MESSAGES):
+            return Failure.NO_CONNECTION
         case exceptions.NoScriptError():
             return Failure.NO_SCRIPT
         case (
@@ -83,9 +85,7 @@ def _classify_specific(error: BaseException) -> Failure | None:
         case exceptions.ResponseError() | NotRoutableError():
             return Failure.REJECTED if str(error).startswith(_REJECTION_CODES) else Failure.MISTAKE
         case exceptions.MaxConnectionsError() | OSError(errno=errno.EMFILE | errno.ENFILE):
-            return Failure.POOL_FULL
-        case exceptions.ConnectionError() if str(error) in _POOL_FULL_MESSAGES:
-            return Failure.POOL_FULL
+            return Failure.NO_CONNECTION
         case exceptions.TimeoutError() | RequestTimeoutError() | TimeoutError():
             return Failure.TIMEOUT
     return None

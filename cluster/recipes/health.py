@@ -10,10 +10,8 @@ import inspect
 import math
 import socket
 import ssl
-import threading
 import time
 from collections.abc import Mapping, Sequence
-from concurrent.futures import Future
 from contextlib import ExitStack
 from copy import copy
 from dataclasses import dataclass, field
@@ -24,6 +22,7 @@ from pyredis_cluster.client.transport.tls import make_context
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from .errors import OUTAGES, Failure, classify
+from .threads import Future, start_thread
 
 Address = tuple[str, int] | str
 """A host and port, or the path of a Unix socket."""
@@ -33,6 +32,8 @@ _LOGIN_DELAY_MAX_S = 2.5
 
 _UNKNOWN_DIGEST = "0" * 40
 _LINE_BYTES_MAX = 4096
+_KEY_BYTES_MAX = 4096
+"""A key that is too long for the node must not make the probe fail too."""
 
 
 def find_primary(client: Any, key: bytes) -> Address | None:
@@ -64,7 +65,7 @@ class NodeHealth:
         self._client = client
         self._address = address
         self._timeout_s = timeout_s
-        self._probe: Future[None] | None = None
+        self._probe: Future | None = None
         self._probe_started_s = -math.inf
         self._last_result: tuple[float, Exception | None] = -math.inf, None
         """When the last finished probe started, and its error."""
@@ -72,7 +73,7 @@ class NodeHealth:
     @property
     def is_probing(self) -> bool:
         """Whether a probe is running."""
-        return self._probe is not None and not self._probe.done()
+        return self._probe is not None and not self._probe.is_done
 
     @property
     def failure(self) -> Exception | None:
@@ -87,25 +88,25 @@ class NodeHealth:
         if (now_s := time.monotonic()) - sent_s <= self._timeout_s:
             self.replied_s = now_s
 
-    def start_probe(self, key: bytes, *, unless_since_s: float) -> Future[None]:
+    def start_probe(self, key: bytes, *, unless_since_s: float) -> Future:
         """Start a probe, unless one is running or has started recently. Return a future that is done when it ends."""
         if self._probe and (self.is_probing or self._probe_started_s >= unless_since_s):
             return self._probe
         started_s = time.monotonic()
-        ended: Future[None] = Future()
+        ended = Future()
 
         def run() -> None:
             try:
                 self._last_result = started_s, _probe(self._client, self._address, key, self._timeout_s)
             except Exception as error:  # from a credential provider, for example
-                self._last_result = started_s, None if classify(error) is Failure.POOL_FULL else error
-            ended.set_result(None)
+                self._last_result = started_s, None if classify(error) is Failure.NO_CONNECTION else error
+            ended.set()
 
         self._probe_started_s, self._probe = started_s, ended
         try:
-            threading.Thread(target=run, name=__name__, daemon=True).start()
+            start_thread(run)
         except RuntimeError:  # The process has run out of threads, which says nothing about the node.
-            ended.set_result(None)
+            ended.set()
         return ended
 
 
@@ -133,6 +134,7 @@ class _Settings:
     seeds: Sequence[Address]
     tls: ssl.SSLContext | None
     credentials: Sequence[str] = field(repr=False)
+    database: int
     socket_timeout_s: float | None
 
 
@@ -146,6 +148,7 @@ def _run_unknown_script(address: Address, settings: _Settings, key: bytes, timeo
             sock.settimeout(timeout_s)
             sock.connect(address)
         else:
+            socket.socket().close()  # Name resolution would report a lack of descriptors as an unknown host.
             sock = stack.enter_context(socket.create_connection(address, timeout_s))
             if settings.tls is not None:
                 sock = stack.enter_context(settings.tls.wrap_socket(sock, server_hostname=address[0]))
@@ -163,7 +166,9 @@ def _run_unknown_script(address: Address, settings: _Settings, key: bytes, timeo
         if settings.credentials:
             call("PING", ignore=("NOAUTH", "NOPERM"))  # Only a node that responds gets the extra time for a login.
             call("AUTH", *settings.credentials, extra_s=_LOGIN_DELAY_MAX_S)
-        call("EVALSHA", _UNKNOWN_DIGEST, 1, key, ignore=("NOSCRIPT", "MOVED", "ASK"))
+        if settings.database:  # A gateway chooses the shard by it.
+            call("SELECT", settings.database)
+        call("EVALSHA", _UNKNOWN_DIGEST, 1, key[:_KEY_BYTES_MAX], ignore=("NOSCRIPT", "MOVED", "ASK"))
 
 
 def _read_settings(client: Any) -> _Settings | None:
@@ -171,7 +176,7 @@ def _read_settings(client: Any) -> _Settings | None:
     if hasattr(client, "operations"):
         options = client.options
         credentials = _fetch_credentials(options.credential_provider, options.username, options.password)
-        return _Settings(client.operations.router.seeds, options.tls, credentials, options.socket_timeout)
+        return _Settings(client.operations.router.seeds, options.tls, credentials, options.db, options.socket_timeout)
     if hasattr(client, "nodes_manager"):
         seeds = [(node.host, node.port) for node in [*client.nodes_manager.startup_nodes.values()]]
         return _read_redis_py_settings(seeds, client.get_connection_kwargs())
@@ -202,7 +207,7 @@ def _read_redis_py_settings(seeds: Sequence[Address], options: Mapping[str, Any]
         tls = make_context(**supported)
         tls.load_default_certs()  # redis-py trusts these in addition to `ssl_ca_certs`.
     credentials = _fetch_credentials(*map(options.get, ("credential_provider", "username", "password")))
-    return _Settings(seeds, tls, credentials, options.get("socket_timeout"))
+    return _Settings(seeds, tls, credentials, int(options.get("db") or 0), options.get("socket_timeout"))
 
 
 def _fetch_credentials(provider: Any, username: str | None, password: str | None) -> Sequence[str]:

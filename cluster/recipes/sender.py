@@ -13,20 +13,20 @@ from __future__ import annotations
 import math
 import random
 import time
+import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any, Protocol
-from weakref import WeakSet, WeakValueDictionary
 
 from pyredis_cluster.client.transport.process_local import ProcessLocal
 
 from .effects import Call, Operation, Request, Sleep
 from .errors import OUTAGES, Failure, OverloadedError, UnavailableError, classify
 from .health import Address, NodeHealth, find_primary
+from .threads import Future
 
 RUNNING_MAX = 64
 """The most requests for one node that are in the client at a time, including abandoned ones."""
@@ -61,12 +61,12 @@ class Scheduler(Protocol):
 
 
 class _Job:
-    """A request and its future outcome."""
+    """A request and its future outcome, which is a reply or an exception."""
 
     def __init__(self, request: Request, timeout_s: float) -> None:
         self.request = request
         self.context = copy_context()
-        self.outcome: Future[Any] = Future()
+        self.outcome = Future()
         self.due_s = time.monotonic() + timeout_s
         self._expires_s = time.monotonic() + _WAIT_MAX * timeout_s
 
@@ -78,8 +78,7 @@ class _Job:
     def fail(self, error: Exception) -> None:
         """Raise an error in the caller, if it is still waiting."""
         self._expires_s = -math.inf
-        with suppress(InvalidStateError):
-            self.outcome.set_exception(error)
+        self.outcome.set(error)
 
 
 class _NodeQueue:
@@ -106,12 +105,12 @@ class _NodeQueue:
         self._find_queue = find_queue
         self._health = NodeHealth(client, address, timeout_s)
         self._waiting: OrderedDict[_Job, bool] = OrderedDict()
-        self._running: WeakSet[_Job] = WeakSet()  # weak, so that a job whose thread never started frees its place
+        self._running: set[_Job] = set()
         self._late: OrderedDict[_Job, int] = OrderedDict()
         """The tick at which each job became late."""
         self._tick = self._answered_tick = 0
         self._has_watchdog = False
-        self._none_late: Future[None] = Future()
+        self._none_late = Future()
 
     def send(self, job: _Job) -> Operation[Any]:
         """Queue a job and return its reply."""
@@ -119,18 +118,20 @@ class _NodeQueue:
         try:
             if job not in self._waiting:
                 yield Sleep(_TICK * self._timeout_s, job.outcome)
-            if not job.outcome.done():
+            if not job.outcome.is_done:
                 self._watch(job)
                 yield Sleep(_WAIT_MAX * self._timeout_s + 2 * self._health.probe_max_s, job.outcome)
         except GeneratorExit:  # The task is being destroyed, and can start no other.
             raise
         except BaseException:
-            if not job.outcome.cancel() and not job.outcome.exception():
+            if not job.outcome.set() and not isinstance(job.outcome.value, Exception):
                 self._undo(job.request)
             raise
-        if not job.outcome.done():
+        if not job.outcome.is_done:
             job.fail(OverloadedError(_OVERLOADED))
-        return job.outcome.result()
+        if isinstance(job.outcome.value, Exception):
+            raise job.outcome.value
+        return job.outcome.value
 
     # Running jobs
 
@@ -143,21 +144,36 @@ class _NodeQueue:
     def _start_waiting(self) -> None:
         while len(self._running) < RUNNING_MAX and (job := _find_oldest(self._waiting)):
             if self._waiting.pop(job, False) and not job.is_expired:
-                self._running.add(job)
-                job.context.run(self._scheduler.spawn, self._run(job))
+                try:
+                    self._running.add(job)
+                    job.context.run(self._scheduler.spawn, self._run(job))
+                except BaseException:
+                    self._running.discard(job)
+                    raise
 
     def _run(self, job: _Job) -> Operation[None]:
-        started_s = time.monotonic()
         try:
-            job.outcome.set_result((yield from self._execute(job)))
-        except InvalidStateError:  # The caller has stopped waiting.
-            self._undo(job.request)
+            reply = yield from self._fetch_reply(job)
+            if not job.outcome.set(reply):  # The caller has stopped waiting.
+                self._undo(job.request)
         except Exception as error:
-            if not job.outcome.done():
-                job.fail((yield from self._diagnose(error, job.request.key, started_s)))
+            job.fail(_to_public_error(error))
         finally:
             self._running.discard(job)
         self._start_waiting()
+
+    def _fetch_reply(self, job: _Job) -> Operation[Any]:
+        """Run a job. The client's timeouts and disconnects prove no more about the node than a late reply does."""
+        for _ in range(2 if job.request.can_resend else 1):
+            started_s = time.monotonic()
+            try:
+                return (yield from self._execute(job))
+            except Exception as error:
+                if job.outcome.is_done or classify(error) not in (Failure.TIMEOUT, Failure.DISCONNECTED):
+                    raise
+                cause = error
+            yield from self._require_healthy(job.request.key, since_s=started_s)
+        raise OverloadedError(f"Redis is healthy, but the client got no reply: {cause}") from cause
 
     def _execute(self, job: _Job) -> Operation[Any]:
         command, fallback, delay_s = job.request.command, job.request.fallback, _POOL_POLL_MIN_S
@@ -169,7 +185,7 @@ class _NodeQueue:
                 if fallback and classify(error) is Failure.NO_SCRIPT:
                     command, fallback = fallback, None
                     continue
-                if classify(error) is not Failure.POOL_FULL:
+                if classify(error) is not Failure.NO_CONNECTION:
                     raise
             else:
                 self._answered_tick = self._tick
@@ -179,17 +195,13 @@ class _NodeQueue:
             delay_s = min(2 * delay_s, _POOL_POLL_MAX_S)
         raise TimeoutError("the request was not sent in time")
 
-    def _diagnose(self, error: Exception, key: bytes, started_s: float) -> Operation[Exception]:
-        """Return what to raise for a client's error. Its own timeouts and disconnects can hide the cause too."""
-        kind = classify(error)
-        if kind in (Failure.TIMEOUT, Failure.DISCONNECTED):
-            for health in {self._health, self._find_queue(key)._health}:  # The request may have been redirected.
-                ended = health.start_probe(key, unless_since_s=started_s)
-                if health.failure is None:
-                    yield Sleep(health.probe_max_s, ended)
-                if (failure := health.failure) is not None:
-                    return _to_public_error(failure)
-        return OverloadedError(_OVERLOADED) if kind is Failure.TIMEOUT else _to_public_error(error)
+    def _require_healthy(self, key: bytes, *, since_s: float) -> Operation[None]:
+        for health in {self._health, self._find_queue(key)._health}:  # The request may have been redirected.
+            ended = health.start_probe(key, unless_since_s=since_s)
+            if health.failure is None:
+                yield Sleep(health.probe_max_s, ended)
+            if (failure := health.failure) is not None:
+                raise failure
 
     def _undo(self, request: Request) -> None:
         if request.undo:
@@ -199,14 +211,13 @@ class _NodeQueue:
 
     def _watch(self, job: _Job) -> None:
         self._late[job] = self._tick
-        job.outcome.add_done_callback(lambda _: self._unwatch(job))
+        job.outcome.add_done_callback(partial(self._unwatch, job))
         self._start_watchdog()
 
     def _unwatch(self, job: _Job) -> None:
         self._late.pop(job, None)
         if not self._late:
-            with suppress(InvalidStateError):
-                self._none_late.set_result(None)
+            self._none_late.set()
 
     def _start_watchdog(self) -> None:
         if self._late and not self._has_watchdog:
@@ -236,7 +247,8 @@ class _NodeQueue:
         """Fail a late job, or hand it over if its key has another node by now. Return False if it has to wait."""
         is_probing, failure = self._health.is_probing, self._health.failure
         stalled_ticks = self._tick - max(self._late.get(job, self._tick), self._answered_tick)
-        if (queue := self._find_queue(job.request.key)) is not self:
+        may_be_stuck_here = job in self._running and (is_probing or failure is not None)
+        if not may_be_stuck_here and (queue := self._find_queue(job.request.key)) is not self:
             if self._waiting.pop(job, False):
                 queue._submit(job)
             queue._watch(job)
@@ -249,7 +261,7 @@ class _NodeQueue:
         return True
 
 
-_queues: ProcessLocal[WeakValueDictionary[Hashable, _NodeQueue]] = ProcessLocal(WeakValueDictionary)
+_queues: ProcessLocal[dict[Hashable, weakref.ref[_NodeQueue]]] = ProcessLocal(dict)
 """The queues that have requests. Recipes share them if they have the same client and timeout."""
 
 
@@ -273,9 +285,12 @@ class Sender:
     def _find_queue(self, key: bytes) -> _NodeQueue:
         address, queues = find_primary(self._client, key), _queues.get()
         name = id(self._client), address, self._timeout_s, self._scheduler.current_loop()
-        return queues.get(name) or queues.setdefault(
-            name, _NodeQueue(self._client, address, self._timeout_s, self._scheduler, self._find_queue)
-        )
+        queue = reference() if (reference := queues.get(name)) else None
+        if queue is None:
+            queue = _NodeQueue(self._client, address, self._timeout_s, self._scheduler, self._find_queue)
+            # A callback in Python, as in WeakValueDictionary, could swallow a signal handler's exception.
+            queues[name] = weakref.ref(queue, partial(queues.pop, name))
+        return queue
 
 
 def _find_oldest(jobs: OrderedDict[_Job, Any]) -> _Job | None:
@@ -286,7 +301,7 @@ def _find_oldest(jobs: OrderedDict[_Job, Any]) -> _Job | None:
 
 
 def _to_public_error(error: Exception) -> Exception:
-    if classify(error) not in OUTAGES:
+    if isinstance(error, OverloadedError) or classify(error) not in OUTAGES:
         return error
     unavailable = UnavailableError(f"Redis is unavailable: {error}")
     unavailable.__cause__ = error

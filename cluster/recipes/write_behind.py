@@ -282,7 +282,7 @@ class WriteBehindCache(Cache[ClientT]):
     def _request(self, request: Request) -> Operation[Any]:
         if not self._are_partitions_checked:
             yield from self._check_partitions()
-        return (yield request)
+        return (yield from super()._request(request))
 
     def _check_partitions(self) -> Operation[None]:
         """Raise ValueError if the name has another number of partitions, whose unwritten values would be missed."""

@@ -17,6 +17,7 @@ import pytest
 from pyredis_cluster import ClusterClient
 from pyredis_cluster import client as client_package
 from pyredis_cluster.client.core.locking import call_locked
+from pyredis_cluster.recipes import FixedWindow, sender
 from pyredis_cluster.testing import LocalNode
 from redis.cache import CacheConfig
 
@@ -32,8 +33,8 @@ class Interrupt(BaseException):
     pass
 
 
-def interrupt_at(position: int, call: Callable[[], object]) -> bool:
-    """Raise an exception in the nth call or return inside the client, where Python may run a signal handler.
+def interrupt_at(position: int, call: Callable[[], object], path: str = PACKAGE) -> bool:
+    """Raise an exception in the nth call or return in the files under `path`, where Python may run a signal handler.
 
     Returns False if there were fewer.
     """
@@ -41,7 +42,7 @@ def interrupt_at(position: int, call: Callable[[], object]) -> bool:
 
     def profile(frame: FrameType, event: str, argument: Any) -> None:
         code = frame.f_code
-        is_ours = code.co_filename.startswith(PACKAGE) and code.co_name != "__del__"
+        is_ours = code.co_filename.startswith(path) and code.co_name != "__del__"
         if is_ours and event in ("call", "c_return") and next(events) == position:
             raise Interrupt
 
@@ -82,6 +83,19 @@ def test_interrupted_subscriber_stays_usable(redis_node: LocalNode) -> None:
             client.publish("news", position)
             assert wait_until(subscriber.get_message, "the message arrives")["data"] == b"%d" % position
         assert position > 5
+
+
+def test_interrupted_recipe_stays_usable(redis_node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sender, "RUNNING_MAX", 1)
+    with ClusterClient.from_url(redis_node.url) as client:
+        limiter = FixedWindow(client, limit=10**6, period=3600, timeout=10)
+        queue = limiter._driver._sender._find_queue(b"k")  # Constant traffic would keep it alive too.
+        for position in count():
+            if not interrupt_at(position, lambda: limiter.hit("k"), path=""):  # also in the standard library
+                break
+            assert limiter.hit("k")
+        assert position > 20
+        wait_until(lambda: not queue._running, "no request keeps its place")
 
 
 def test_real_signals_never_leave_a_lock_held() -> None:

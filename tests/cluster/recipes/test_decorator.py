@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from copy import copy
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import IntEnum
@@ -12,6 +13,7 @@ from itertools import count, product
 from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
+from weakref import WeakMethod
 
 import pytest
 import redis
@@ -101,6 +103,7 @@ def test_invalidate_takes_the_same_arguments_as_a_call_of_the_method(cache: Cach
         assert method.invalidate(*args)
         assert method(*args, "en") != english
     assert list(inspect.signature(page.title).parameters) == ["lang"]
+    assert page.title == WeakMethod(page.title)() == copy(page.title) != Page().title
 
 
 def test_invalidate_rejects_a_call_that_has_lost_its_instance(cache: Cache[redis.Redis]) -> None:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -46,7 +49,9 @@ def one_shard() -> Iterator[LocalCluster]:
 
 
 def count_threads() -> int:
-    return sum(each.name == drivers.__name__ for each in threading.enumerate())
+    """Count the threads that drivers have started."""
+    stacks = [[*traceback.walk_stack(frame)] for frame in sys._current_frames().values()]
+    return sum(stack[-1][0].f_code is drivers.BlockingDriver.run.__code__ for stack in stacks)
 
 
 async def check_policies(client: Any, timeout: float) -> None:
@@ -121,26 +126,30 @@ def test_a_refused_connection_is_an_outage(kind: str, caplog: pytest.LogCaptureF
 def test_more_tasks_than_connections_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
     async def scenario(client: Any) -> None:
         limiter = FixedWindow(client, limit=5, period=3600, on_outage="open", timeout=PATIENT_S)
-        decisions = await asyncio.gather(*(limiter.hit(kind) for _ in range(20)))
+        decisions = await asyncio.gather(*(limiter.hit(kind) for _ in range(200)))
         assert sum(map(bool, decisions)) == 5
 
     run_with_client(kind, one_shard.url, scenario, max_connections=2)
 
 
-async def gather(kind: str, call: Callable[[], Any], count: int) -> list[Any]:
+def has_failed_open(decisions: list[Decision]) -> bool:
+    return any(decision.allowed and decision.degraded for decision in decisions)
+
+
+async def gather(kind: str, call: Callable[[], Any], callers: int) -> list[Any]:
     """Make concurrent calls with a client of the given kind."""
     if kind.endswith("asyncio"):
-        return await asyncio.gather(*(call() for _ in range(count)))
+        return await asyncio.gather(*(call() for _ in range(callers)))
     if not kind.endswith("trio"):
-        with ThreadPoolExecutor(count) as threads:
-            return list(threads.map(lambda _: call(), range(count)))
+        with ThreadPoolExecutor(callers) as threads:
+            return list(threads.map(lambda _: call(), range(callers)))
     results = []
 
     async def collect() -> None:
         results.append(await call())
 
     async with trio.open_nursery() as nursery:
-        for _ in range(count):
+        for _ in range(callers):
             nursery.start_soon(collect)
     return results
 
@@ -152,7 +161,8 @@ def test_a_burst_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
     async def scenario(client: Any) -> None:
         limiter = FixedWindow(client, limit=10, period=3600, on_outage="open")
         decisions = await gather(kind, lambda: limiter.hit(kind), 8000 if hasattr(client, "aclose") else 300)
-        assert sum(map(bool, decisions)) == 10
+        assert sum(map(bool, decisions)) <= 10  # On a busy machine, a hit that counts may be denied as overload.
+        assert not has_failed_open(decisions)
         await wait_for_abandoned_requests(kind)
 
     run_with_client(kind, one_shard.url, scenario)
@@ -164,7 +174,7 @@ def test_a_blocked_event_loop_is_not_an_outage(one_shard: LocalCluster, kind: st
         limiter = FixedWindow(client, limit=1, period=3600, on_outage="open", timeout=AMPLE_S)
         loop, hits = asyncio.get_running_loop(), asyncio.gather(*(limiter.hit(kind) for _ in range(5)))
         loop.call_soon(loop.call_soon, time.sleep, 1.1 * AMPLE_S)  # while the client is connecting
-        assert not any(decision.allowed and decision.degraded for decision in await hits)
+        assert not has_failed_open(await hits)
 
     run_with_client(kind, one_shard.url, scenario, socket_connect_timeout=AMPLE_S)
 
@@ -217,6 +227,55 @@ def test_an_outage_affects_only_the_keys_of_its_shard(redis_cluster: LocalCluste
         await wait_for_abandoned_requests(kind)
 
     run_with_client(kind, redis_cluster.url, scenario)
+
+
+@pytest.mark.parametrize("kind", ["bundled-asyncio", "redis-py-asyncio"])
+def test_reaching_maxclients_is_not_an_outage(redis_node: LocalNode, kind: str) -> None:
+    async def scenario(client: Any) -> None:
+        limiter = FixedWindow(client, limit=1, period=3600, on_outage="open")
+        assert not has_failed_open(await gather(kind, lambda: limiter.hit("k"), 30))
+        await wait_for_abandoned_requests(kind)
+
+    redis_node.call("CONFIG", "SET", "maxclients", 8)
+    run_with_client(kind, redis_node.url, scenario)
+
+
+@pytest.mark.parametrize("error", [redis.ConnectionError, redis.TimeoutError])
+@pytest.mark.parametrize(
+    ("on_outage", "losses", "is_answered"), [("open", 1, True), ("open", 2, False), ("closed", 1, False)]
+)
+def test_a_lost_reply_of_a_healthy_node_is_not_an_outage(
+    client: redis.Redis, monkeypatch: pytest.MonkeyPatch, error: Any, on_outage: Any, losses: int, is_answered: bool
+) -> None:
+    execute, calls = client.execute_command, count()
+
+    def lose(*args: Any, **options: Any) -> Any:
+        if next(calls) < losses:
+            raise error("lost")
+        return execute(*args, **options)
+
+    monkeypatch.setattr(client, "execute_command", lose)
+    decision = FixedWindow(client, limit=1, period=3600, on_outage=on_outage, timeout=PATIENT_S).hit("k")
+    assert (decision.allowed, decision.degraded) == (is_answered, not is_answered)
+
+
+def test_an_oversized_key_is_not_an_outage(client: redis.Redis, redis_node: LocalNode) -> None:
+    redis_node.call("CONFIG", "SET", "client-query-buffer-limit", "1mb")
+    assert not FixedWindow(client, limit=1, period=1, on_outage="open", timeout=PATIENT_S).hit("k" * 2**22)
+
+
+def test_a_gateway_is_probed_in_the_clients_database(redis_cluster: LocalCluster) -> None:
+    with redis.Redis.from_url(redis_cluster.gateway_url, socket_timeout=PATIENT_S) as client:
+        client.set("k", 1)
+        owner = redis_cluster.primary_for("k")
+        limiter = FixedWindow(client, limit=1, period=3600, on_outage="open", timeout=0.2)
+        key = next(key for key in ("{a}", "{b}") if redis_cluster.primary_for(key, database=0).port != owner.port)
+        owner.call("CLIENT", "PAUSE", PATIENT_S * 1000, "WRITE")
+        try:
+            assert limiter.hit(key) == Decision(True, 0, 0, degraded=True)
+        finally:
+            owner.call("CLIENT", "UNPAUSE")
+        wait_until(lambda: count_threads() == 0, "the request ends")
 
 
 def test_a_slow_server_is_an_outage(client: redis.Redis, redis_node: LocalNode) -> None:
