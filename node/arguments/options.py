@@ -165,6 +165,24 @@ class Options:
         return found, at
 
     @classmethod
+    def locate(cls, args: Sequence[bytes], first: int, *attributes: str) -> list[int]:
+        """Return the position of the argument of each occurrence of these options, such as a key.
+
+        It agrees with `parse` on valid arguments, and skips invalid ones.
+        """
+        found = []
+        at = first
+        while at < len(args) - 1:
+            word = cls._words.get(args[at].upper())
+            at += 1
+            if word is not None:
+                attribute, _, _, takes, *_ = word
+                if attribute in attributes:
+                    found.append(at)
+                at += takes if isinstance(takes, int) else takes([*args], at)
+        return found
+
+    @classmethod
     def rejection(cls, word: bytes) -> CommandError:
         """Return the error for an unexpected argument. Subclasses may override it."""
         return SyntaxError_()

@@ -349,13 +349,7 @@ def geosearchstore(client: Client, args: list[bytes]) -> bytes:
 
 def _store_position(args: Sequence[bytes]) -> int:
     """Return the position of the last STORE or STOREDIST key, or 0 (Redis: georadiusGetKeys)."""
-    found = 0
-    at = 5
-    while at + 1 < len(args):
-        if args[at].lower() in (b"store", b"storedist"):
-            found = at = at + 1
-        at += 1
-    return found
+    return max(_RadiusOptions.locate(args, 5, "store", "store_distances"), default=0)
 
 
 def _find_keys(args: list[bytes]) -> list[int]:

@@ -50,26 +50,31 @@ class _Options(Options):
                 break
         return pattern
 
+    @property
+    def reads_by(self) -> bool:
+        """Whether BY reads other keys. A pattern without `*` disables sorting instead."""
+        return self.by is not None and b"*" in self.by
 
-class _StoreOptions(_Options):
+    @property
+    def key_patterns(self) -> list[bytes]:
+        """The BY and GET patterns through which other keys are read."""
+        return [pattern for pattern in (self.by or b"", *self.get) if b"*" in pattern]
+
+    @property
+    def has_unordered_ties(self) -> bool:
+        """Whether ties keep the order of iteration, which can differ between copies of a set."""
+        return self.alpha and self.reads_by
+
+
+class SortOptions(_Options):
     """The options of SORT, which unlike SORT_RO can store its result."""
 
     store: bytes | None = option("STORE", bytes, None)
 
 
-_OPTION_ARGUMENTS = {b"limit": 2, b"get": 1, b"by": 1}
-
-
 def _store_position(args: Sequence[bytes]) -> Sequence[int]:
-    """Return the position of the last STORE key, ignoring syntax errors (Redis: sortGetKeys)."""
-    found: tuple[int, ...] = ()
-    at = 2
-    while at < len(args):
-        word = args[at].lower()
-        if word == b"store" and at + 1 < len(args):
-            found = (at + 1,)
-        at += 1 + _OPTION_ARGUMENTS.get(word, 0)
-    return found
+    """Return the position of the last STORE key. Redis's sortGetKeys can mistake that key for an option."""
+    return SortOptions.locate(args, 2, "store")[-1:]
 
 
 _SOURCE_KEY = key("RO access")
@@ -93,7 +98,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
     Sorts the elements in a list, a set, or a sorted set, optionally storing the result.
     Complexity: O(N*log(N)) where N is the number of elements, or O(N) if BY disables sorting.
     """  # noqa: E501
-    options = _StoreOptions.parse(args, 2) if len(args) > 2 else _StoreOptions()
+    options = SortOptions.parse(args, 2) if len(args) > 2 else SortOptions()
     found = _run_sort(client, args, options, storing=options.store is not None)
     if options.store is None:
         return client.resp.bulks(found) if options.get else bulk_array(found)  # type: ignore[arg-type]
@@ -102,8 +107,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
         elements = [b"" if element is None else bytes(element) for element in found]
         db.store(options.store, List.of(elements, client.server.config.list_max_listpack_size))
         db.keyspace.dirty += len(elements) - 1
-        if options.alpha and _reads_by(options):
-            # Ties keep the order of iteration, which can differ between copies of a set.
+        if options.has_unordered_ties:
             client.propagate_as([b"DEL", options.store], *batched_commands([b"RPUSH", options.store], elements))
     elif db.get_raw(options.store) is not None:
         db.drop(options.store)
@@ -159,7 +163,7 @@ def _run_sort(
 
 def _check_permission(client: Client, args: list[bytes], options: _Options) -> None:
     """Require read access to all keys if BY or GET is used, because a pattern can name any key."""
-    reads = {"BY": _reads_by(options), "GET": {*options.get} - {_ELEMENT_PATTERN}}
+    reads = {"BY": options.reads_by, "GET": {*options.get} - {_ELEMENT_PATTERN}}
     words = [word for word, found in reads.items() if found]
     if not words or client.user.commands is client.server.dispatcher.by_name:
         return
@@ -167,11 +171,6 @@ def _check_permission(client: Client, args: list[bytes], options: _Options) -> N
     assert command is not None
     if not client.user.reads_every_key(command, args, client.db.index):
         raise CommandError(f"{words[0]} option of SORT denied due to insufficient ACL permissions.")
-
-
-def _reads_by(options: _Options) -> bool:
-    """Return whether BY reads other keys. A pattern without `*` disables sorting instead."""
-    return options.by is not None and b"*" in options.by
 
 
 def _range(limit: tuple[int, int], size: int) -> tuple[int, int]:
@@ -200,17 +199,17 @@ def _unsorted_range(value: List | Set | SortedSet, start: int, stop: int, descen
 def _check_slots(name: bytes, options: _Options) -> None:
     """Require each pattern to have a hash tag for the sorted key's slot, as Redis 7.4 does in a cluster."""
     slot = key_slot(name)
-    patterns = [("BY", options.by)] if options.by is not None and _reads_by(options) else []
+    patterns = [("BY", options.by)] if options.by is not None and options.reads_by else []
     patterns += [("GET", pattern) for pattern in options.get if pattern != _ELEMENT_PATTERN]
     for word, pattern in patterns:
-        if _pattern_slot(pattern) != slot:
+        if pattern_slot(pattern) != slot:
             raise CommandError(
                 f"{word} option of SORT denied in Cluster mode when "
                 "keys formed by the pattern may be in different slots."
             )
 
 
-def _pattern_slot(pattern: bytes) -> int | None:
+def pattern_slot(pattern: bytes) -> int | None:
     """Return the slot of all keys that match a pattern, or None if it varies (Redis: patternHashSlot)."""
     tag = hash_tag(pattern)
     stable = pattern if tag is pattern else pattern[: pattern.index(b"{") + len(tag) + 1]

@@ -154,6 +154,8 @@ def test_in_a_cluster_patterns_must_stay_in_the_slot_of_the_key(node: Node) -> N
 def test_getkeys_finds_the_last_store(node: Node) -> None:
     assert node.ask("COMMAND", "GETKEYS", "SORT", "a", "STORE", "b") == [b"a", b"b"]
     assert node.ask("COMMAND", "GETKEYS", "SORT", "a", "GET", "store", "STORE", "b", "STORE", "c") == [b"a", b"c"]
+    assert node.ask("COMMAND", "GETKEYS", "SORT", "a", "STORE", "by", "STORE", "c") == [b"a", b"c"]
+    assert node.ask("COMMAND", "GETKEYS", "SORT", "a", "STORE", "store", "ALPHA") == [b"a", b"store"]
     assert node.ask("COMMAND", "GETKEYS", "SORT_RO", "a", "STORE", "b") == [b"a"]
     assert node.ask("COMMAND", "GETKEYSANDFLAGS", "SORT", "a", "STORE", "b") == [
         [b"a", [b"RO", b"access"]],
