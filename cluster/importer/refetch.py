@@ -2,15 +2,19 @@
 
 Redis replicates SORT and the geo searches as they were sent, although the order of their ties depends on its hash seed,
 its encodings and its sorting algorithm. The stored key is therefore uncertain, and so is any key that is computed from
-it. The source is ahead of the replay, so its value is used only once the replay has reached the offset at which it was
+it. Commands that involve such keys are not replayed, because they could fail on the target's values.
+
+The source is ahead of the replay, so its value is used only once the replay has reached the offset at which it was
 read, and only if no command on the way wrote the key.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from itertools import groupby, islice
 from operator import itemgetter
+
+from pyredis_cluster.node.commands.generic.sort import SortOptions
 
 from ..admin.connections import NodeLink
 from ..admin.topology import parse_info
@@ -24,11 +28,11 @@ SourceKey = tuple[int, bytes]
 """A source database and a key's name."""
 
 
-def is_reproducible(args: Sequence[bytes]) -> bool:
+def is_reproducible(args: list[bytes]) -> bool:
     """Return whether a replicated command gives the same result on every server that has the same data."""
     name = args[0].upper()
-    if name == b"SORT":  # Only here are ties not broken by the elements themselves.
-        return not {b"BY", b"ALPHA"} <= {arg.upper() for arg in args[2:]}
+    if name == b"SORT":
+        return not SortOptions.leading(args, 2)[0].has_unordered_ties
     return name not in (b"GEOSEARCHSTORE", b"GEORADIUS", b"GEORADIUSBYMEMBER")
 
 

@@ -7,7 +7,7 @@ from itertools import product
 
 from pyredis_cluster.client.protocol.multi_slot import split_by_slot
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.gossip.model.slots import hash_tag
+from pyredis_cluster.node.commands.generic.sort import SortOptions, pattern_slot
 from pyredis_cluster.node.dispatch.command import Command
 from pyredis_cluster.node.journal.open_slots import is_setslot
 from pyredis_cluster.node.journal.optional import unwrap_optional
@@ -19,7 +19,7 @@ from ..resharding.slot_keys import slot_in
 from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys
 from .errors import CopyNeeded
 from .modules import TargetCommands
-from .refetch import UncertainKeys, is_reproducible
+from .refetch import SourceKey, UncertainKeys, is_reproducible
 from .stream import StreamEntry
 
 _KEYLESS_COMMANDS = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"FUNCTION", b"EXEC"})
@@ -153,30 +153,38 @@ class Replayer:
         keys = [args[position] for position in positions]
         reject_reserved_keys(keys)
         slots = {slot_in(database, key, unsharded) for key in keys}
-        if (self._uncertain or not is_reproducible(args)) and any(slot in self._slots for slot in slots):
-            self._track_uncertain_keys(command, args, keys)
+        patterns = SortOptions.leading(args, 2)[0].key_patterns if command.name == "sort" else []
+        uncertain = self._find_uncertain_results(command, args, keys, has_patterns=bool(patterns))
         if names_databases(command):
             args = self._map_arguments(command, args)
             used = [index for index, _ in databases_used(command, args, database)]
             slots.update(slot_in(index, keys[-1], unsharded) for index in used)
-        elif command.name == "sort" and database not in unsharded:
-            # A pattern without a fixed hash tag can match keys in any slot.
-            patterns = [arg for at, arg in enumerate(args) if b"*" in arg and at not in positions]
-            slots.update(-1 if b"*" in hash_tag(each) else slot_in(database, each, ()) for each in patterns)
+        elif patterns and database not in unsharded:
+            slots.update(-1 if slot is None else slot for slot in map(pattern_slot, patterns))
         if len(slots) == 1:
             parts = {slots.pop(): encoded if args is original else encode_command(args)}
         else:
             parts = {slot: encode_command(part) for slot, part in _split(command, args, positions).items()}
-        for slot, part in parts.items():
-            # Skip slots that are still migrating into the source shard. Once it owns them, it is copied again.
-            if slot in self._slots:
-                self._destination.add(database, slot, part, offset)
+        # Skip slots that are still migrating into the source shard. Once it owns them, it is copied again.
+        owned = [slot for slot in parts if slot in self._slots]
+        if owned and uncertain:
+            self._uncertain.add(uncertain)
+        else:
+            for slot in owned:
+                self._destination.add(database, slot, parts[slot], offset)
 
-    def _track_uncertain_keys(self, command: Command, args: list[bytes], keys: Sequence[bytes]) -> None:
+    def _find_uncertain_results(
+        self, command: Command, args: list[bytes], keys: Sequence[bytes], *, has_patterns: bool
+    ) -> list[SourceKey]:
+        """Return the keys to read from the source instead of replaying the command, or none if it can be replayed."""
+        is_certain = is_reproducible(args)
+        if is_certain and not self._uncertain:
+            return []
         databases = {database for database, _ in databases_used(command, args, self._database)}
-        if not is_reproducible(args) or any(key in self._uncertain for key in product(databases, keys)):
-            written = [args[position] for position, flags in command.key_accesses(args) if "RO" not in flags.split()]
-            self._uncertain.add(product(databases, written))
+        if is_certain and not has_patterns and not any(key in self._uncertain for key in product(databases, keys)):
+            return []
+        written = [args[position] for position, flags in command.key_accesses(args) if "RO" not in flags.split()]
+        return [*product(databases, written or keys)]  # XREADGROUP changes keys that it declares as read-only.
 
     def _map_arguments(self, command: Command, args: list[bytes]) -> list[bytes]:
         mapped = [*args]

@@ -49,7 +49,7 @@ class Source:
     """A source that replicates writes as they were sent. It also serves as the importer's link to it."""
 
     def __init__(self) -> None:
-        self.node = Node()
+        self.node = Node(enable_debug_command="yes")
         self.pending: list[StreamEntry] = []
         self.writes_before_info: list[str] = []
         self._offset = 0
@@ -144,14 +144,32 @@ def test_uncertain_keys_converge_however_far_the_replay_lags(
         RPUSH $1 x | LPOP $1 | LMOVE $1 $2 LEFT RIGHT | RENAME $1 $2 | COPY $1 $2 REPLACE | DEL $1 other
     """)
     templates += ["MOVE $1 1", "SELECT 1 | COPY $1 $2 DB 0 REPLACE | SELECT 0", "SELECT 1 | FLUSHDB | SELECT 0"]
+    # After these, the length, existence or type of a key depends on the order of ties.
+    templates += [
+        f"SORT {{t}}s BY {{t}}w* ALPHA LIMIT 0 1 STORE $1 | {rest}"
+        for rest in ("LINSERT $1 BEFORE c x | LSET $1 1 y", "LREM $1 0 c | INCR $1", "LREM $1 0 c | SETNX $1 7")
+    ]
+    source.write("RPUSH {t}n 0 1 2 3")
     for _ in range(60):
         for template in rng.choices(templates, k=8):
             source.write(template.replace("$1", rng.choice(keys)).replace("$2", rng.choice(keys)))
             replayer.apply(source.take(rng.randrange(3)))
+        source.write("SORT {t}n GET {t}* STORE {t}get | SORT {t}n BY {t}* STORE {t}by")
         replayer.apply(source.take())
         assert replayer.is_exact
-        for key in keys:
-            assert owner.call("LRANGE", key, 0, -1) == source.node.ask("LRANGE", key, 0, -1)
+        digest = "DEBUG", "DIGEST-VALUE", *keys, "{t}get", "{t}by"
+        assert owner.call(*digest) == source.node.ask(*digest)
+
+
+@pytest.mark.parametrize("options", ["BY w*", "GET *{t}", "GET w*->{t}", "BY nosort GET {u}*"])
+def test_sort_pattern_that_can_leave_the_slot_stops_the_import(
+    source: Source, replayer: Replayer, options: str
+) -> None:
+    source.write("RPUSH {t}l 1 | SORT {t}l BY nosort BY unused* STORE unused* STORE by STORE {t}o")
+    replayer.apply(source.take())
+    source.write(f"SORT {{t}}l {options} STORE {{t}}o")
+    with pytest.raises(OperatorError, match="in different slots"):
+        replayer.apply(source.take())
 
 
 @pytest.mark.parametrize("line", ["SORT {t}g BY {t}w* ALPHA", "GEORADIUS {t}g 0 0 1 km COUNT 1"])
