@@ -335,8 +335,7 @@ class Router:
         if not isinstance(error, (ConnectionLostError, RequestTimeoutError)):
             return Next.DONE
         assert request.target is not None
-        self._suspects[request.target] = now_ms + SUSPECT_MS
-        self._stale = True
+        self.on_unreachable(request.target, now_ms)
         if request.fixed is not None:
             return Next.DONE
         can_repeat = request.repeatable and request.losses <= 1
@@ -344,6 +343,11 @@ class Router:
             return Next.DONE
         request.asking = False
         return self._try_elsewhere(request, request.target, now_ms)
+
+    def on_unreachable(self, address: Address, now_ms: float) -> None:
+        """Avoid a node for a while, and ask the others whether it has been replaced."""
+        self.suspect(address, now_ms)
+        self._stale = True
 
     def _try_elsewhere(self, request: Request, failed: Address, now_ms: float) -> Next:
         """Go to another node at once if there is one, unless a retry policy has to count the attempt."""
@@ -418,7 +422,7 @@ class Router:
         self._stale = False
         self._hint = None
         self._refreshed_at_ms = now_ms
-        self._suspects = {node: until for node, until in self._suspects.items() if until > now_ms}
+        self._suspects = {node: until for node, until in self._suspects.copy().items() if until > now_ms}
         self._last_readers = {}
         is_futile = any(primary in self._suspects for primary in self.slots.primaries())
         self._futile_refreshes = self._futile_refreshes + 1 if is_futile else 0

@@ -68,7 +68,7 @@ def cached(cache: Cache[Any], *, name: str | None = None, key: Callable[..., obj
         A decorator that returns a `CachedFunction`. Calling that raises TypeError for an argument of any other type.
 
     Raises:
-        TypeError: If only one of the function and the client is async.
+        TypeError: If only one of the function and the client is async, or if the function is already cached.
         ValueError: If `name` is invalid, or is needed and missing.
     """
     if not isinstance(cache, Cache):
@@ -78,6 +78,8 @@ def cached(cache: Cache[Any], *, name: str | None = None, key: Callable[..., obj
         function = definition.__func__ if isinstance(definition, classmethod | staticmethod) else definition
         if inspect.iscoroutinefunction(function) != cache._is_async:
             raise TypeError(f"Cannot cache {function!r}: the function and the client must both be async or neither")
+        if inspect.isroutine(function) and hasattr(function, "_invalidate"):
+            raise TypeError(f"Cannot cache {function!r} twice: invalidate() would remove only one of its entries")
         wrapper = _wrap(function, cache, _name_of(function) if name is None else check_name(name), key)
         if isinstance(definition, staticmethod):
             return staticmethod(wrapper)

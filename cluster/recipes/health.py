@@ -67,6 +67,7 @@ class NodeHealth:
         self._timeout_s = timeout_s
         self._probe: Future | None = None
         self._probe_started_s = -math.inf
+        self._probe_waited_s = 0.0
         self._last_result: tuple[float, Exception | None] = -math.inf, None
         """When the last finished probe started, and its error."""
 
@@ -79,14 +80,18 @@ class NodeHealth:
     def failure(self) -> Exception | None:
         """Why the last probe failed, unless a request has been answered in time since it started."""
         started_s, error = self._last_result
-        if self.is_probing and (limit_s := time.monotonic() - self.probe_max_s) >= self._probe_started_s:
-            started_s, error = limit_s, TimeoutError("timed out")
+        if self.is_probing and self._probe_waited_s >= self.probe_max_s:
+            started_s, error = time.monotonic() - self.probe_max_s, TimeoutError("timed out")
         return copy(error) if self.replied_s < started_s else None  # Each caller raises its own copy.
 
     def record_reply(self, sent_s: float) -> None:
         """Record that a request has been answered."""
         if (now_s := time.monotonic()) - sent_s <= self._timeout_s:
             self.replied_s = now_s
+
+    def record_wait(self, duration_s: float) -> None:
+        """Count a pause toward `probe_max_s`. The clock would include time in which the probe could not run."""
+        self._probe_waited_s += duration_s
 
     def start_probe(self, key: bytes, *, unless_since_s: float) -> Future:
         """Start a probe, unless one is running or has started recently. Return a future that is done when it ends."""
@@ -98,11 +103,14 @@ class NodeHealth:
         def run() -> None:
             try:
                 self._last_result = started_s, _probe(self._client, self._address, key, self._timeout_s)
-            except Exception as error:  # from a credential provider, for example
+            except Exception as error:  # from loading a certificate, for example
                 self._last_result = started_s, None if classify(error) is Failure.NO_CONNECTION else error
+            if self._address and self.failure and hasattr(self._client, "operations"):
+                # Its requests may be cancelled, with their event loop, before it finds that out for itself.
+                self._client.operations.router.on_unreachable(self._address, self._client.operations.clock_ms())
             ended.set()
 
-        self._probe_started_s, self._probe = started_s, ended
+        self._probe_started_s, self._probe_waited_s, self._probe = started_s, 0.0, ended
         try:
             start_thread(run)
         except RuntimeError:  # The process has run out of threads, which says nothing about the node.
@@ -133,7 +141,8 @@ def _probe(client: Any, primary: Address | None, key: bytes, timeout_s: float) -
 class _Settings:
     seeds: Sequence[Address]
     tls: ssl.SSLContext | None
-    credentials: Sequence[str] = field(repr=False)
+    credentials: Sequence[str] | None = field(repr=False)
+    """None if they cannot be fetched. The probe then only checks that the node responds."""
     database: int
     socket_timeout_s: float | None
 
@@ -163,8 +172,10 @@ def _run_unknown_script(address: Address, settings: _Settings, key: bytes, timeo
             if reply.startswith("-") and not reply.startswith(ignore, 1):
                 raise DefaultParser.parse_error(reply[1:])  # type: ignore[no-untyped-call]
 
+        call("PING", ignore=("NOAUTH", "NOPERM"))  # Only a node that responds gets the extra time for a login.
+        if settings.credentials is None:
+            return
         if settings.credentials:
-            call("PING", ignore=("NOAUTH", "NOPERM"))  # Only a node that responds gets the extra time for a login.
             call("AUTH", *settings.credentials, extra_s=_LOGIN_DELAY_MAX_S)
         if settings.database:  # A gateway chooses the shard by it.
             call("SELECT", settings.database)
@@ -210,8 +221,11 @@ def _read_redis_py_settings(seeds: Sequence[Address], options: Mapping[str, Any]
     return _Settings(seeds, tls, credentials, int(options.get("db") or 0), options.get("socket_timeout"))
 
 
-def _fetch_credentials(provider: Any, username: str | None, password: str | None) -> Sequence[str]:
+def _fetch_credentials(provider: Any, username: str | None, password: str | None) -> Sequence[str] | None:
     if provider is not None:
-        return tuple(provider.get_credentials())
+        try:
+            return tuple(provider.get_credentials())
+        except Exception:  # It may work only in the event loop.
+            return None
     username = username or "default"
     return (username, password or "") if password or username != "default" else ()

@@ -199,7 +199,7 @@ class _NodeQueue:
         for health in {self._health, self._find_queue(key)._health}:  # The request may have been redirected.
             ended = health.start_probe(key, unless_since_s=since_s)
             if health.failure is None:
-                yield Sleep(health.probe_max_s, ended)
+                yield Sleep(2 * health.probe_max_s, ended)
             if (failure := health.failure) is not None:
                 raise failure
 
@@ -237,6 +237,7 @@ class _NodeQueue:
                     self._health.start_probe(job.request.key, unless_since_s=now_s - _PROBE_INTERVAL * self._timeout_s)
                 yield Sleep(tick_s, self._none_late)
                 self._tick += 1
+                self._health.record_wait(tick_s)
                 while (job := _find_oldest(self._late)) and self._resolve(job):
                     self._unwatch(job)
         finally:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import json
 import random
-import secrets
 import zlib
 from collections import deque
 from collections.abc import Callable
@@ -22,14 +21,14 @@ from .arguments import check_count, check_function, encode_key, to_ms
 from .base import ClientT, OutagePolicy, Script, driven, logger
 from .cache import Cache, Serializer
 from .effects import Call, Operation, Request
-from .errors import BacklogFullError, UnavailableError
+from .errors import BacklogFullError, OverloadedError, UnavailableError
 
-_PARTITION_KEYS = (b"stream", b"values", b"versions", b"last-version", b"failed", b"requests")
+_PARTITION_KEYS = (b"stream", b"values", b"versions", b"last-version", b"failed", b"recent")
 
 # All workers use one consumer name, so that those that exit leave nothing behind. A message's delivery count
 # identifies its current owner.
 _PRELUDE = """
-local stream, values, versions, last_version, failed, requests, entry_key = unpack(KEYS)
+local stream, values, versions, last_version, failed, recent, entry_key = unpack(KEYS)
 local group, consumer = 'writers', 'worker'
 
 local function enqueue(key)
@@ -45,34 +44,45 @@ local function forget(key)
 end
 """
 
-_REQUESTS_MAX = 10_000
-_REQUESTS_TTL_S = 600
+_RECENT_KEYS_MAX = 10_000
+_RECENT_KEYS_TTL_S = 600
+_ACCEPTED, _FULL, _TOO_LATE = range(3)
 
-# redis-py resends a request that got no reply, and the first copy can arrive after a newer value. A partition therefore
-# keeps the IDs of its latest requests.
+# The clock keeps versions rising if the counter is lost, and the counter does if the clock goes back.
+_RESERVE_VERSION = Script("""
+local time = redis.call('TIME')
+local version = math.max(time[1] * 1000000 + time[2], (redis.call('GET', KEYS[1]) or 0) + 1)
+redis.call('SET', KEYS[1], version)
+return version
+""")
+
+# A request that has timed out or was resent can arrive after a newer value. Its version is reserved beforehand, so that
+# it is ignored then (the Thomas write rule). `recent` has the versions of the latest keys, even once they are written.
 _SET = Script(f"""{_PRELUDE}
-local key, entry, ttl_ms, max_backlog, request = unpack(ARGV)
-if redis.call('ZSCORE', requests, request) then
-    return 1
+local key, entry, ttl_ms, max_backlog, version = unpack(ARGV)
+local latest = redis.call('HGET', versions, key) or redis.call('ZSCORE', recent, key)
+if latest and tonumber(latest) >= tonumber(version) then
+    return {_ACCEPTED}
+end
+if not latest and redis.call('ZCOUNT', recent, version, '+inf') >= {_RECENT_KEYS_MAX} then
+    return {_TOO_LATE}
 end
 local is_new = redis.call('HEXISTS', values, key) == 0
 if is_new and redis.call('HLEN', values) >= tonumber(max_backlog) then
-    return 0
+    return {_FULL}
 end
--- The clock keeps versions rising if the counter is lost, and the counter does if the clock goes back.
-local time = redis.call('TIME')
-local version = math.max(time[1] * 1000000 + time[2], (redis.call('GET', last_version) or 0) + 1)
-redis.call('SET', last_version, version)
-redis.call('ZADD', requests, version, request)
-redis.call('ZREMRANGEBYRANK', requests, 0, -{_REQUESTS_MAX + 1})
-redis.call('EXPIRE', requests, {_REQUESTS_TTL_S})
+-- A failover may have lost the reservation.
+redis.call('SET', last_version, math.max(version, redis.call('GET', last_version) or 0))
+redis.call('ZADD', recent, version, key)
+redis.call('ZREMRANGEBYRANK', recent, 0, -{_RECENT_KEYS_MAX + 1})
+redis.call('EXPIRE', recent, {_RECENT_KEYS_TTL_S})
 redis.call('HSET', versions, key, version)
 redis.call('HSET', values, key, entry)
 redis.call('SET', entry_key, entry, 'PX', ttl_ms)
 if is_new or redis.call('SREM', failed, key) == 1 then
     enqueue(key)
 end
-return 1
+return {_ACCEPTED}
 """)
 
 # Delivers an overdue message, or else a new one, together with its key's latest value.
@@ -197,10 +207,14 @@ class WriteBehindCache(Cache[ClientT]):
         Raises:
             BacklogFullError: If the key would exceed its partition's `max_backlog`.
             UnavailableError: If the server is unavailable, even if the cache fails open. The value may have been
-                queued.
+                queued, but does not replace that of a later call.
         """
-        args = self._encode(value), self._draw_ttl_ms(), self._max_backlog, secrets.token_bytes(12)
-        if not (yield from self._eval_for_key(_SET, key, *args)):
+        args = self._encode(value), self._draw_ttl_ms(), self._max_backlog
+        version = yield from self._eval(_RESERVE_VERSION, [self._prefix_of(key) + b"last-version"])
+        outcome = yield from self._eval_for_key(_SET, key, *args, version)
+        if outcome == _TOO_LATE:
+            raise OverloadedError(f"Cannot queue {key!r}: {_RECENT_KEYS_MAX:,} later writes have overtaken it")
+        if outcome == _FULL:
             raise BacklogFullError(
                 f"Cannot queue {key!r}: its partition has {self._max_backlog} unwritten keys. "
                 "Check the workers and failed_keys()"

@@ -137,6 +137,11 @@ def test_an_async_method_is_invalidated(redis_node: LocalNode) -> None:
     run_with_client("bundled-trio", redis_node.url, scenario)
 
 
+def test_a_function_cannot_be_cached_twice(cache: Cache[redis.Redis]) -> None:
+    with pytest.raises(TypeError, match="twice"):
+        cached(cache, name="outer")(cached(cache)(double))
+
+
 def test_functions_do_not_share_entries(cache: Cache[redis.Redis]) -> None:
     assert (cached(cache)(double)(1), cached(cache)(triple)(1)) == (2, 3)
 

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import redis
 import trio
-from pyredis_cluster import ClusterClient
+from pyredis_cluster import ClusterClient, TrioClusterClient
 from pyredis_cluster.recipes import (
     Cache,
     Decision,
@@ -276,6 +276,28 @@ def test_a_gateway_is_probed_in_the_clients_database(redis_cluster: LocalCluster
         finally:
             owner.call("CLIENT", "UNPAUSE")
         wait_until(lambda: count_threads() == 0, "the request ends")
+
+
+def test_requests_that_end_with_their_event_loop_still_find_a_frozen_primarys_successor() -> None:
+    with LocalCluster(shards=1, replicas=1) as cluster:
+        client = TrioClusterClient.from_url(cluster.url, socket_timeout=PATIENT_S, socket_connect_timeout=PATIENT_S)
+        wait_until(lambda: trio.run(client.connect).get_replicas(), "the client knows the replica")
+        primary = cluster.primary_for("k")
+        (replica,) = cluster.replicas_of(primary)
+        primary.freeze()
+        replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+        limiter = FixedWindow(client, limit=1, period=1, timeout=0.1)
+        wait_until(lambda: not trio.run(limiter.hit, "k").degraded, "the limiter recovers")
+        trio.run(client.aclose)
+
+
+def test_an_outage_is_detected_without_blocking_credentials() -> None:
+    class Provider(redis.CredentialProvider):
+        async def get_credentials_async(self) -> tuple[str]:
+            return ("secret",)
+
+    url = f"redis://127.0.0.1:{free_port()}"
+    run_with_client("bundled-trio", url, lambda each: check_policies(each, PATIENT_S), credential_provider=Provider())
 
 
 def test_a_slow_server_is_an_outage(client: redis.Redis, redis_node: LocalNode) -> None:

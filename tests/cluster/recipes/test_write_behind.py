@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import redis
-from pyredis_cluster.recipes import BacklogFullError, WriteBehindCache
+from pyredis_cluster.recipes import BacklogFullError, OverloadedError, WriteBehindCache
 from pyredis_cluster.testing import LocalNode
 
 from .support import PATIENT_S, Stepper
@@ -51,15 +51,23 @@ def test_no_interleaving_loses_or_reorders_a_value(
 
     cache = make_cache(client, loader=load, writer=write, max_attempts=2)
     workers: list[Stepper] = []
+    delayed: list[Any] = []
+    """Requests that may arrive at any later time, even twice."""
     for value in range(1, 1000):
         choice, key = rng.random(), rng.choice([*latest])
         if choice < 0.15:
+            timed_out = Stepper(client, cache.set, key, -value)
+            if rng.random() < 0.7:
+                timed_out.step()
+            delayed.append(timed_out.effect.fallback or timed_out.effect.command)
             Stepper(client, cache.set, key, value).finish()
             latest[key] = value
-        elif choice < 0.25:
+        elif choice < 0.2 and delayed:
+            client.execute_command(*rng.choice(delayed))
+        elif choice < 0.3:
             redis_node.elapse(HOUR_S)
             assert Stepper(client, cache.get, key).finish() == latest[key]
-        elif choice < 0.3:
+        elif choice < 0.35:
             if not can_stall or rng.random() < 0.2:
                 workers.clear()  # they crash
             make_overdue(client)
@@ -158,14 +166,16 @@ def test_versions_rise_when_the_clock_goes_back(client: redis.Redis) -> None:
     assert versions == [2**52 + 1, 2**52 + 2]
 
 
-def test_a_late_copy_of_a_request_does_not_replace_a_newer_value(client: redis.Redis) -> None:
-    cache = WriteBehindCache(client, "test", ttl=60, writer=print, timeout=PATIENT_S)
+def test_a_request_that_is_too_late_to_be_ordered_is_rejected(client: redis.Redis) -> None:
+    cache = make_cache(client, writer=lambda *_: None)
     cache.set("k", "first")
-    old = Stepper(client, cache.set, "k", "old")
-    copy = old.effect.command
-    old.finish()
+    late = Stepper(client, cache.set, "k", "old")
+    late.step()
+    client.zadd("write-behind:{test:0}:recent", dict.fromkeys(map(str, range(10_000)), 2**52))
     cache.set("k", "new")
-    client.execute_command(*copy)
+    cache.flush()
+    with pytest.raises(OverloadedError, match="overtaken"):
+        late.finish()
     assert cache.get("k") == "new"
 
 
