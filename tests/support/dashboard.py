@@ -20,6 +20,21 @@ from pyredis_cluster.testing import LocalCluster
 from .processes import wait_until
 
 TIMEOUT_S = 30.0
+_MAIN_WITHOUT_TIMEOUTS = """
+import runpy
+from unittest.mock import patch
+
+for name in (
+    "hypercorn.config.Config.keep_alive_timeout",
+    "pyredis_cluster.cli.dashboard.app.BODY_TIMEOUT_S",
+    "pyredis_cluster.cli.dashboard.monitor.STALE_AFTER_S",
+    "pyredis_cluster.cli.dashboard.server.READ_TIMEOUT_S",
+    "pyredis_cluster.cli.shell.session.CONNECT_TIMEOUT_MS",
+    "pyredis_cluster.node.networking.fairness.WAIT_TIMEOUT_S",
+):
+    patch(name, 1_000_000).start()
+runpy.run_module("pyredis_cluster", run_name="__main__")
+"""
 
 
 @dataclass(frozen=True)
@@ -76,9 +91,10 @@ def directory_of(cluster: LocalCluster) -> Path:
 
 
 @contextmanager
-def serve_dashboard(*options: object) -> Iterator[Api]:
+def serve_dashboard(*options: object, has_timeouts: bool = True) -> Iterator[Api]:
     """Run a dashboard, and require that it logs nothing and exits cleanly."""
-    command = [sys.executable, "-m", "pyredis_cluster", "dashboard", "--port", "0", *map(str, options)]
+    main = ("-m", "pyredis_cluster") if has_timeouts else ("-c", _MAIN_WITHOUT_TIMEOUTS)
+    command = [sys.executable, *main, "dashboard", "--port", "0", *map(str, options)]
     with (
         TemporaryDirectory() as directory,
         subprocess.Popen(

@@ -14,10 +14,13 @@ import pytest
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.cli.dashboard.security import LOGINS_MAX, Logins
 from pyredis_cluster.cli.dashboard.server import CONNECTIONS_MAX
+from pyredis_cluster.node.platform import IS_LINUX
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.dashboard import TIMEOUT_S, Api, serve_dashboard
 from tests.support.processes import wait_until
+
+pytestmark = pytest.mark.skipif(not IS_LINUX, reason="needs Linux, where 127.0.0.2 is a loopback address")
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +32,8 @@ def cluster() -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="module")
 def api(cluster: LocalCluster) -> Iterator[Api]:
-    with serve_dashboard("--cluster", cluster.url, "--login") as api:
+    """A dashboard in which only a limit can end a connection or a wait, however slow the machine is."""
+    with serve_dashboard("--cluster", cluster.url, "--login", has_timeouts=False) as api:
         yield api
 
 
@@ -86,7 +90,7 @@ def test_stalled_connections_displace_only_those_of_their_address(api: Api, stal
             stalled.append(stack.enter_context(connect(api, "127.0.0.2")))
             stalled[-1].sendall(stall)
         api.log_in("default", "admin")
-        wait_for_close(stalled[0])  # Without a limit, the browser's older connection would time out first.
+        wait_for_close(stalled[0])
         browser.sendall(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert browser.recv(12) == b"HTTP/1.1 200"
 
