@@ -22,6 +22,8 @@ from ...local.launcher import make_movable, quote_argument
 from ..fan_out import on_each
 from ..options import Operator, Target, with_target
 
+_UNSHARDED_DATABASES = "cluster-unsharded-databases"
+
 
 @click.group()
 def config() -> None:
@@ -102,6 +104,10 @@ def _parse_pairs(words: Sequence[str]) -> dict[str, str]:
         if is_per_node(name):
             raise click.UsageError(f"each node has its own '{name}'. Use `call --cluster HOST:PORT config set`.")
         values[name] = value
+    if _UNSHARDED_DATABASES in values and len(values) > 1:
+        raise click.UsageError(
+            f"'{_UNSHARDED_DATABASES}' must be set on its own, because the nodes have to agree on it"
+        )
     return values
 
 
@@ -111,7 +117,7 @@ def _apply(members: Sequence[Member], values: Mapping[str, str]) -> tuple[list[M
     for member in members:  # One at a time, because some directives start a cluster-wide agreement.
         try:
             apply_settings(member.link, values)
-            if "cluster-unsharded-databases" in values:  # The node has changed it for all, and a repeat would conflict.
+            if _UNSHARDED_DATABASES in values:  # The node has changed it for all, and a repeat would conflict.
                 return [*members], []
             changed.append(member)
         except OperatorError as error:

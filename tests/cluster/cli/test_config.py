@@ -33,6 +33,7 @@ def test_missed_nodes_are_named() -> None:
         where = ("--cluster", cluster.url)
         assert "nothing was changed" in fail("config", "set", "hz", 20, "maxmemory", "lots", *where)
         assert "no setting matches nonsense" in fail("config", "get", "hz", "nonsense", *where)
+        assert "on its own" in fail("config", "set", "hz", 20, "cluster-unsharded-databases", "1-3", *where)
         assert "set on 4 of 4" in succeed("config", "set", "cluster-unsharded-databases", "1-3", *where)
         rejecting.call("ACL", "SETUSER", "default", "-config|set")
         unsaved.call("ACL", "SETUSER", "default", "-config|rewrite")
