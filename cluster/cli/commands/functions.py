@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
 from typing import IO, Any
 
 import click
@@ -22,8 +21,8 @@ def functions() -> None:
     """Manage Lua function libraries on all primaries."""
 
 
-def _ask(topology: Topology, *args: str | bytes) -> tuple[Sequence[Member], list[Any]]:
-    """Run a command on every primary. Return the primaries, and each one's reply or OperatorError."""
+def _ask(operator: Operator, topology: Topology, *args: str | bytes) -> tuple[dict[str, Any], int]:
+    """Run a command on every primary and print the failures. Return the replies by address, and the failure count."""
 
     def ask(primary: Member) -> Any:
         reply = primary.link.pipeline([args])[0]
@@ -32,7 +31,14 @@ def _ask(topology: Topology, *args: str | bytes) -> tuple[Sequence[Member], list
         return reply
 
     primaries = topology.primaries
-    return primaries, on_each(ask, primaries)
+    results = on_each(ask, primaries)
+    replies = {
+        str(primary.address): result
+        for primary, result in zip(primaries, results, strict=True)
+        if not isinstance(result, OperatorError)
+    }
+    absences = [OperatorError(str(node)) for node in topology.unreachable.values() if node.view.ranges]
+    return replies, show_failures(operator, [*results, *absences])
 
 
 @functions.command()
@@ -44,11 +50,10 @@ def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> 
     code = file.read()
     with target.read() as topology:
         words = ("FUNCTION", "LOAD", "REPLACE") if replace else ("FUNCTION", "LOAD")
-        primaries, replies = _ask(topology, *words, code)
-    failures = show_failures(operator, replies)
-    names = {reply.decode() for reply in replies if isinstance(reply, bytes)}
+        replies, failures = _ask(operator, topology, *words, code)
+    names = {reply.decode() for reply in replies.values()}
     if names:
-        count = len(primaries) - failures
+        count = len(replies)
         operator.console.print(f"{names.pop()} is loaded on {count} {'primary' if count == 1 else 'primaries'}")
     if failures:
         sys.exit(1)
@@ -59,16 +64,15 @@ def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> 
 def list_functions(operator: Operator, target: Target) -> None:
     """List the libraries and their functions. Exits with 1 if a library is missing on some primaries."""
     with target.read() as topology:
-        primaries, replies = _ask(topology, "FUNCTION", "LIST")
-    failures = show_failures(operator, replies)
+        replies, failures = _ask(operator, topology, "FUNCTION", "LIST")
     found: dict[str, tuple[list[str], set[str]]] = {}
-    for primary, reply in zip(primaries, replies, strict=True):
-        for library in [] if isinstance(reply, OperatorError) else reply:
+    for address, reply in replies.items():
+        for library in reply:
             fields = dict(zip(library[::2], library[1::2], strict=True))
             names = [dict(zip(each[::2], each[1::2], strict=True))[b"name"].decode() for each in fields[b"functions"]]
-            found.setdefault(fields[b"library_name"].decode(), (names, set()))[1].add(str(primary.address))
+            found.setdefault(fields[b"library_name"].decode(), (names, set()))[1].add(address)
     for name, (names, addresses) in sorted(found.items()):
-        missing = [str(primary.address) for primary in primaries if str(primary.address) not in addresses]
+        missing = [address for address in replies if address not in addresses]
         failures += len(missing)
         absence = (f"  missing on {', '.join(missing)}", "red") if missing else ""
         operator.console.print(Text.assemble((name, "cyan"), f"  {', '.join(names)}", absence))
