@@ -6,7 +6,7 @@ A node's own report is authoritative. What other nodes say about it is used only
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from types import TracebackType
@@ -360,6 +360,22 @@ def _matches(name: str, node_id: str, address: Address | None) -> bool:
     return address is not None and name in (str(address), str(address.port))
 
 
+class ClusterIdentity:
+    """Recognizes a cluster by its node IDs, because another server may take over the address of a stopped node.
+
+    Without `node_ids`, the cluster is that of the first node verified.
+    """
+
+    def __init__(self, node_ids: Iterable[str] = ()) -> None:
+        self._node_ids = set(node_ids)
+
+    def verify(self, address: Address, node_ids: Collection[str]) -> None:
+        """Learn the IDs in a server's CLUSTER NODES, or raise NodeUnreachable if none of them is of this cluster."""
+        if self._node_ids and self._node_ids.isdisjoint(node_ids):
+            raise NodeUnreachable(f"a different node is listening on {address}, and is not part of this cluster")
+        self._node_ids.update(node_ids)
+
+
 def read_member(link: NodeLink) -> Member:
     """Read one node's state.
 
@@ -380,13 +396,15 @@ def read_member(link: NodeLink) -> Member:
     return Member(link, views, parse_info(cluster_info), parse_info(info), modules)
 
 
-def read_topology(seeds: Sequence[Address], access: Access) -> Topology:
+def read_topology(seeds: Sequence[Address], access: Access, identity: ClusterIdentity | None = None) -> Topology:
     """Discover and read every node, starting from the first seed that responds. The caller closes the result.
+
+    A caller that reads repeatedly passes the same `identity`, so that seeds in another cluster are skipped.
 
     Raises:
         NodeUnreachable: If no seed responds.
     """
-    first = _first_member(seeds, access)
+    first = _first_member(seeds, access, identity or ClusterIdentity())
     topology = Topology({first.node_id: first})
     frontier = [first]
     while frontier := _read_unknown(topology, frontier, access):
@@ -394,13 +412,16 @@ def read_topology(seeds: Sequence[Address], access: Access) -> Topology:
     return topology
 
 
-def _first_member(seeds: Sequence[Address], access: Access) -> Member:
+def _first_member(seeds: Sequence[Address], access: Access, identity: ClusterIdentity) -> Member:
     failures: list[str] = []
     for seed in seeds:
         link = NodeLink(seed, access)
         try:
-            return read_member(link)
+            member = read_member(link)
+            identity.verify(seed, member.views)
+            return member
         except NodeUnreachable as error:
+            link.close()
             failures.append(str(error))
         except BaseException:
             link.close()

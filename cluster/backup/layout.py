@@ -10,7 +10,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access, NodeLink
 from ..admin.plan import Address
-from ..admin.topology import Member, NodeView, Topology, parse_info, read_topology
+from ..admin.topology import ClusterIdentity, Member, NodeView, Topology, parse_info, read_topology
 from ..errors import ClusterUnready, NodeRefused, OperatorError
 from ..resharding.slot_keys import slot_in, unsharded_databases
 
@@ -76,11 +76,12 @@ class Servers:
     def __init__(self, seeds: Sequence[Address], access: Access) -> None:
         self._seeds = list(seeds)
         self._access = access
+        self._identity = ClusterIdentity()
 
     def read(self) -> Layout:
         """Read the current layout. A standalone server is one shard with all slots."""
         try:
-            topology = read_topology(self._seeds, self._access)
+            topology = read_topology(self._seeds, self._access, self._identity)
         except NodeRefused:
             if (standalone := self._read_standalone()) is None:
                 raise

@@ -15,7 +15,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access
 from ..admin.plan import Address, Move
-from ..admin.topology import Member, Topology, read_topology
+from ..admin.topology import ClusterIdentity, Member, Topology, read_topology
 from ..admin.waiting import describe_disagreement, wait_for
 from ..errors import ClusterUnready, MigrationFailed, NodeRefused, NodeUnreachable
 from .migrate_keys import move_slot
@@ -97,6 +97,7 @@ class Resharder:
     ) -> None:
         self._seeds = list(seeds)
         self._access = access
+        self._identity = ClusterIdentity()
         self._goals = goals
         self._on_progress = on_progress
         self.progress = Progress(slots_total=sum(len(goal.slots) for goal in goals))
@@ -130,7 +131,7 @@ class Resharder:
         """Wait for all nodes to learn the new owners. A timeout is harmless, because clients follow redirects."""
 
         def problem() -> str | None:
-            with read_topology(self._seeds, self._access) as topology:
+            with read_topology(self._seeds, self._access, self._identity) as topology:
                 return describe_disagreement(list(topology.members.values()))
 
         with suppress(ClusterUnready, NodeUnreachable):
@@ -140,7 +141,7 @@ class Resharder:
         """Read the topology, waiting until a node responds."""
         while True:
             try:
-                topology = read_topology(self._seeds, self._access)
+                topology = read_topology(self._seeds, self._access, self._identity)
             except NodeUnreachable as error:
                 self._wait_for(str(error))
                 continue

@@ -12,13 +12,12 @@ from ..._util.invocation import format_command
 from ...admin.connections import in_parallel
 from ..options import Operator, Target, with_named_target, with_target
 from ..shell.cluster_wide import is_cluster_wide
+from ..shell.docs import read_command_info
 from ..shell.loop import Shell, both_are_terminals, show, show_push, show_redirect
 from ..shell.replies import format_reply, is_text_command
 from ..shell.session import Session
 
 _SAME_ON_ANY_NODE = (b"PING", b"ECHO", b"PUBLISH")
-_KEY_SPECS_AT, _SUBCOMMANDS_AT = 8, 9
-"""Positions in an entry of COMMAND INFO."""
 _PASS_THROUGH_ARGUMENTS = {"ignore_unknown_options": True, "allow_interspersed_args": False}
 _database_option = click.option(
     "-n", "--db", "database", type=click.IntRange(0), help="Database number.  [default: that of the URL, or 0]"
@@ -67,15 +66,9 @@ def _is_node_local(session: Session, args: list[bytes]) -> bool:
 
 
 def _has_keys(session: Session, args: list[bytes]) -> bool:
-    """Look a command up in the server's table. COMMAND GETKEYS would expose passwords to MONITOR and the slow log."""
     if args[0].upper().startswith((b"EVAL", b"FCALL")):
         return args[2:3] != [b"0"]
-    entries = [entry.items for entry in session.run([b"COMMAND", b"INFO", args[0]]).items]
-    if not entries or len(entries[0]) <= _SUBCOMMANDS_AT:
-        return False
-    full_name = b"|".join(args[:2]).lower()
-    entries += [entry.items for entry in entries[0][_SUBCOMMANDS_AT].items if entry.items[0].data == full_name]
-    return bool(entries[-1][_KEY_SPECS_AT].items)
+    return read_command_info(session, args).has_keys
 
 
 def _call_nodes(operator: Operator, target: Target, session: Session, where: str, args: list[bytes]) -> None:

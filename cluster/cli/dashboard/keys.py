@@ -13,8 +13,9 @@ from pyredis_cluster.node.resp.quoting import quote, split_args
 
 from ...admin.connections import Access
 from ...admin.plan import Address
-from ...admin.topology import Topology
+from ...admin.topology import ClusterIdentity, Topology
 from ...errors import OperatorError
+from ..shell.docs import read_command_info
 from ..shell.replies import Reply, format_reply, is_text_command
 from ..shell.session import Session
 from .monitor import responding_addresses
@@ -42,7 +43,14 @@ def open_session(
         if address not in members and address not in announced:
             raise OperatorError(f"slot {slot} is served by {address}, which is not a reachable node of the cluster")
 
-    return Session(members, access, database=database, reply_max_bytes=reply_max_bytes, on_redirect=require_member)
+    return Session(
+        members,
+        access,
+        database=database,
+        reply_max_bytes=reply_max_bytes,
+        identity=ClusterIdentity(topology.members),
+        on_redirect=require_member,
+    )
 
 
 def parse_line(line: str) -> list[bytes]:
@@ -59,11 +67,8 @@ def is_read(topology: Topology, access: Access, args: Sequence[bytes]) -> bool:
     if not _STATUS_COMMANDS.isdisjoint(names):
         return True
     with open_session(topology, access) as session:
-        subcommand, command = require_success(session.run([b"COMMAND", b"INFO", *names])).items
-    if not (entry := subcommand.items or command.items):
-        return False
-    flags, categories = ({word.text for word in entry[index].items} for index in (2, 6))
-    return "readonly" in flags and categories.isdisjoint({"@admin", "@scripting"})
+        info = read_command_info(session, args)
+    return "readonly" in info.flags and info.categories.isdisjoint({"@admin", "@scripting"})
 
 
 def run_command(session: Session, args: Sequence[bytes]) -> dict[str, Any]:

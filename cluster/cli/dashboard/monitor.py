@@ -15,7 +15,7 @@ import trio
 
 from ...admin.connections import Access, NodeLink
 from ...admin.plan import Address
-from ...admin.topology import Member, Topology, UnreachableNode, read_member
+from ...admin.topology import ClusterIdentity, Member, Topology, UnreachableNode, read_member
 from ...diagnostics.events import Event, read_events
 from ...errors import NodeRefused, NodeUnreachable, OperatorError
 from ...local.launcher import NODES_MAX
@@ -65,6 +65,7 @@ class Monitor:
         self._watched = {
             member.address: WatchedNode(reading=Reading(member, 0, 0, [])) for member in topology.members.values()
         }
+        self._identity = ClusterIdentity(topology.members)
         self._threads = trio.CapacityLimiter(NODES_MAX)
 
     async def run(self) -> None:
@@ -95,6 +96,7 @@ class Monitor:
             while True:
                 try:
                     reading, events = await trio.to_thread.run_sync(_poll, link, watched.reading, limiter=self._threads)
+                    self._identity.verify(address, reading.member.views)
                 except OperatorError as error:
                     watched.error = str(error)
                 except (ValueError, TypeError, AttributeError, LookupError) as error:

@@ -5,14 +5,22 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from itertools import chain
+from typing import NamedTuple
 
 from ...admin.connections import in_parallel
 from ...admin.plan import Address
 from ...admin.topology import NodeView
 from .replies import NULL, Reply
 
-Ask = Callable[[Address, Sequence[bytes]], Reply]
-"""Runs a command on one node. A connection failure is returned as an error reply."""
+Ask = Callable[[Address, Sequence[bytes], str], Reply]
+"""Runs a command on the node with an address and an ID. A connection failure is returned as an error reply."""
+
+
+class Primary(NamedTuple):
+    """The address of a primary, and the ID that must be found there."""
+
+    address: Address
+    node_id: str
 
 
 def _first(replies: Sequence[Reply]) -> Reply:
@@ -56,22 +64,24 @@ def is_cluster_wide(args: Sequence[bytes]) -> bool:
     return _name(args) in _MERGES or (_name(args) == b"SCAN" and len(args) > 1 and args[1].isdigit())
 
 
-def find_primaries(views: Sequence[NodeView], own_address: Address) -> list[Address]:
+def find_primaries(views: Sequence[NodeView], own_address: Address) -> list[Primary]:
     """Return the primaries that may hold keys, in slot order. One without slots may be importing some."""
     primaries = [view for view in views if view.role == "primary" and "handshake" not in view.flags]
     return [
-        own_address if "myself" in view.flags else view.address or Address("", 0)
+        Primary(own_address if "myself" in view.flags else view.address or Address("", 0), view.node_id)
         for view in sorted(primaries, key=lambda view: (not view.ranges, view.ranges, view.node_id))
         if view.ranges or (view.connected and not view.failed)
     ]
 
 
-def run_cluster_wide(args: Sequence[bytes], primaries: Sequence[Address], ask: Ask) -> Reply:
+def run_cluster_wide(args: Sequence[bytes], primaries: Sequence[Primary], ask: Ask) -> Reply:
     """Run a command for which `is_cluster_wide` is true. If any shard fails, return an error that names it."""
     if _name(args) == b"SCAN":
         return _scan(args, primaries, ask)
-    replies = in_parallel(lambda address: ask(address, args), primaries)
-    failures = [f"{address}: {reply.text}" for address, reply in zip(primaries, replies, strict=True) if reply.is_error]
+    replies = in_parallel(lambda primary: ask(primary.address, args, primary.node_id), primaries)
+    failures = [
+        f"{each.address}: {reply.text}" for each, reply in zip(primaries, replies, strict=True) if reply.is_error
+    ]
     if not failures:
         return _MERGES[_name(args)](replies)
     if len(set(replies)) == 1:  # such as a syntax error
@@ -80,10 +90,10 @@ def run_cluster_wide(args: Sequence[bytes], primaries: Sequence[Address], ask: A
     return Reply("-", "; ".join([summary, *failures]).encode())
 
 
-def _scan(args: Sequence[bytes], primaries: Sequence[Address], ask: Ask) -> Reply:
+def _scan(args: Sequence[bytes], primaries: Sequence[Primary], ask: Ask) -> Reply:
     """Scan one shard after another. The cursor is the shard's own, times the number of shards, plus its index."""
     cursor, index = divmod(int(args[1]), len(primaries))
-    reply = ask(primaries[index], [args[0], b"%d" % cursor, *args[2:]])
+    reply = ask(primaries[index].address, [args[0], b"%d" % cursor, *args[2:]], primaries[index].node_id)
     if reply.is_error:
         return reply
     cursor, keys = int(reply.items[0].data), reply.items[1]

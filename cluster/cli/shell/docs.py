@@ -1,13 +1,16 @@
-"""Parse COMMAND DOCS for the shell's completion, syntax hints and help."""
+"""Parse COMMAND DOCS for the shell's completion, syntax hints and help, and COMMAND INFO to classify a command."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
 from ...errors import OperatorError
 from .replies import NULL, Reply
 from .session import Session
+
+_INFO_FIELDS = ("name", "arity", "flags", "first", "last", "step", "categories", "tips", "key_specs", "subcommands")
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +41,35 @@ class SyntaxPart:
 
     text: str
     is_single: bool
+
+
+@dataclass(frozen=True, slots=True)
+class CommandInfo:
+    """The flags and ACL categories of a command or subcommand, and whether it takes keys."""
+
+    flags: frozenset[str] = frozenset()
+    categories: frozenset[str] = frozenset()
+    has_keys: bool = False
+
+
+def read_command_info(session: Session, args: Sequence[bytes]) -> CommandInfo:
+    """Look a command up in the server's table. The result is empty if it is unknown or the server refuses.
+
+    Only the name is sent, because arguments could expose passwords to MONITOR and the slow log.
+    """
+    entries = [_name_info_fields(entry) for entry in session.run([b"COMMAND", b"INFO", args[0]]).items]
+    if not entries:
+        return CommandInfo()
+    subcommands = {
+        entry["name"].data.lower(): entry for entry in map(_name_info_fields, entries[0]["subcommands"].items)
+    }
+    entry = subcommands.get(b"|".join(args[:2]).lower(), entries[0])
+    flags, categories = (frozenset(word.text for word in entry[name].items) for name in ("flags", "categories"))
+    return CommandInfo(flags, categories, bool(entry["key_specs"].items))
+
+
+def _name_info_fields(entry: Reply) -> dict[str, Reply]:
+    return dict.fromkeys(_INFO_FIELDS, NULL) | dict(zip(_INFO_FIELDS, entry.items, strict=False))
 
 
 def read_docs(session: Session) -> dict[str, CommandDoc]:

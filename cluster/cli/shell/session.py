@@ -20,7 +20,7 @@ from pyredis_cluster.client.transport.socket_stream import configure_socket
 
 from ...admin.connections import Access
 from ...admin.plan import Address
-from ...admin.topology import parse_cluster_nodes
+from ...admin.topology import ClusterIdentity, parse_cluster_nodes
 from ...errors import NodeRefused, NodeUnreachable, OperatorError
 from .cluster_wide import find_primaries, is_cluster_wide, run_cluster_wide
 from .replies import LimitedStream, Reply, ReplyError, read_reply
@@ -38,7 +38,8 @@ class Session:
 
     `on_redirect` and `on_push` are called for each redirect and push message. With `follow=False`, every command
     runs on the first seed alone, and a redirect is returned like any other reply. With `reply_max_bytes`,
-    a reply fails if it is larger, or if the node is silent for CONNECT_TIMEOUT_MS.
+    a reply fails if it is larger, or if the node is silent for CONNECT_TIMEOUT_MS. A server that does not match
+    `identity`, by default the cluster of the first node reached, counts as unreachable.
     """
 
     def __init__(
@@ -50,6 +51,7 @@ class Session:
         resp: int = 2,
         follow: bool = True,
         reply_max_bytes: int | None = None,
+        identity: ClusterIdentity | None = None,
         on_redirect: Callable[[int, Address], None] = lambda _slot, _address: None,
         on_push: Callable[[Reply], None] = lambda _reply: None,
     ) -> None:
@@ -59,9 +61,11 @@ class Session:
         self._resp = resp
         self._follow = follow
         self._reply_max_bytes = reply_max_bytes
+        self._identity = identity or ClusterIdentity()
         self._on_redirect = on_redirect
         self._on_push = on_push
         self._socket: socket.socket | None = None
+        self._node_id: str | None = None
         self.address = seeds[0]
         self.database = database
         # Commands queued since MULTI; None outside of a transaction.
@@ -92,8 +96,8 @@ class Session:
             nodes = self._exchange([b"CLUSTER", b"NODES"])
             if not nodes.is_error:
                 primaries = find_primaries(parse_cluster_nodes(nodes.text), self.address)
-                return run_cluster_wide(args, primaries or [self.address], self.ask)
-            if not ResponseError(nodes.text).is_cluster_disabled and "unknown command" not in nodes.text:
+                return run_cluster_wide(args, primaries, self.ask) if primaries else self._exchange(args)
+            if not _is_standalone(nodes):
                 return Reply("-", nodes.data + b" (this command needs CLUSTER NODES to find all shards)")
         reply = self._exchange(args)
         for _ in range(REDIRECTS_MAX):
@@ -103,12 +107,14 @@ class Session:
             self._move(*target, asking=reply.data.startswith(b"ASK "))
             reply = self._exchange(args)
         self._track_state(args, reply)
+        if args[0].upper() in (b"AUTH", b"HELLO") and self.queued is None and not reply.is_error:
+            self._verify_identity()  # The previous user may have lacked the permission.
         return reply
 
-    def ask(self, address: Address, args: Sequence[bytes]) -> Reply:
+    def ask(self, address: Address, args: Sequence[bytes], node_id: str | None = None) -> Reply:
         """Run a command on one node, on a new connection with this session's user, RESP version and database.
 
-        A failure to connect or to log in is returned as an error reply. Thread-safe.
+        A failure to connect, to log in or to find `node_id` there is returned as an error reply. Thread-safe.
         """
         try:
             with Session(
@@ -118,7 +124,11 @@ class Session:
                 resp=self._resp,
                 follow=False,
                 reply_max_bytes=self._reply_max_bytes,
+                identity=self._identity,
             ) as session:
+                session.connect()
+                if node_id and session._node_id not in (None, node_id):
+                    return Reply("-", f"a different node is listening on {address}".encode())
                 return session.run(args)
         except OperatorError as error:
             return Reply("-", str(error).encode())
@@ -187,8 +197,21 @@ class Session:
         # Check that the node responds, because a frozen process still accepts connections. Any reply will do.
         # READWRITE also keeps redirects coming in a cluster that emulates Sentinel.
         self._exchange([b"READWRITE"])
+        self._verify_identity()
         if self._reply_max_bytes is None:
             connected.settimeout(None)
+
+    def _verify_identity(self) -> None:
+        nodes = self._exchange([b"CLUSTER", b"NODES"])
+        if nodes.is_error and not _is_standalone(nodes):
+            return  # A restricted user must be able to work, and SCRIPT KILL must reach a busy node.
+        try:
+            views = [] if nodes.is_error else parse_cluster_nodes(nodes.text)
+            self._identity.verify(self.address, [view.node_id for view in views])
+        except OperatorError:
+            self.close()
+            raise
+        self._node_id = next((view.node_id for view in views if "myself" in view.flags), None)
 
     def _is_closed(self) -> bool:
         """Return whether the node closed the idle connection. Pending push messages are reported first."""
@@ -289,3 +312,8 @@ class Session:
     def _log_in(self, *login: bytes) -> None:
         *user, password = (word.decode("utf-8", "surrogateescape") for word in login)
         self._access = replace(self._access, username=user[0] if user else "default", password=password)
+
+
+def _is_standalone(error: Reply) -> bool:
+    """Return whether an error reply to CLUSTER NODES comes from a standalone server or a gateway."""
+    return ResponseError(error.text).is_cluster_disabled or "unknown command" in error.text

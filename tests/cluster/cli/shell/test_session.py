@@ -88,6 +88,11 @@ def test_next_node_gets_the_login_after_auth_and_reset(cluster: RunningNodes, se
         assert session.run([b"ACL", b"WHOAMI"]).data == user
 
 
+def test_member_does_not_answer_for_another_with_its_address(cluster: RunningNodes, session: Session) -> None:
+    replies = [session.ask(cluster.local.addresses[0], [b"DBSIZE"], cluster.node_id(port)) for port in cluster.ports]
+    assert [reply.is_error for reply in replies] == [False, True]
+
+
 def test_replies_cannot_be_turned_off(session: Session) -> None:
     assert session.run([b"client", b"reply", b"off"]).is_error
 
