@@ -86,8 +86,12 @@ ProgressCallback = Callable[[int, int], None]
 """Called with the bytes received and the total bytes."""
 
 
-def take_backup(seeds: Sequence[Address], access: Access, directory: Path, on_progress: ProgressCallback) -> Manifest:
+def take_backup(
+    seeds: Sequence[Address], access: Access, directory: Path, on_progress: ProgressCallback, *, diskless: bool = False
+) -> Manifest:
     """Write a backup. The directory appears atomically once the backup is complete.
+
+    With `diskless`, the nodes send their snapshots without writing them to disk first.
 
     Raises:
         OperatorError: If the directory is not empty, a shard is unreachable, a primary holds keys of a slot that it
@@ -100,7 +104,7 @@ def take_backup(seeds: Sequence[Address], access: Access, directory: Path, on_pr
     try:
         unfinished.mkdir(parents=True)
         with ExitStack() as links:
-            started = _start_snapshots(seeds, access, links)
+            started = _start_snapshots(seeds, access, links, diskless=diskless)
             with closing(NodeLink(started[0][0].address, access)) as link:
                 unsharded = tuple(sorted(unsharded_databases(link)))
             manifest = Manifest(time.time(), _save(started, unfinished, on_progress), unsharded)
@@ -122,7 +126,9 @@ ShardSnapshot = tuple[Member, SnapshotLink]
 """A primary and the running snapshot of its shard."""
 
 
-def _start_snapshots(seeds: Sequence[Address], access: Access, links: ExitStack) -> list[ShardSnapshot]:
+def _start_snapshots(
+    seeds: Sequence[Address], access: Access, links: ExitStack, *, diskless: bool
+) -> list[ShardSnapshot]:
     """Start a snapshot of every shard at the same time. Retry while a migration or another fork prevents it."""
     reason = ""
     for attempt in range(ATTEMPTS_MAX):
@@ -138,7 +144,7 @@ def _start_snapshots(seeds: Sequence[Address], access: Access, links: ExitStack)
                 raise OperatorError(f"{reason}. A backup would miss these keys. Run `fix`, then try again.")
             if reason:
                 continue
-            started, reason = _try_start_snapshots(topology, attempt_links)
+            started, reason = _try_start_snapshots(topology, attempt_links, diskless=diskless)
             if not reason:
                 links.enter_context(attempt_links.pop_all())
                 return started
@@ -163,16 +169,17 @@ def _find_stray_keys(topology: Topology) -> str:
     return "; ".join(filter(None, found))
 
 
-def _try_start_snapshots(topology: Topology, links: ExitStack) -> tuple[list[ShardSnapshot], str]:
+def _try_start_snapshots(topology: Topology, links: ExitStack, *, diskless: bool) -> tuple[list[ShardSnapshot], str]:
     primaries = [member for member in topology.primaries if topology.owned.get(member.node_id)]
     sources = [_choose_source(topology, primary) for primary in primaries]
     snapshots = [links.enter_context(SnapshotLink(source.link)) for source in sources]
     with _writes_paused(primaries) as deadline:
         if not _wait_for_replicas(primaries, sources, deadline):
             return [], "a replica did not catch up in time"
-        began = in_parallel(lambda snapshot: snapshot.begin(deadline - time.monotonic()), snapshots)
+        began = in_parallel(lambda snapshot: snapshot.begin(deadline - time.monotonic(), diskless=diskless), snapshots)
         if not all(began) or time.monotonic() > deadline:
-            return [], "a node was busy with another snapshot"
+            hint = ", or its repl-diskless-sync-delay is not 0" if diskless else ""
+            return [], f"a node was busy with another snapshot{hint}"
         # A slot may have moved since the topology was read.
         for primary in primaries:
             current = read_member(primary.link).myself

@@ -52,13 +52,15 @@ class SnapshotLink:
         except TransportError as error:
             raise NodeUnreachable(str(error)) from error
 
-    def begin(self, timeout_s: float) -> bool:
+    def begin(self, timeout_s: float, *, diskless: bool = False) -> bool:
         """Start the snapshot. Return False on timeout, which happens when the node is busy with another fork."""
         deadline = time.monotonic() + timeout_s
         try:
             # Redis before 7.0 rejects this option, and sends a replication stream that we never read.
             with suppress(NodeRefused):
                 self._request(deadline, "REPLCONF", "rdb-only", 1)
+            if diskless:
+                self._request(deadline, "REPLCONF", "capa", "eof")
             self._request(deadline, "PSYNC", "?", -1)
         except TimeoutError:
             return False

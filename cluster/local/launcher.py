@@ -75,6 +75,7 @@ SHUTDOWN_TIMEOUT_S = 300.0
 SHUTDOWN_RETRY_S = 1.0
 SHUTDOWN_ATTEMPTS = 10
 _SHUTDOWN_REFUSED = "Errors trying to shut down the server"
+_SHUTDOWN_COMPLETE = "is now ready to exit"
 _LOG_TAIL_LINES = 12
 # The launcher sets these directives, so --set cannot.
 RESERVED_DIRECTIVES = frozenset(
@@ -495,14 +496,51 @@ class LaunchedCluster:
     def _tail(self, port: int) -> str:
         return processes.log_tail(self.log_path(port), _LOG_TAIL_LINES)
 
+    def describe_lost_directories(self) -> str | None:
+        """If running nodes have lost their directories, name them and explain how to rescue their data."""
+        ports = [node.port for node in self.nodes if node.process and processes.has_lost_cwd(node.process)]
+        if not ports:
+            return None
+        where = directory_arguments(self.directory)
+        steps = [
+            format_command("backup", "rescued", "--diskless", *where),
+            format_command("kill", *ports, *where),
+            format_command("start", *where),
+            format_command("call", *where, "flushall"),
+            format_command("restore", "rescued", "--replace", *where),
+        ]
+        return (
+            f"{counted(len(ports), 'running node')} ({', '.join(map(str, ports))}) cannot save: "
+            "the directory was deleted or moved to another file system. "
+            "To keep the data, stop your clients and run these commands now, each only if the last one succeeded:"
+        ) + "".join(f"\n  `{step}`" for step in steps)
+
+    def require_directories(self) -> None:
+        """Raise LaunchError if any node has lost its directory. It would exit at the next change of the topology."""
+        if problem := self.describe_lost_directories():
+            raise LaunchError(problem)
+
+    def _find_server_log(self, port: int, process: ProcessHandle) -> Path | None:
+        """Return the file that a node logs to according to its config, or None if there is none."""
+        directory, config = self.node_directory(port), {}
+        if not directory.exists():  # It was renamed while this command was running.
+            directory = processes.read_cwd(process) or directory
+        with suppress(OSError):
+            config = {name.lower(): _unquote(value) for name, value in _read_config(directory / CONFIG_NAME)}
+        path = directory / (config.get("logfile") or LOG_NAME)
+        return None if config.get("loglevel") == "nothing" or path.parent == Path("/dev") else path
+
     def stop(self, nodes: Iterable[LaunchedNode]) -> None:
         """Shut nodes down, and wait until they have saved their data and exited.
 
         Raises:
-            LaunchError: If a node refuses to exit or exceeds SHUTDOWN_TIMEOUT_S. It is left running with its data.
+            LaunchError: If a node has lost its directory, refuses to exit or exceeds SHUTDOWN_TIMEOUT_S. It is left
+                running with its data. Also if a node exits without completing its shutdown.
         """
-        handles = {node.port: node.process for node in nodes if node.process is not None}
-        logs = Logs({port: self.log_path(port) for port in handles})
+        self.require_directories()
+        handles = {node.port: node.process for node in nodes if node.process is not None and node.alive}
+        paths = {port: path for port, handle in handles.items() if (path := self._find_server_log(port, handle))}
+        logs = Logs(paths)
         logs.skip_existing()
         waiting = [handle for handle in handles.values() if processes.terminate(handle)]
         refusals: Counter[int] = Counter()
@@ -515,10 +553,25 @@ class LaunchedCluster:
                     processes.terminate(handles[port])
                 elif handles[port] in waiting:
                     waiting.remove(handles[port])
-        if ports := [port for port, handle in handles.items() if processes.is_alive(handle)]:
-            kill = format_command("kill", *ports, *directory_arguments(self.directory))
-            tails = "".join(f"node {port} is still running. Its log ends with:\n{self._tail(port)}\n" for port in ports)
-            raise LaunchError(f"{tails}Fix the cause and try again, or discard the unsaved data with `{kill}`.")
+        self._require_clean_exits(handles, paths)
+
+    def _require_clean_exits(self, handles: Mapping[int, ProcessHandle], logs: Mapping[int, Path]) -> None:
+        running = [port for port, handle in handles.items() if processes.is_alive(handle)]
+        problems = []
+        for port, handle in handles.items():
+            tail = processes.log_tail(logs.get(port, self.log_path(port)), _LOG_TAIL_LINES)
+            if port in running:
+                problems.append(f"node {port} is still running. Its log ends with:\n{tail}")
+            elif port in logs and not _has_logged_shutdown(handle, logs[port]):
+                problems.append(
+                    f"node {port} exited without logging a clean shutdown, and may have lost unsaved data. "
+                    f"Its log ends with:\n{tail}"
+                )
+        if running:
+            kill = format_command("kill", *running, *directory_arguments(self.directory))
+            problems.append(f"Fix the cause and try again, or discard the unsaved data with `{kill}`.")
+        if problems:
+            raise LaunchError("\n".join(problems))
 
     def destroy(self) -> None:
         """Kill all nodes and delete the files that the launcher created."""
@@ -638,9 +691,20 @@ def _make_setting_movable(name: str, quoted: str, directory: Path) -> tuple[str,
     return name, quoted if movable == value else quote_argument(movable)
 
 
+def _has_logged_shutdown(process: ProcessHandle, log_path: Path) -> bool:
+    """Return whether a node has shut down cleanly. It is not our child, so its exit status is unavailable."""
+    with suppress(OSError), log_path.open(errors="replace") as log:
+        return any(_SHUTDOWN_COMPLETE in line and line.startswith(f"{process.pid}:") for line in log)
+    return False
+
+
+def _read_config(path: Path) -> list[tuple[str, str]]:
+    return [line.partition(" ")[::2] for line in map(os.fsdecode, path.read_bytes().splitlines())]
+
+
 def _unpin_config(path: Path) -> None:
     """Remove the absolute `dir` that CONFIG REWRITE adds, and make the paths that move with it relative."""
-    lines = [line.partition(" ")[::2] for line in map(os.fsdecode, path.read_bytes().splitlines())]
+    lines = _read_config(path)
     pinned = Path(_unquote(dict(lines).get("dir", "")))
     if pinned.name == path.parent.name:
         kept = [_make_setting_movable(name, value, pinned.parent) for name, value in lines if name != "dir"]

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import psutil
 
-from ..node.platform import read_start_ticks
+from ..node.platform import is_cwd_deleted, read_start_ticks
 
 STOP_TIMEOUT_S = 10.0
 KILL_TIMEOUT_S = 5.0
@@ -66,6 +66,14 @@ def read_cwd(process: ProcessHandle) -> Path | None:
         if is_alive(process) and (cwd := psutil.Process(process.pid).cwd()):
             return Path(cwd)
     return None
+
+
+def has_lost_cwd(process: ProcessHandle) -> bool:
+    """Return whether a process is running in a directory that has been deleted."""
+    try:
+        return is_alive(process) and is_cwd_deleted(psutil.Process(process.pid))
+    except (psutil.Error, OSError):
+        return False
 
 
 def send_signal(process: ProcessHandle, signal_number: int) -> bool:

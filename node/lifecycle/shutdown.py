@@ -193,12 +193,27 @@ class Shutdown:
             if not options.force:
                 return False
         save = False if options.no_save else options.save or None
+        saves_rdb = server.persistence.saves_on_shutdown(save)
+        # Announcing the stop rewrites nodes.conf, and a failure there would end the process before the final save.
+        can_announce = self._save_cluster_config()
+        is_persistent = saves_rdb or (server.append_only.is_on and not options.no_save)
+        if is_persistent and not can_announce and not options.force:
+            return False
         if server.replication.link is not None:
             # The primary may be shutting down too, and must not wait for this node.
             server.replication.link.disconnect("")
-        elif server.persistence.saves_on_shutdown(save) or self._has_complete_copy():
+        elif can_announce and (saves_rdb or self._has_complete_copy()):
             self._announce_stop(is_stopped=True)
         return server.persistence.prepare_shutdown(save)
+
+    def _save_cluster_config(self) -> bool:
+        try:
+            if self._server.config.cluster_enabled:
+                self._server.cluster.bus.save()
+        except OSError as error:
+            log.warning("Can't update cluster config file: %s", error)
+            return False
+        return True
 
     def _has_complete_copy(self) -> bool:
         """Return whether a replica or the disk already has every write."""

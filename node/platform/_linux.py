@@ -216,6 +216,11 @@ IS_FORK_SAFE = True
 """Whether a forked child may use the system's libraries without calling exec first."""
 
 
+def is_cwd_deleted(process: psutil.Process) -> bool:
+    """Return whether a process's working directory has been deleted, even if its path exists again."""
+    return os.readlink(f"/proc/{process.pid}/cwd").endswith(" (deleted)")
+
+
 def read_start_ticks(process: psutil.Process) -> int:
     """Return a process's start time as a number that does not change when the clock is adjusted."""
     import psutil  # slow to import, and the caller has done so

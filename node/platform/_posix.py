@@ -226,6 +226,11 @@ IS_FORK_SAFE = False
 """On macOS, name lookups and setproctitle use frameworks that can crash in a forked child."""
 
 
+def is_cwd_deleted(process: psutil.Process) -> bool:
+    """Return whether the path of a process's working directory no longer exists."""
+    return not os.path.exists(process.cwd())
+
+
 def read_start_ticks(process: psutil.Process) -> int:
     """Use the wall-clock time. Do not subtract the boot time, which macOS shifts when the clock is set."""
     return round(process.create_time() * _TICKS_PER_S)

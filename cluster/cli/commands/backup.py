@@ -44,8 +44,11 @@ def _bar(operator: Operator, what: str) -> Iterator[tuple[Progress, TaskID]]:
 @click.argument("path", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--every", "period_s", type=period_value, metavar="1h", help="Repeat at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(1), help="With --every, keep only this many backups.")
+@click.option("--diskless", is_flag=True, help="Do not use the nodes' disks. Needs repl-diskless-sync without a delay.")
 @with_target
-def backup(operator: Operator, target: Target, path: Path, period_s: int | None, keep: int | None) -> None:
+def backup(
+    operator: Operator, target: Target, path: Path, period_s: int | None, keep: int | None, diskless: bool
+) -> None:
     """Write a consistent backup of all shards to DIRECTORY.
 
     With --every, each backup goes into a subdirectory named after its time.
@@ -53,12 +56,12 @@ def backup(operator: Operator, target: Target, path: Path, period_s: int | None,
     if period_s is None:
         if keep is not None:
             raise click.UsageError("--keep requires --every")
-        _back_up(operator, target, path)
+        _back_up(operator, target, path, diskless=diskless)
         return
     due = time.monotonic()
     while True:
         try:
-            _back_up(operator, target, path / datetime.now(UTC).strftime(_TIME_FORMAT))
+            _back_up(operator, target, path / datetime.now(UTC).strftime(_TIME_FORMAT), diskless=diskless)
             if keep is not None:
                 delete_old(path, keep)
         except OperatorError as error:
@@ -67,13 +70,14 @@ def backup(operator: Operator, target: Target, path: Path, period_s: int | None,
         time.sleep(max(0.0, due - time.monotonic()))
 
 
-def _back_up(operator: Operator, target: Target, directory: Path) -> None:
+def _back_up(operator: Operator, target: Target, directory: Path, *, diskless: bool) -> None:
     with _bar(operator, "saving") as (bar, task):
         manifest = take_backup(
             target.running_seeds(),
             target.access,
             directory,
-            lambda done, total: bar.update(task, completed=done, total=total),
+            lambda done, total: bar.update(task, completed=done, total=total or None),
+            diskless=diskless,
         )
     size = sum(shard.bytes for shard in manifest.shards)
     operator.console.print(f"{directory}: {counted(len(manifest.shards), 'shard')}, {size:,} bytes", soft_wrap=True)

@@ -47,6 +47,8 @@ def status(operator: Operator, target: Target, watch: bool, as_json: bool, hot_k
             operator.console.print(
                 f"Run `{format_command('start', *target.where)}` to start the stopped nodes.", soft_wrap=True
             )
+    if target.local is not None and (problem := target.local.describe_lost_directories()):
+        click.echo(problem, err=True)
     if current.state == "fail":
         sys.exit(1)
 
@@ -85,6 +87,8 @@ def check(operator: Operator, target: Target) -> None:
     """Check the cluster for problems. Exits with 1 if there are any."""
     with target.read() as topology, operator.console.status("checking all slots"):
         findings = check_cluster(topology)
+    if target.local is not None and (problem := target.local.describe_lost_directories()):
+        findings.problems.append(problem)
     operator.console.print(render_findings(findings))
     if findings.repairs:
         operator.console.print(f"Run `{format_command('fix', *target.where)}` to repair the slots.", soft_wrap=True)

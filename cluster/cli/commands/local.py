@@ -151,6 +151,7 @@ def restart(
         if rolling:
             rolling_restart(cluster, access, operator.console.print)
             return
+        cluster.require_directories()
         selected = _select(cluster, nodes)
         try:
             _stop(operator, cluster, selected)
@@ -180,14 +181,16 @@ def kill(
 ) -> None:
     """Send SIGKILL or another signal to nodes of a local cluster."""
     # No lock is taken, so that this can end a node that another command is waiting for.
-    signalled = []
+    handles = {}
     for node in _select(cluster, nodes):
-        if node.process is None or not processes.send_signal(node.process, signal.Signals[f"SIG{signal_name}"]):
+        if node.process is None or not node.alive:
             raise LaunchError(f"node {node.port} is not running")
-        operator.console.print(f"SIG{signal_name} sent to node {node.port} (pid {node.process.pid})")
-        signalled.append(node.process)
+        handles[node.port] = node.process
+    for port, handle in handles.items():
+        processes.send_signal(handle, signal.Signals[f"SIG{signal_name}"])
+        operator.console.print(f"SIG{signal_name} sent to node {port} (pid {handle.pid})")
     if signal_name == "KILL":  # `start` would skip a node that is still exiting.
-        processes.wait_until_gone(signalled, processes.KILL_TIMEOUT_S)
+        processes.wait_until_gone(handles.values(), processes.KILL_TIMEOUT_S)
 
 
 @click.command()

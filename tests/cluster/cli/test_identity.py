@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from contextlib import chdir
 from pathlib import Path
 
 import pytest
 from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.backup.layout import Servers
+from pyredis_cluster.cli.shell.session import Session
+from pyredis_cluster.errors import ClusterUnready
 from pyredis_cluster.local.launcher import NodeCommand, prepare
 
-from tests.support.processes import free_port
+from tests.support.dashboard import serve_dashboard
+from tests.support.processes import free_port, wait_until
 
-from .test_cli import create, fail, succeed
+from .test_call import LIBRARY
+from .test_cli import create, fail, run, succeed
 
 pytestmark = pytest.mark.usefixtures("in_empty_directory")
 
@@ -95,10 +102,54 @@ def test_member_with_the_same_port_is_not_taken_for_a_local_node() -> None:
     assert "Ready to accept" in succeed("logs", local_id)
 
 
-@pytest.mark.slow
 def test_other_cluster_on_the_port_of_a_stopped_node_is_left_alone() -> None:
-    first, _ = create("--nodes", 2, "--replicas", 0)
+    first, second = create("--nodes", 2, "--replicas", 0, "--set", "cluster-require-full-coverage=no")
+    seeds = [Address("127.0.0.1", port) for port in (first, second)]
+    servers = Servers(seeds, Access())
+    with servers.read(), Session(seeds, Access()) as session:
+        session.connect()
     succeed("kill", first)
     create("--nodes", 1, "--port", first, directory="other")
-    assert "a different node is listening" in fail("config", "set", "hz", 20)
+    succeed("call", "--dir", "other", "set", "b", "theirs")
+    Path("library").write_text(LIBRARY)
+    Path("users").write_text("user app on nopass")
+    calls = ("call flushall", "call keys *", "call scan 0", "call script load return", "call --all flushdb")
+    for line in (*calls, "config set hz 20", "functions load library", "functions list", "acl apply users"):
+        assert f"a different node is listening on {seeds[0]}" in " ".join(fail(*line.split()).split()), line
+    with pytest.raises(ClusterUnready):
+        servers.read()
+    with session:
+        session.connect()
+        assert session.address == seeds[1]
     assert succeed("config", "get", "hz", "--dir", "other") == "hz 10\n"
+    assert succeed("call", "--dir", "other", "get", "b") == "theirs\n"
+
+
+@pytest.mark.slow
+def test_redirects_and_the_dashboard_stay_in_their_cluster() -> None:
+    first, *_ = create("--nodes", 3, "--replicas", 0, "--set", "cluster-require-full-coverage=no")
+    with serve_dashboard("--dir", Path(".pyredis-cluster").absolute()) as api:
+        succeed("stop", first)
+        create("--nodes", 1, "--port", first, directory="other")
+        assert "a different node" in fail("call", "set", "b", "ours")
+        wait_until(lambda: "a different node" in str(api.call("check")), "the dashboard has polled the port")
+        assert "a different node" in api.call("command", line="flushall", database=0)["text"]
+        api.post("command", line="set b ours", database=0)
+    assert succeed("call", "--dir", "other", "dbsize") == "0\n"
+
+
+def test_data_is_rescued_after_a_move_to_another_file_system() -> None:
+    create("--nodes", 1, directory="old")
+    for line in ("set deleted 1", "save"):
+        succeed("call", "--dir", "old", *line.split())
+    shutil.copytree("old", ".pyredis-cluster", ignore=shutil.ignore_patterns("temp-*"))
+    shutil.rmtree("old")
+    for line in ("del deleted", "set added 1"):
+        succeed("call", *line.split())
+    assert "cannot save" in run("status").stderr
+    for line in ("check", "restart", "restart --rolling"):
+        assert "cannot save" in fail(*line.split())
+    for step in re.findall(r"`pyredis-cluster (.*)`", fail("stop")):
+        succeed(*step.split())
+    succeed("restart")
+    assert succeed("call", "keys", "*") == "added\n"

@@ -68,6 +68,24 @@ def test_node_that_cannot_save_is_left_running(cluster: LaunchedCluster, command
     assert run(command, "--dir", cluster.directory).exit_code == 0
 
 
+@pytest.mark.parametrize("command", ["stop", "restart"])
+def test_node_that_dies_during_shutdown_is_reported(
+    cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    assert run("restart", "--dir", cluster.directory).exit_code == 0
+    monkeypatch.setattr(processes, "terminate", lambda process: processes.send_signal(process, signal.SIGKILL))
+    result = run(command, "--dir", cluster.directory)
+    assert (result.exit_code, "may have lost unsaved data" in result.output) == (1, True)
+
+
+def test_node_that_cannot_write_nodes_conf_is_left_running(cluster: LaunchedCluster) -> None:
+    (obstacle := cluster.node_directory(cluster.nodes[0].port) / launcher.NODES_FILE_NAME).unlink()
+    obstacle.mkdir()
+    assert "is still running" in run("stop", "--dir", cluster.directory).output
+    obstacle.rmdir()
+    cluster.stop(cluster.nodes)
+
+
 def test_temporary_refusal_is_retried(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launcher, "SHUTDOWN_ATTEMPTS", 1000)
     obstacle = block_saves(cluster)
