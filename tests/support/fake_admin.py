@@ -49,7 +49,7 @@ class FakeCluster:
         self.nodes[target_id].slots.update(slots)
         return "success"
 
-    def read(self, _seeds: Sequence[Address], access: Access) -> Topology:
+    def read(self, _seeds: Sequence[Address], access: Access, identity: object = None) -> Topology:
         topology = Topology()
         for node in self.nodes.values():
             lines = [
