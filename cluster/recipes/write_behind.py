@@ -45,7 +45,6 @@ end
 """
 
 _RECENT_KEYS_MAX = 10_000
-_RECENT_KEYS_TTL_S = 600
 _ACCEPTED, _FULL, _TOO_LATE = range(3)
 
 # The clock keeps versions rising if the counter is lost, and the counter does if the clock goes back.
@@ -75,7 +74,6 @@ end
 redis.call('SET', last_version, math.max(version, redis.call('GET', last_version) or 0))
 redis.call('ZADD', recent, version, key)
 redis.call('ZREMRANGEBYRANK', recent, 0, -{_RECENT_KEYS_MAX + 1})
-redis.call('EXPIRE', recent, {_RECENT_KEYS_TTL_S})
 redis.call('HSET', versions, key, version)
 redis.call('HSET', values, key, entry)
 redis.call('SET', entry_key, entry, 'PX', ttl_ms)
