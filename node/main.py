@@ -107,6 +107,8 @@ def main(argv: list[str] | None = None) -> None:
         sys.exit(1)
     finally:
         supervision.stopping()
+    if server.shutdown.is_clean:
+        supervision.remove_pid_file()
     sys.exit(status)
 
 

@@ -57,6 +57,7 @@ NODES_FILE_NAME = "nodes.conf"
 DATABASES = 16
 """The default of a standalone server. All databases except 0 are unsharded."""
 LOG_NAME = "node.log"
+PID_NAME = "node.pid"
 IGNORE_NAME = ".gitignore"
 IGNORE_TEXT = "# Made by pyredis-cluster: data, logs and the secret of a local cluster.\n*\n"
 _CLUSTER_FROM_NODE = Path(os.pardir)
@@ -75,7 +76,6 @@ SHUTDOWN_TIMEOUT_S = 300.0
 SHUTDOWN_RETRY_S = 1.0
 SHUTDOWN_ATTEMPTS = 10
 _SHUTDOWN_REFUSED = "Errors trying to shut down the server"
-_SHUTDOWN_COMPLETE = "is now ready to exit"
 _LOG_TAIL_LINES = 12
 # The launcher sets these directives, so --set cannot.
 RESERVED_DIRECTIVES = frozenset(
@@ -373,6 +373,8 @@ class LaunchedCluster:
                 ("gateway-port", str(node.gateway_port)),
             ]
         given = {name for name, _ in self.settings}
+        if "pidfile" not in given:
+            directives.append(("pidfile", PID_NAME))
         if "repl-diskless-sync-delay" not in given:
             # Waiting for more replicas to share a transfer would only slow down `create`.
             directives.append(("repl-diskless-sync-delay", "0"))
@@ -520,15 +522,15 @@ class LaunchedCluster:
         if problem := self.describe_lost_directories():
             raise LaunchError(problem)
 
-    def _find_server_log(self, port: int, process: ProcessHandle) -> Path | None:
-        """Return the file that a node logs to according to its config, or None if there is none."""
+    def _find_file(self, port: int, process: ProcessHandle, directive: str, default: str) -> Path:
+        """Return the regular file that a running node's config names, or else `default` in its directory."""
         directory, config = self.node_directory(port), {}
         if not directory.exists():  # It was renamed while this command was running.
             directory = processes.read_cwd(process) or directory
         with suppress(OSError):
             config = {name.lower(): _unquote(value) for name, value in _read_config(directory / CONFIG_NAME)}
-        path = directory / (config.get("logfile") or LOG_NAME)
-        return None if config.get("loglevel") == "nothing" or path.parent == Path("/dev") else path
+        path = directory / config.get(directive, default)
+        return path if path.parent != Path("/dev") and path.is_file() else directory / default
 
     def stop(self, nodes: Iterable[LaunchedNode]) -> None:
         """Shut nodes down, and wait until they have saved their data and exited.
@@ -539,7 +541,8 @@ class LaunchedCluster:
         """
         self.require_directories()
         handles = {node.port: node.process for node in nodes if node.process is not None and node.alive}
-        paths = {port: path for port, handle in handles.items() if (path := self._find_server_log(port, handle))}
+        pid_files = {port: self._find_file(port, handle, "pidfile", PID_NAME) for port, handle in handles.items()}
+        paths = {port: self._find_file(port, handle, "logfile", LOG_NAME) for port, handle in handles.items()}
         logs = Logs(paths)
         logs.skip_existing()
         waiting = [handle for handle in handles.values() if processes.terminate(handle)]
@@ -553,18 +556,20 @@ class LaunchedCluster:
                     processes.terminate(handles[port])
                 elif handles[port] in waiting:
                     waiting.remove(handles[port])
-        self._require_clean_exits(handles, paths)
+        self._require_clean_exits(handles, pid_files, paths)
 
-    def _require_clean_exits(self, handles: Mapping[int, ProcessHandle], logs: Mapping[int, Path]) -> None:
+    def _require_clean_exits(
+        self, handles: Mapping[int, ProcessHandle], pid_files: Mapping[int, Path], logs: Mapping[int, Path]
+    ) -> None:
         running = [port for port, handle in handles.items() if processes.is_alive(handle)]
         problems = []
         for port, handle in handles.items():
-            tail = processes.log_tail(logs.get(port, self.log_path(port)), _LOG_TAIL_LINES)
+            tail = processes.log_tail(logs[port], _LOG_TAIL_LINES)
             if port in running:
                 problems.append(f"node {port} is still running. Its log ends with:\n{tail}")
-            elif port in logs and not _has_logged_shutdown(handle, logs[port]):
+            elif _has_left_pid_file(handle, pid_files[port]):
                 problems.append(
-                    f"node {port} exited without logging a clean shutdown, and may have lost unsaved data. "
+                    f"node {port} exited without a clean shutdown, and may have lost unsaved data. "
                     f"Its log ends with:\n{tail}"
                 )
         if running:
@@ -691,10 +696,10 @@ def _make_setting_movable(name: str, quoted: str, directory: Path) -> tuple[str,
     return name, quoted if movable == value else quote_argument(movable)
 
 
-def _has_logged_shutdown(process: ProcessHandle, log_path: Path) -> bool:
-    """Return whether a node has shut down cleanly. It is not our child, so its exit status is unavailable."""
-    with suppress(OSError), log_path.open(errors="replace") as log:
-        return any(_SHUTDOWN_COMPLETE in line and line.startswith(f"{process.pid}:") for line in log)
+def _has_left_pid_file(process: ProcessHandle, path: Path) -> bool:
+    """Return whether a node has exited uncleanly. It is not our child, so its exit status is unavailable."""
+    with suppress(OSError, ValueError):
+        return int(path.read_text()) == process.pid
     return False
 
 

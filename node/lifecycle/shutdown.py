@@ -56,6 +56,8 @@ class Shutdown:
         self._phase = _Phase.CATCH_UP
         self.deadline_ms = 0
         """The deadline of the current phase, on `Clock.monotonic_ms`."""
+        self.is_clean = False
+        """Whether the node is stopping with everything saved that it was asked to save."""
         self._waiting: list[Client] = []
 
     @property
@@ -173,7 +175,8 @@ class Shutdown:
 
     def _finish(self, options: ShutdownOptions) -> bool:
         self._log_replicas()
-        if not self._save(options) and not options.force:
+        self.is_clean = self._save(options)
+        if not self.is_clean and not options.force:
             log.warning("Errors trying to shut down the server. Check the logs for more information.")
             self._cancel()
             return False
@@ -182,16 +185,16 @@ class Shutdown:
         return True
 
     def _save(self, options: ShutdownOptions) -> bool:
-        server = self._server
+        server, is_aof_complete = self._server, True
         if server.append_only.is_waiting and server.append_only.rewriting.active:
             # Until the rewrite finishes, the AOF does not contain the dataset.
             log.warning("Writing initial AOF. Exit anyway." if options.force else "Writing initial AOF, can't exit.")
-            if not options.force:
-                return False
+            is_aof_complete = False
         if not server.is_replica and not server.append_only.sync():
             log.warning("The AOF lacks the latest writes%s", ". Exit anyway." if options.force else ", can't exit.")
-            if not options.force:
-                return False
+            is_aof_complete = False
+        if not is_aof_complete and not options.force:
+            return False
         save = False if options.no_save else options.save or None
         saves_rdb = server.persistence.saves_on_shutdown(save)
         # Announcing the stop rewrites nodes.conf, and a failure there would end the process before the final save.
@@ -204,7 +207,7 @@ class Shutdown:
             server.replication.link.disconnect("")
         elif can_announce and (saves_rdb or self._has_complete_copy()):
             self._announce_stop(is_stopped=True)
-        return server.persistence.prepare_shutdown(save)
+        return server.persistence.prepare_shutdown(save) and is_aof_complete
 
     def _save_cluster_config(self) -> bool:
         try:

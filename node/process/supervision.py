@@ -13,9 +13,10 @@ import signal
 import socket
 from typing import TYPE_CHECKING
 
+from ..files import TrackedPath
+
 if TYPE_CHECKING:
     from ..config.config import Config
-from ..files import TrackedPath
 
 log = logging.getLogger("pyredis")
 
@@ -73,8 +74,11 @@ class Supervision:
             os.kill(os.getpid(), signal.SIGSTOP)  # Upstart's "expect stop" protocol: it responds with SIGCONT.
 
     def stopping(self) -> None:
-        """Report the shutdown and remove the PID file."""
+        """Report the shutdown."""
         self._notify_systemd("STOPPING=1")
+
+    def remove_pid_file(self) -> None:
+        """Record a clean shutdown. A PID file that outlives its process shows that data may have been lost."""
         if self._pid_file:
             with contextlib.suppress(OSError):
                 self._pid_file.locate().unlink()

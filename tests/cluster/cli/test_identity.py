@@ -59,8 +59,9 @@ def test_renamed_project_starts_with_its_data(tmp_path: Path, is_running: bool) 
 @pytest.mark.slow
 def test_copy_never_touches_the_original() -> None:
     first, second = create("--nodes", 2, directory="original")
-    for line in ("set k original", "--all save", "--all config rewrite"):
+    for line in ("set k original", "--all config rewrite"):
         succeed("call", "--dir", "original", *line.split())
+    wait_until(lambda: run("call", "--dir", "original", "--all", "save").exit_code == 0, "no other save is running")
     succeed("stop", second, "--dir", "original")
     for name in ("copy", "doomed"):
         shutil.copytree("original", name, ignore=shutil.ignore_patterns("temp-*"))

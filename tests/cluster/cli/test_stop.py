@@ -78,6 +78,19 @@ def test_node_that_dies_during_shutdown_is_reported(
     assert (result.exit_code, "may have lost unsaved data" in result.output) == (1, True)
 
 
+def test_only_a_failed_save_is_reported_whatever_the_log_says(cluster: LaunchedCluster) -> None:
+    call(cluster, "CONFIG", "SET", "loglevel", "nothing")
+    cluster.log_path(cluster.nodes[0].port).unlink()
+    assert run("restart", "--dir", cluster.directory).exit_code == 0
+    call(cluster, "CONFIG", "SET", "shutdown-on-sigterm", "force")
+    snapshot = (cluster.node_directory(cluster.nodes[0].port) / "dump.rdb").rename(cluster.directory / "saved")
+    obstacle = block_saves(cluster)
+    result = run("stop", "--dir", cluster.directory)
+    obstacle.rmdir()
+    snapshot.rename(obstacle)
+    assert (result.exit_code, "may have lost unsaved data" in result.output) == (1, True)
+
+
 def test_node_that_cannot_write_nodes_conf_is_left_running(cluster: LaunchedCluster) -> None:
     (obstacle := cluster.node_directory(cluster.nodes[0].port) / launcher.NODES_FILE_NAME).unlink()
     obstacle.mkdir()

@@ -102,6 +102,7 @@ def test_the_config_has_the_nodes_port_secret_and_settings(tmp_path: Path) -> No
         "cluster-databases 16",
         "cluster-unsharded-databases 1-15",
         f"gateway-port {port + GATEWAY_PORT_OFFSET}",
+        "pidfile node.pid",
         "repl-diskless-sync-delay 0",
         "masterauth secret",
         "requirepass secret",

@@ -30,6 +30,7 @@ def test_systemd_is_notified_of_readiness_and_shutdown(tmp_path: Path, monkeypat
         assert node.info() == {"process_supervised": "systemd"}
         node.ready()
         node.stopping()
+        node.remove_pid_file()
         heard = [systemd.recv(100) for _ in range(3)]
     assert [b"READY=1" in each for each in heard] == [False, True, False]
     assert heard[2] == b"STOPPING=1"
@@ -46,6 +47,7 @@ def test_unwritable_pid_file_is_not_fatal(caplog: pytest.LogCaptureFixture, tmp_
     node = Supervision(Config(pidfile=str(tmp_path / "none" / "pid")))
     node.started()
     node.stopping()
+    node.remove_pid_file()
     assert "Failed to write PID file" in caplog.text
 
 
