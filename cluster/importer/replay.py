@@ -197,9 +197,11 @@ class Replayer:
 def _split(command: Command, args: list[bytes], positions: Sequence[int]) -> dict[int, list[bytes]]:
     """Return the command for each slot, or raise OperatorError if its keys depend on each other."""
     if "request_policy:multi_shard" not in command.tips and command.name not in _ALL_OR_NOTHING:
+        advice = "Give them a common {hash tag}, or use --map-db to import into an unsharded database."
+        if names_databases(command):
+            advice += " A key cannot be moved or copied between a sharded and an unsharded database."
         raise OperatorError(
-            f"the source ran `{command_text(args)}`, whose keys are in different slots of this cluster. Give them "
-            "a common {hash tag}, or use --map-db to import into an unsharded database. "
+            f"the source ran `{command_text(args)}`, whose keys are in different slots of this cluster. {advice} "
             "Then run `import --abandon` and start again."
         )
     step = positions[1] - positions[0]
