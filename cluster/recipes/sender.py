@@ -114,8 +114,8 @@ class _NodeQueue:
 
     def send(self, job: _Job) -> Operation[Any]:
         """Queue a job and return its reply."""
-        self._submit(job)
         try:
+            self._submit(job)
             if job not in self._waiting:
                 yield Sleep(_TICK * self._timeout_s, job.outcome)
             if not job.outcome.is_done:
