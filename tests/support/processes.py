@@ -18,6 +18,7 @@ import psutil
 import pytest
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.local import ports as local_ports
 from pyredis_cluster.local.certificates import Authority, IssuedCertificate
 from pyredis_cluster.local.fork_server import ForkServer
 from pyredis_cluster.local.ports import PortClaims, PortTaken, used_ports
@@ -28,13 +29,15 @@ START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 10.0
 POLL_INTERVAL_S = 0.01
 FORK_SERVERS = 4
-# These ports and their bus ports are below the system's ephemeral range.
-PORTS = 10000
-# Each pytest-xdist worker gets its own share.
+# A port from `free_port` is unclaimed until its node starts. Each pytest-xdist worker therefore has its own share, and
+# launchers in the test process choose above all shares. No gateway or bus port is in another share, or is ephemeral.
+SHARED_PORTS = range(13_300, 20_000)
+local_ports._CHOSEN_PORT_MIN = SHARED_PORTS.stop
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-FIRST_PORT = 12000 + WORKER * PORTS // WORKERS
-LAST_PORT = FIRST_PORT + PORTS // WORKERS - 1
+_SHARE = len(SHARED_PORTS) // WORKERS
+FIRST_PORT = SHARED_PORTS[WORKER * _SHARE]
+LAST_PORT = FIRST_PORT + max(_SHARE - local_ports.GATEWAY_PORT_OFFSET, _SHARE // 2) - 1
 
 _next_port = FIRST_PORT + os.getpid() * 37 % (LAST_PORT - FIRST_PORT)
 

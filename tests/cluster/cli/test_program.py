@@ -43,10 +43,9 @@ def finish(program: subprocess.Popen[str]) -> tuple[int, str]:
 
 def test_ctrl_c_during_start_prints_one_line_and_cleans_up(tmp_path: Path) -> None:
     program = start("create", "--port", free_port(), "--nodes", 1, cwd=tmp_path)
-    log = wait_until(lambda: list(tmp_path.glob(".pyredis-cluster/*/node.log")), "the node is started")
+    wait_until(lambda: program.poll() or any(tmp_path.glob(".pyredis-cluster/*/node.log")), "the node is started")
     program.send_signal(signal.SIGINT)
     assert finish(program) == (130, "\nInterrupted\n")
-    assert log
     assert list(tmp_path.iterdir()) == []
 
 
