@@ -271,7 +271,10 @@ class Lab:
         maps = [self.nodes.owners(port) for port in self.nodes.ports]
         owners = {owners[slot] for owners in maps for slot in self.slots}
         assert len(owners) == 1
-        shown = owners.pop()
+        return self._bypass_tap(owners.pop())
+
+    def _bypass_tap(self, shown: int) -> int:
+        """Return a node's own port. A tap keeps its sockets, so polling through it would use up the descriptors."""
         return next((port for port, tap in self._taps if tap.port == shown), shown)
 
     def assert_sound(self, *, lost_max: int = 0) -> None:
@@ -285,10 +288,12 @@ class Lab:
         assert all(value <= count.tried for count, value in zip(counts, values, strict=True))
         lost = sum(max(0, count.acknowledged - value) for count, value in zip(counts, values, strict=True))
         assert lost <= lost_max, [(c.key, c.acknowledged, v) for c, v in zip(counts, values, strict=True)]
-        for primary in self.nodes.primaries():
-            replica = self.nodes.replica_of(primary)
-            digest = self.nodes.call(primary, "DEBUG", "DIGEST")
-            wait_until(lambda at=replica, d=digest: self.nodes.call(at, "DEBUG", "DIGEST") == d, "the replica follows")
+        wait_until(lambda: all(map(self._has_equal_replica, self.nodes.primaries())), "the replicas follow")
+
+    def _has_equal_replica(self, primary: int) -> bool:
+        primary = self._bypass_tap(primary)
+        ports = primary, self._bypass_tap(self.nodes.replica_of(primary))
+        return len({self.nodes.call(port, "DEBUG", "DIGEST") for port in ports}) == 1
 
     def _is_every_key_on_its_owner(self) -> bool:
         for primary in self.nodes.primaries():
