@@ -118,7 +118,7 @@ $(BIN)/.runtime: $(BUILD_INPUTS) constraints.txt | $(BIN)/pip
 	pwd -P > $@
 
 # A virtual environment holds absolute paths, so a checkout that was renamed or copied needs a new one.
-ifeq ($(shell test -s $(BIN)/.runtime && test "$$(cat $(BIN)/.runtime)" != "$$(pwd -P)" && echo moved),moved)
+ifeq ($(shell test -s $(BIN)/.runtime && IFS= read -r origin < $(BIN)/.runtime && test "$$origin" != "$$(pwd -P)" && echo moved),moved)
 .PHONY: remove-venv
 $(BIN)/pip $(BIN)/.runtime $(BIN)/.pip: remove-venv
 remove-venv:
@@ -155,4 +155,4 @@ build/valkey-9/bin/valkey-server:
 	micromamba create --yes --quiet --prefix build/valkey-9 --channel conda-forge 'valkey-server=9'
 
 build/pythons/%/bin/python:
-	micromamba create --yes --quiet --prefix build/pythons/$* --channel conda-forge 'python=$*' python-gil pip
+	micromamba create --yes --quiet --prefix "$$PWD/build/pythons/$*" --channel conda-forge 'python=$*' python-gil pip
