@@ -308,7 +308,7 @@ class Router:
             return when if request.redirects <= IMMEDIATE_REDIRECTS_MAX else self._later(request)
         request.asking = False
         if isinstance(reply, _NODE_UNAVAILABLE_ERRORS):
-            self._suspects[answered_by] = now_ms + SUSPECT_MS
+            self.suspect(answered_by, now_ms)
             return self._try_elsewhere(request, answered_by, now_ms)
         self.choose(request, now_ms)
         return self._later(request)

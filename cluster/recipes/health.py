@@ -128,9 +128,10 @@ def _probe(client: Any, primary: Address | None, key: bytes, timeout_s: float) -
         try:
             _run_unknown_script(address, settings, key, min(timeout_s, settings.socket_timeout_s or timeout_s))
         except Exception as error:
-            if classify(error) is Failure.LOGIN:
+            kind = classify(error)
+            if kind is Failure.LOGIN:
                 return error
-            if classify(error) in OUTAGES:
+            if kind in OUTAGES:
                 failure = error
                 continue
         return None

@@ -182,10 +182,11 @@ class _NodeQueue:
             try:
                 reply = yield Call(partial(self._client.execute_command, *command, NEVER_DECODE=True))
             except Exception as error:
-                if fallback and classify(error) is Failure.NO_SCRIPT:
+                kind = classify(error)
+                if fallback and kind is Failure.NO_SCRIPT:
                     command, fallback = fallback, None
                     continue
-                if classify(error) is not Failure.NO_CONNECTION:
+                if kind is not Failure.NO_CONNECTION:
                     raise
             else:
                 self._answered_tick = self._tick

@@ -161,7 +161,7 @@ def test_a_burst_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
     async def scenario(client: Any) -> None:
         limiter = FixedWindow(client, limit=10, period=3600, on_outage="open")
         decisions = await gather(kind, lambda: limiter.hit(kind), 8000 if hasattr(client, "aclose") else 300)
-        assert sum(map(bool, decisions)) <= 10  # On a busy machine, a hit that counts may be denied as overload.
+        assert sum(map(bool, decisions)) <= 10  # Under load, the server may count a hit whose reply times out.
         assert not has_failed_open(decisions)
         await wait_for_abandoned_requests(kind)
 
