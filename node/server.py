@@ -22,9 +22,22 @@ from .clock import Clock
 from .cluster.cluster import Cluster
 from .config.config import Config, ConfigFileError
 from .dispatch.blocking import Blocking
+from .dispatch.client import (
+    CLIENT_BLOCKED,
+    CLIENT_CLOSING,
+    CLIENT_FORWARDING,
+    CLIENT_MONITOR,
+    CLIENT_PRIMARY,
+    CLIENT_PUBSUB,
+    CLIENT_REPLICA,
+    Client,
+)
 from .dispatch.command import CommandTable, discover, discover_for_sentinel
+from .dispatch.connection import Connection, Service, close_unanswered
+from .dispatch.cross_protocol import HttpRequests
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.faults import Faults
+from .dispatch.output_limits import OutputLimits
 from .encodings.errors import LoadError
 from .errors import CommandError
 from .gateway.gateway import Gateway
@@ -42,23 +55,10 @@ from .migration.migrations import Migrations
 from .modules.listeners import KeyspaceListeners
 from .modules.loader import Modules
 from .native.binding import bind, describe_extension
-from .networking.client import (
-    CLIENT_BLOCKED,
-    CLIENT_CLOSING,
-    CLIENT_FORWARDING,
-    CLIENT_MONITOR,
-    CLIENT_PRIMARY,
-    CLIENT_PUBSUB,
-    CLIENT_REPLICA,
-    Client,
-)
-from .networking.connection import Connection, Service, close_unanswered
-from .networking.cross_protocol import HttpRequests
 from .networking.handshakes import Handshakes, TlsConnection
 from .networking.listeners import Listeners
 from .networking.migrate_links import MigrateLinks
 from .networking.outgoing import Connector
-from .networking.output_limits import OutputLimits
 from .networking.reactor import Reactor
 from .networking.traffic import Stats
 from .observability.info.info import Info

@@ -14,9 +14,9 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError, Dropped, StaleEpoch
 from pyredis_cluster.gossip.model.member import unpack_record
 
+from ..dispatch.client import Client
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
-from ..networking.client import Client
 from ..resp.reply import OK
 from .bus import Bus
 

@@ -13,13 +13,13 @@ from pyredis_cluster.gossip.model.position import FLAG_NAMES
 
 from ..config.kinds import ConfigError
 from ..dispatch.admission import Admission
+from ..dispatch.client import CLIENT_JOINING, CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_ANY, CHECK_WRITE, Command
+from ..dispatch.connection import close_unanswered
 from ..dispatch.replay import RECORD
 from ..encodings.errors import LoadError
 from ..errors import CommandError
 from ..journal.epoch import DataEpoch
-from ..networking.client import CLIENT_JOINING, CLIENT_PRIMARY, Client
-from ..networking.connection import close_unanswered
 from ..persistence.set_aside import SetAsideFiles
 from ..resp.reply import OK
 from .held_output import HeldOutput

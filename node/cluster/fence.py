@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from pyredis_cluster.gossip.core import ClusterCore
 
 from ..dispatch.admission import Admission
+from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_WRITE, Command
+from ..dispatch.connection import Connection
 from ..errors import CommandError
-from ..networking.client import CLIENT_PRIMARY, Client
-from ..networking.connection import Connection
 from .routing import DOWN
 
 if TYPE_CHECKING:

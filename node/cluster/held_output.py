@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from pyredis_cluster.gossip.durability.leadership import Leadership
 
 from ..dispatch.admission import Admission
+from ..dispatch.client import CLIENT_JOINING, CLIENT_MONITOR, CLIENT_RECEIVES_PUSHES, CLIENT_REPLICA, Client
 from ..dispatch.command import CHECK_STATUS, Command
+from ..dispatch.connection import Connection
 from ..journal.journal import Journal
 from ..keyspace.keyspace import Keyspace
-from ..networking.client import CLIENT_JOINING, CLIENT_MONITOR, CLIENT_RECEIVES_PUSHES, CLIENT_REPLICA, Client
-from ..networking.connection import Connection
 from ..networking.reactor import Flushable, Reactor
 
 if TYPE_CHECKING:

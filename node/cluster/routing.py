@@ -13,10 +13,10 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import Node
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
+from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRUSTED, Client, Transaction
 from ..dispatch.command import CHECK_KEYS, Command
 from ..errors import SLOT_UNRELEASED, RedirectError
 from ..keyspace.database import Database
-from ..networking.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRUSTED, Client, Transaction
 from ..security.database_rules import databases_used
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..config.kinds import ConfigError
 from ..dispatch.admission import Admission
+from ..dispatch.client import Client
 from ..dispatch.command import CHECK_WRITE, Command
 from ..errors import CommandError, as_text
-from ..networking.client import Client
 from ..resp.reply import OK
 from ..security.database_rules import databases_used
 

@@ -11,9 +11,9 @@ from functools import lru_cache
 from math import inf
 
 from ..arguments.numbers import UINT64_MAX, integer_or_none, parse_integer
+from ..dispatch.client import CLIENT_TRUSTED, Client
 from ..dispatch.command import KeySpec, command, key, keys
 from ..errors import CommandError, SyntaxError_, WrongTypeError
-from ..networking.client import CLIENT_TRUSTED, Client
 from ..resp.reply import MINUS_ONE, ONE, ZERO, array, integer
 from ..values.bits import OPERATIONS, combine_bits, count_ones, find_bit, read_field, write_field
 from .string.basic import make_writable, read_string
@@ -43,7 +43,7 @@ def parse_offset(client: Client, arg: bytes) -> int:
     if (
         offset is None
         or offset < 0
-        or (offset >> 3 >= client.server.config.proto_max_bulk_len and not client.flags & CLIENT_TRUSTED)
+        or (offset >> 3 >= client.config.proto_max_bulk_len and not client.flags & CLIENT_TRUSTED)
     ):
         raise CommandError(BAD_OFFSET)
     return offset
@@ -270,7 +270,7 @@ def _parse_operations(client: Client, args: list[bytes]) -> tuple[list[_Operatio
     Applications tend to apply the same few operations to many keys, so short lists are cached.
     """
     parse = _parse_words_cached if len(args) <= _CACHED_MAX_ARGUMENTS else _parse_words
-    return parse(tuple(args[2:]), inf if client.flags & CLIENT_TRUSTED else client.server.config.proto_max_bulk_len)
+    return parse(tuple(args[2:]), inf if client.flags & CLIENT_TRUSTED else client.config.proto_max_bulk_len)
 
 
 def _handle_overflow(number: int, least: int, most: int, overflow: bytes) -> int | None:

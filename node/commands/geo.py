@@ -12,10 +12,10 @@ from typing import TypeVar
 
 from ..arguments.numbers import parse_float, parse_integer
 from ..arguments.options import Options, choice, flag, option
+from ..dispatch.client import Client
 from ..dispatch.command import KeySpec, command, key
 from ..errors import CommandError, SyntaxError_, as_text
 from ..native.binding import native
-from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, array, bulk, bulk_array, integer
 from ..values.geohash import LATITUDE_MAX, LONGITUDE_MAX, Box, Circle, Found, decode, distance_m, encode, inside
 from ..values.sorted_set import SortedSet

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import command, key, keys
 from ..errors import CommandError, WrongTypeError, as_text
-from ..networking.client import CLIENT_PRIMARY, Client
 from ..resp.reply import OK, ONE, ZERO, array, bulk, integer, simple
 from ..values import hyperloglog as hll
 
@@ -40,7 +40,7 @@ def pfadd(client: Client, args: list[bytes]) -> bytes:
     """
     db = client.db
     found = db.lookup_write(args[1])
-    sparse_max_bytes = client.server.config.hll_sparse_max_bytes
+    sparse_max_bytes = client.config.hll_sparse_max_bytes
     if len(args) == 3 and type(found) is bytearray:
         register, number = hll.register_of(args[2])
         raised = hll.raise_in_place(found, register, number, sparse_max_bytes)
@@ -151,7 +151,7 @@ def pfmerge(client: Client, args: list[bytes]) -> bytes:
     merged, dense = _merge_registers(client, args[1:])
     found = client.db.lookup_write(args[1])
     present = hll.EMPTY if found is None else _require_hll(found)
-    value = hll.merge_registers(present, merged, client.server.config.hll_sparse_max_bytes, dense=dense)
+    value = hll.merge_registers(present, merged, client.config.hll_sparse_max_bytes, dense=dense)
     hll.touch(value)
     client.db.put(args[1], value)
     return OK
@@ -249,7 +249,7 @@ def pfselftest(client: Client, args: list[bytes]) -> bytes:
     for number in range(1, _SELF_TEST_ELEMENTS + 1):
         register, rank = hll.register_of((number ^ seed).to_bytes(8, "little"))
         hll.raise_register(dense, register, rank, 0)
-        sparse = hll.raise_register(sparse, register, rank, client.server.config.hll_sparse_max_bytes) or sparse
+        sparse = hll.raise_register(sparse, register, rank, client.config.hll_sparse_max_bytes) or sparse
         if number == checkpoint:
             _check_estimate(dense, sparse, number)
             checkpoint *= 10

@@ -12,9 +12,9 @@ from ..arguments.multi_key import parse_multi_pop, parse_side
 from ..arguments.numbers import INT64_MAX, parse_integer, parse_integer_between, parse_non_negative
 from ..arguments.options import Options, option
 from ..arguments.timeout import parse_timeout_ms
+from ..dispatch.client import Client
 from ..dispatch.command import KeySpec, command, key, keys, numkeys
 from ..errors import CommandError, NoSuchKeyError, OutOfRangeError, SyntaxError_
-from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, MINUS_ONE, OK, ZERO, array, bulk, bulk_array, integer
 from ..values.list.list import List
 from ..values.packed import is_scannable, length_of, strings_of
@@ -59,7 +59,7 @@ def lpush(client: Client, args: list[bytes]) -> bytes:
     db = client.db
     name = args[1]
     value = db.lookup_write(name)
-    fill = client.server.config.list_max_listpack_size
+    fill = client.config.list_max_listpack_size
     if type(value) is not List:
         length = db.push(name, args[2:], True, fill)
         if length is not None:
@@ -96,7 +96,7 @@ def rpush(client: Client, args: list[bytes]) -> bytes:
     db = client.db
     name = args[1]
     value = db.lookup_write(name)
-    fill = client.server.config.list_max_listpack_size
+    fill = client.config.list_max_listpack_size
     if type(value) is not List:
         length = db.push(name, args[2:], False, fill)
         if length is not None:
@@ -174,7 +174,7 @@ def linsert(client: Client, args: list[bytes]) -> bytes:
     value = find_list(client, args[1])
     if value is None:
         return ZERO
-    fill = client.server.config.list_max_listpack_size
+    fill = client.config.list_max_listpack_size
     if not value.insert(args[3], args[4], fill, after=where == b"after"):
         return MINUS_ONE
     client.db.mark_modified(args[1])
@@ -208,7 +208,7 @@ def lpop(client: Client, args: list[bytes]) -> bytes:
         return client.resp.null
     if type(value) is not List:
         value = db.unpack_for_write(name, value, List)
-    element = value.popleft(client.server.config.list_max_listpack_size)
+    element = value.popleft(client.config.list_max_listpack_size)
     if value.items:
         db.mark_modified(name)
     else:
@@ -240,7 +240,7 @@ def rpop(client: Client, args: list[bytes]) -> bytes:
         return client.resp.null
     if type(value) is not List:
         value = db.unpack_for_write(name, value, List)
-    element = value.pop(client.server.config.list_max_listpack_size)
+    element = value.pop(client.config.list_max_listpack_size)
     if value.items:
         db.mark_modified(name)
     else:
@@ -261,7 +261,7 @@ def _pop_count(client: Client, args: list[bytes], *, left: bool) -> bytes:
 
 def take(client: Client, name: bytes, value: List, count: int, *, left: bool) -> list[bytes]:
     """Pop up to `count` elements, and delete the key if the list becomes empty."""
-    taken = value.take(count, client.server.config.list_max_listpack_size, left=left)
+    taken = value.take(count, client.config.list_max_listpack_size, left=left)
     client.db.mark_shrunk(name, value, b"lpop" if left else b"rpop")
     client.db.keyspace.dirty += len(taken) - 1
     return taken
@@ -387,7 +387,7 @@ def lset(client: Client, args: list[bytes]) -> bytes:
         raise NoSuchKeyError
     index = parse_integer(args[2])
     try:
-        value.replace(index, args[3], client.server.config.list_max_listpack_size)
+        value.replace(index, args[3], client.config.list_max_listpack_size)
     except IndexError:
         raise OutOfRangeError from None
     client.db.mark_modified(args[1])
@@ -405,7 +405,7 @@ def lrem(client: Client, args: list[bytes]) -> bytes:
     value = find_list(client, args[1])
     if value is None:
         return ZERO
-    removed = value.remove(args[3], count, client.server.config.list_max_listpack_size)
+    removed = value.remove(args[3], count, client.config.list_max_listpack_size)
     if removed:
         client.db.mark_shrunk(args[1], value)
         client.db.keyspace.dirty += removed - 1
@@ -428,7 +428,7 @@ def ltrim(client: Client, args: list[bytes]) -> bytes:
             return OK
         value = client.db.unpack_for_write(args[1], value, List)
     start, stop = _bounds(start, stop, len(value))
-    removed = value.trim(start, stop, client.server.config.list_max_listpack_size)
+    removed = value.trim(start, stop, client.config.list_max_listpack_size)
     client.db.mark_shrunk(args[1], value)
     client.db.keyspace.dirty += removed - 1  # WATCH fails even if nothing was removed
     return OK
@@ -482,7 +482,7 @@ def move(client: Client, source: bytes, destination: bytes, *, from_left: bool, 
         return None
     target = find_list(client, destination)
     db = client.db
-    fill = client.server.config.list_max_listpack_size
+    fill = client.config.list_max_listpack_size
     element = origin.popleft(fill) if from_left else origin.pop(fill)
     before = db.keyspace.dirty
     pushed = b"lpush" if to_left else b"rpush"
@@ -540,17 +540,17 @@ def _timeout_reply(client: Client) -> bytes:
 
 
 def _block(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
-    return client.server.blocking.block(client, args, names, timeout_ms, _timeout_reply, value_type=List)
+    return client.blocking.block(client, args, names, timeout_ms, _timeout_reply, value_type=List)
 
 
 def _blocking_pop(client: Client, args: list[bytes], *, left: bool) -> bytes:
-    timeout_ms = parse_timeout_ms(args[-1], client.server.clock.unix_ms)
+    timeout_ms = parse_timeout_ms(args[-1], client.clock.unix_ms)
     names = args[1:-1]
     found = first_list(client, names)
     if found is None:
         return _block(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
     name, value = found
-    fill = client.server.config.list_max_listpack_size
+    fill = client.config.list_max_listpack_size
     element = value.popleft(fill) if left else value.pop(fill)
     client.db.mark_shrunk(name, value)
     client.propagate_as([b"LPOP" if left else b"RPOP", name])
@@ -612,7 +612,7 @@ def blmpop(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N+M) where N is the number of provided keys and M is the number of elements returned
     """
     names, left, count = parse_multi_pop(args, 2)
-    timeout_ms = parse_timeout_ms(args[1], client.server.clock.unix_ms)
+    timeout_ms = parse_timeout_ms(args[1], client.clock.unix_ms)
     found = first_list(client, names)
     if found is None:
         return _block(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
@@ -661,7 +661,7 @@ def brpoplpush(client: Client, args: list[bytes]) -> bytes:
 def _blocking_move(
     client: Client, args: list[bytes], propagated: list[bytes], *, from_left: bool, to_left: bool
 ) -> bytes:
-    timeout_ms = parse_timeout_ms(args[-1], client.server.clock.unix_ms)
+    timeout_ms = parse_timeout_ms(args[-1], client.clock.unix_ms)
     if find_list(client, args[1]) is None:
         return _block(client, args, [args[1]], timeout_ms) if client.may_block else client.resp.null
     element = move(client, args[1], args[2], from_left=from_left, to_left=to_left)

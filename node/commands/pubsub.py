@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from ..arguments.glob import matcher
 from ..arguments.numbers import parse_integer
+from ..dispatch.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
 from ..dispatch.command import command, keys
 from ..dispatch.docs import container_help
 from ..errors import CommandError, as_text, subcommand_error
-from ..networking.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
 from ..pubsub.channels import Topic
 from ..resp.reply import ZERO, array, bulk, bulk_array, integer
 

@@ -14,10 +14,10 @@ from ..arguments.glob import matches
 from ..arguments.numbers import parse_integer_between
 from ..cluster.resolver import look_up
 from ..config.kinds import LONG_MAX, ConfigError
+from ..dispatch.client import Client
 from ..dispatch.command import SENTINEL_GROUP, command
 from ..dispatch.docs import container_help
 from ..errors import CommandError, NotIntegerError, as_text
-from ..networking.client import Client
 from ..replication.restart_guard import HELLO_CHANNEL
 from ..resp.reply import OK, array, bulk, bulk_array, integer, simple
 from ..sentinel.core.hosts import parse_ip
@@ -304,7 +304,7 @@ def config(client: Client, service: SentinelService, args: list[str]) -> bytes:
     Returns or changes the global options.
     Complexity: O(N) where N is the number of options
     """
-    values = {**service.context.settings.texts(), "loglevel": client.server.config.text("loglevel")}
+    values = {**service.context.settings.texts(), "loglevel": client.config.text("loglevel")}
     del values["deny-scripts-reconfig"]
     if args[0].lower() == "get":
         names = [name for each in to_args(args[1:]) for name in values if matches(each, name.encode(), nocase=True)]
@@ -317,7 +317,7 @@ def config(client: Client, service: SentinelService, args: list[str]) -> bytes:
     changes = _parse_config_changes(client, args[1:], values)
     for name, value in changes.items():
         if name == "loglevel":
-            client.server.config.set({name: value})
+            client.config.set({name: value})
         else:
             service.context.settings.set(name, value)
     if changes.keys() & {"sentinel-user", "sentinel-pass"}:
@@ -338,7 +338,7 @@ def _parse_config_changes(client: Client, args: list[str], known: Mapping[str, s
             raise CommandError(f"Missing argument '{name}' value")
         try:
             if name == "loglevel":
-                client.server.config.table[name].parse(values, None)
+                client.config.table[name].parse(values, None)
             else:
                 Settings().set(name, values[0])
         except ConfigError:

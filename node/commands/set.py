@@ -13,11 +13,11 @@ from typing import cast
 from ..arguments.multi_key import CardinalityOptions
 from ..arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, parse_non_negative
 from ..arguments.scan_options import ScanOptions, scan_reply
+from ..dispatch.client import Client
 from ..dispatch.command import command, key, keys, numkeys
 from ..errors import CommandError, SyntaxError_, WrongTypeError
 from ..gateway.scope import export_cursor, import_cursor
 from ..keyspace.database import TEMPORARY_COPY_MAX_BYTES
-from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
 from ..values.packed import Packed, common_members, encoding_of, find_in, is_scannable, kind_of, length_of, unpacked
 from ..values.set import INTSET, Set
@@ -63,7 +63,7 @@ def sadd(client: Client, args: list[bytes]) -> bytes:
     db = client.db
     name = args[1]
     value = db.lookup_write(name)
-    limits = client.server.config
+    limits = client.config
     count = len(args) - 2
     if type(value) is not Set:
         intset_max, entries_max = limits.set_max_intset_entries, limits.set_max_listpack_entries
@@ -144,7 +144,7 @@ def smove(client: Client, args: list[bytes]) -> bytes:
         return ONE
     origin.remove(member)
     db.mark_shrunk(source, origin, b"srem")
-    limits = client.server.config
+    limits = client.config
     if target is None:
         target = Set.for_adding(member, 1, limits)
         target.add(member, limits)
@@ -262,7 +262,7 @@ def _pop_count(client: Client, args: list[bytes]) -> bytes:
         members = [*value]
         db.notify(name, b"spop")
         db.drop(name)
-        word = b"UNLINK" if client.server.config.lazyfree_lazy_server_del else b"DEL"
+        word = b"UNLINK" if client.config.lazyfree_lazy_server_del else b"DEL"
         client.propagate_as([word, name])
     else:
         members = value.sample(count, db.keyspace.rng)
@@ -401,7 +401,7 @@ def _difference(found: list[Set | None]) -> dict[bytes, None]:
 
 def _store(client: Client, name: bytes, members: Iterable[bytes]) -> bytes:
     """Overwrite a key with the result, or delete it if the result is empty."""
-    value = Set.of(members, client.server.config)
+    value = Set.of(members, client.config)
     if not len(value):
         if client.db.get_raw(name) is not None:
             client.db.drop(name)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from ..dispatch.client import CLIENT_ASKING, Client, Transaction
 from ..dispatch.command import command, keys
 from ..errors import READONLY, CommandError
-from ..networking.client import CLIENT_ASKING, Client, Transaction
 from ..resp.reply import OK, array
 
 _NOT_DURABLE = CommandError("The append-only file is not ready after the promotion. Repeat the write later.")

@@ -16,11 +16,11 @@ from sortedcontainers import SortedList
 from ..errors import CommandError
 from ..keyspace.database import Database
 from ..keyspace.expiry_rule import ExpiryRule
-from ..networking.client import CLIENT_ASKING, CLIENT_BLOCKED, CLIENT_REPLICA, CLIENT_TRUSTED, BlockedState, Client
 from ..networking.reactor import Reactor
 from ..resp.reply import NO_REPLY
 from ..values.packed import kind_of
 from .admission import Admission
+from .client import CLIENT_ASKING, CLIENT_BLOCKED, CLIENT_REPLICA, CLIENT_TRUSTED, BlockedState, Client
 from .command import CHECK_ANY, Command
 from .dispatcher import Dispatcher
 from .pausing import PausePurpose, Pauses

@@ -20,7 +20,7 @@ from .histogram import SCALE, SCALE_BITS, UNTRACKED, bucket_of, new_histogram
 from .syntax import Argument
 
 if TYPE_CHECKING:
-    from ..networking.client import Client
+    from .client import Client
 
 Function = Callable[["Client", list[bytes]], bytes]
 """A command handler. It takes the client and all arguments, and returns the encoded reply or raises `CommandError`."""

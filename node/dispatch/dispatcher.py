@@ -16,7 +16,10 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from ..arguments.numbers import integer_or_none
 from ..errors import SLOT_UNRELEASED, CommandError, InternalError, RedirectError
 from ..native.binding import overridden_in_c
-from ..networking.client import (
+from ..process.internal_errors import report
+from ..resp.reply import NO_REPLY, RESP2
+from .admission import Admission
+from .client import (
     CLIENT_ASKING,
     CLIENT_AUTH,
     CLIENT_BLOCKED,
@@ -36,11 +39,8 @@ from ..networking.client import (
     Client,
     Transaction,
 )
-from ..networking.cross_protocol import HTTP_WORDS
-from ..process.internal_errors import report
-from ..resp.reply import NO_REPLY, RESP2
-from .admission import Admission
 from .command import CHECK_CHANNELS, CHECK_KEYS, CHECK_WRITE, NO_MULTI, Command, CommandTable
+from .cross_protocol import HTTP_WORDS
 from .partial_writes import journal_written_keys
 
 if TYPE_CHECKING:

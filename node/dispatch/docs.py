@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ..networking.client import Client
 from ..resp.reply import EMPTY_ARRAY, Resp2, array, bulk, bulk_array, help_lines, integer, simple
 from .categories import acl_categories
+from .client import Client
 from .command import FLAGS, Command, KeySpec, subcommands_of
 from .syntax import Argument, parse_syntax
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from ..errors import OOM, CommandError
-from ..networking.client import CLIENT_TRUSTED, Client
 from ..networking.outgoing import Connector
 from .admission import Admission
 from .blocking import Blocking
+from .client import CLIENT_TRUSTED, Client
 from .command import CHECK_ANY, CHECK_DENYOOM, Command
 from .dispatcher import Dispatcher
 

@@ -13,11 +13,11 @@ from ..datatypes.module import Box
 from ..datatypes.payload import dump_value, load_value
 from ..keyspace import field_expiry
 from ..keyspace.database import Database
-from ..networking.client import Client
 from ..process.internal_errors import panic
 from ..values.array import Array
 from ..values.packed import COLLECTIONS, has_field_ttls, packed
 from ..values.stream.stream import Stream
+from .client import Client
 from .command import WRITING_KEY_FLAGS, Command
 
 log = logging.getLogger("pyredis")

@@ -26,8 +26,8 @@ from ..native.binding import overridden_in_c
 from ..process.logging import user_data
 
 if TYPE_CHECKING:
-    from ..networking.client import Client
     from ..server import Server
+    from .client import Client
     from .command import Command
 
 log = logging.getLogger("pyredis")

@@ -15,12 +15,7 @@ import msgpack
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import Dropped
 
-from ..dispatch.command import NO_MULTI, Command
-from ..dispatch.dispatcher import SUBSCRIPTION_COMMANDS
-from ..dispatch.pausing import PausePurpose
-from ..errors import TEMPORARY_CODES, CommandError, RedirectError, SyntaxError_
-from ..keyspace.watch import Watch
-from ..networking.client import (
+from ..dispatch.client import (
     CLIENT_ASKING,
     CLIENT_BLOCKED,
     CLIENT_CACHING,
@@ -32,8 +27,13 @@ from ..networking.client import (
     Client,
     Transaction,
 )
-from ..networking.client_info import check_client_name
-from ..networking.connection import Connection
+from ..dispatch.client_info import check_client_name
+from ..dispatch.command import NO_MULTI, Command
+from ..dispatch.connection import Connection
+from ..dispatch.dispatcher import SUBSCRIPTION_COMMANDS
+from ..dispatch.pausing import PausePurpose
+from ..errors import TEMPORARY_CODES, CommandError, RedirectError, SyntaxError_
+from ..keyspace.watch import Watch
 from ..resp.reply import NO_REPLY, OK, RESP2, RESP3
 from ..security.auth import login_delay_ms
 from . import identity

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
+from ..dispatch.client import CLIENT_BLOCKED, CLIENT_CLOSING, CLIENT_FORWARDING, Client
+from ..dispatch.connection import TIME_SLICE_OUTPUT_BYTES, Connection
 from ..errors import as_text
-from ..networking.client import CLIENT_BLOCKED, CLIENT_CLOSING, CLIENT_FORWARDING, Client
-from ..networking.connection import TIME_SLICE_OUTPUT_BYTES, Connection
 from ..process.logging import user_data
 from ..resp.reply import RESP2
 from .effects import Batch, Disconnect, Wait

@@ -10,8 +10,8 @@ from pyredis_cluster.gossip.core import ClusterCore
 
 from ..cluster.routing import ClusterRouter
 from ..config.config import Config
-from ..networking.client import Client
-from ..networking.connection import Connection
+from ..dispatch.client import Client
+from ..dispatch.connection import Connection
 from ..networking.outgoing import Address
 from .frontend import Frontend
 from .routes import Routes

@@ -11,9 +11,9 @@ import hmac
 from hashlib import sha256
 
 from ..config.config import Config
+from ..dispatch.client import Client
+from ..dispatch.client_info import is_valid_attribute
 from ..errors import CommandError
-from ..networking.client import Client
-from ..networking.client_info import is_valid_attribute
 from ..security.auth import authenticate
 from ..security.user import User
 from ..security.users import DEFAULT_USER, set_authenticated

@@ -18,8 +18,8 @@ from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..config.config import ConfigFileError
-from ..networking.client import CLIENT_FORWARDING, Client
-from ..networking.connection import Connection
+from ..dispatch.client import CLIENT_FORWARDING, Client
+from ..dispatch.connection import Connection
 from ..networking.outgoing import READ_BYTES, Address, Connector, DisconnectReason, Outgoing, Owner
 from ..networking.reactor import READABLE, WRITABLE
 from ..platform import NO_EVENTS

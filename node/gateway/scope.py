@@ -10,10 +10,10 @@ from __future__ import annotations
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
+from ..dispatch.client import Client
 from ..errors import CommandError
 from ..keyspace.database import Value
 from ..keyspace.slots import scan_slots
-from ..networking.client import Client
 from ..values.table import CURSOR_UNIT, DEPTH_MAX, Mapping
 
 # A position in a hash table is valid only under the same hash seed. With 15 bits, SCAN cursors stay below 2**53,

@@ -16,9 +16,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..arguments.numbers import parse_cursor, parse_integer
 from ..cluster.routing import CROSSSLOT
-from ..dispatch.command import NO_MULTI, Command
-from ..errors import CommandError, RedirectError
-from ..networking.client import (
+from ..dispatch.client import (
     CLIENT_AUTH,
     CLIENT_CACHING,
     CLIENT_CLOSING,
@@ -32,6 +30,8 @@ from ..networking.client import (
     Client,
     Transaction,
 )
+from ..dispatch.command import NO_MULTI, Command
+from ..errors import CommandError, RedirectError
 from ..resp.reply import OK, ZERO
 from .backend import STATE_COMMANDS
 from .effects import Batch, Disconnect, Driver, Operation, Topology, Wait

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 from pyredis_cluster.gossip.failover.manual import MANUAL_TIMEOUT_MS
 
 from ..arguments.options import Options, flag
+from ..dispatch.client import Client
 from ..dispatch.pausing import FOREVER_MS, PausePurpose
 from ..errors import CommandError
-from ..networking.client import Client
 from ..resp.reply import NO_REPLY
 
 if TYPE_CHECKING:

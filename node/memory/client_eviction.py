@@ -10,9 +10,9 @@ import logging
 from time import perf_counter_ns
 
 from ..config.config import Config
-from ..networking.client import Client
-from ..networking.client_info import client_type, info_line, memory_bytes, output_bytes
-from ..networking.output_limits import OutputLimits
+from ..dispatch.client import Client
+from ..dispatch.client_info import client_type, info_line, memory_bytes, output_bytes
+from ..dispatch.output_limits import OutputLimits
 from ..networking.reactor import Reactor
 from ..networking.traffic import request_bytes
 from ..process.allocated import Allocated

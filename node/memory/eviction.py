@@ -18,11 +18,11 @@ from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
 from ..dispatch.admission import Admission
+from ..dispatch.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ..dispatch.command import CHECK_DENYOOM, Command
 from ..errors import OOM, CommandError
 from ..keyspace.accesses import Accesses, AccessMetric
 from ..keyspace.sizes import key_bytes
-from ..networking.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ..process.allocated import buffer_bytes
 from .eviction_pool import POLICIES, Candidates
 

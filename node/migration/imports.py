@@ -14,10 +14,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from ..dispatch.client import CLIENT_BLOCKED, CLIENT_IMPORT, Client
+from ..dispatch.connection import Connection
 from ..errors import CommandError
 from ..keyspace.slots import key_slot, slot_flags
-from ..networking.client import CLIENT_BLOCKED, CLIENT_IMPORT, Client
-from ..networking.connection import Connection
 from ..process.logging import user_data
 from ..resp.parser import RequestParser
 from ..resp.reply import NO_REPLY

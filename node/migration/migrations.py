@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
+from ..dispatch.client import Client
 from ..dispatch.pausing import FOREVER_MS, PausePurpose
 from ..errors import CommandError
-from ..networking.client import Client
 from ..resp.reply import NO_REPLY, OK
 from .export import SlotExport
 from .imports import SlotImport

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRACKING, CLIENT_TRUSTED, Client
 from ..dispatch.command import CHECK_DENYOOM, Command
 from ..errors import CommandError
-from ..networking.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRACKING, CLIENT_TRUSTED, Client
 from ..resp.doubles import format_double
 from ..resp.reply import RESP3
 from .replies import decode_reply, encode_text

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 
+from ..dispatch.client import Client
 from ..dispatch.command import Function
 from ..dispatch.partial_writes import journal_written_keys
 from ..errors import TEMPORARY_CODES, CommandError, InternalError
-from ..networking.client import Client
 from .replies import encode_reply
 from .signature import Signature
 

@@ -10,10 +10,10 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from ..arguments.glob import matches
+from ..dispatch.client import CLIENT_NO_LISTENERS, CLIENT_TRUSTED, Client
 from ..dispatch.command import Command
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
-from ..networking.client import CLIENT_NO_LISTENERS, CLIENT_TRUSTED, Client
 from ..scripting.functions import CHECKPOINT_PREFIX
 from .context import Context
 from .module import Listener

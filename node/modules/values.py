@@ -6,9 +6,9 @@ from abc import ABC, abstractmethod
 from typing import ClassVar, Generic, Self, TypeVar
 
 from ..datatypes.module import Box, ModuleType
+from ..dispatch.client import Client
 from ..dispatch.partial_writes import store_as_restored
 from ..errors import WrongTypeError
-from ..networking.client import Client
 
 
 class Value(ABC):

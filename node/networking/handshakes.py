@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
+from ..dispatch.connection import Connection, Service
 from ..process.internal_errors import report
-from .connection import Connection, Service
 from .reactor import READABLE, WRITABLE, Reactor
 from .traffic import Stats
 

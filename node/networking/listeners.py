@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from .. import platform
 from ..config.kinds import ConfigError
-from .connection import Service
+from ..dispatch.connection import Service
 from .reactor import READABLE
 
 if TYPE_CHECKING:

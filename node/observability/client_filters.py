@@ -12,9 +12,8 @@ from typing import TypeVar
 
 from ..arguments.numbers import INT64_MAX, integer_or_none, parse_integer, parse_integer_between
 from ..arguments.options import Options, option
-from ..errors import CommandError, SyntaxError_, as_text
-from ..networking.client import Client
-from ..networking.client_info import (
+from ..dispatch.client import Client
+from ..dispatch.client_info import (
     age_seconds,
     client_type,
     flag_letters,
@@ -23,6 +22,7 @@ from ..networking.client_info import (
     local_address,
     parse_client_type,
 )
+from ..errors import CommandError, SyntaxError_, as_text
 
 T = TypeVar("T")
 

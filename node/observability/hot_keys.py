@@ -11,8 +11,8 @@ from random import Random
 from resource import RUSAGE_SELF, getrusage
 from typing import TYPE_CHECKING
 
+from ..dispatch.client import CLIENT_SCRIPT, Client
 from ..dispatch.command import Command
-from ..networking.client import CLIENT_SCRIPT, Client
 from ..networking.traffic import request_bytes
 from .heavy_hitters import HeavyHitters
 

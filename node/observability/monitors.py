@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from ..dispatch.client import CLIENT_MONITOR, CLIENT_SCRIPT, Client
 from ..dispatch.command import Command
-from ..networking.client import CLIENT_MONITOR, CLIENT_SCRIPT, Client
 from ..resp.quoting import quote
 from .secrets import redacted
 

@@ -11,11 +11,11 @@ from collections import defaultdict
 from ..clock import Clock
 from ..config.config import Config
 from ..dispatch.admission import Admission
+from ..dispatch.client import CLIENT_SCRIPT, Client
 from ..dispatch.command import CHECK_ANY, Command
 from ..dispatch.dispatcher import UNLIMITED, Dispatcher, Observer
 from ..dispatch.histogram import UNTRACKED
 from ..errors import CommandError
-from ..networking.client import CLIENT_SCRIPT, Client
 from ..networking.traffic import request_bytes
 from .command_log import CommandLog, SlowTotals
 from .hot_keys import HotKeys

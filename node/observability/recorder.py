@@ -7,8 +7,8 @@ from collections import deque
 from sys import getsizeof
 from typing import TYPE_CHECKING
 
+from ..dispatch.client import CLIENT_REPLICA, CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ..dispatch.command import Command
-from ..networking.client import CLIENT_REPLICA, CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ..process.allocated import block_bytes
 from ..resp.reply import array, bulk, integer
 from .command_log import truncate_args

@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from heapq import nlargest
 
+from ..dispatch.client import CLIENT_SCRIPT, Client
 from ..dispatch.command import Command
-from ..networking.client import CLIENT_SCRIPT, Client
 from ..networking.traffic import request_bytes
 
 _MULTI_BYTES = request_bytes([b"MULTI"])

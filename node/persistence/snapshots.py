@@ -16,11 +16,11 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from ..dispatch.admission import Admission
+from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_ANY, Command
 from ..encodings import lzf
 from ..errors import CommandError
 from ..files import temporary_rdb_path, write_all, write_snapshot_file
-from ..networking.client import CLIENT_PRIMARY, Client
 from ..platform import IS_FORK_SAFE
 from ..process import oom_score
 from ..process.affinity import set_cpu_affinity

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from ..dispatch.admission import Admission
+from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_NOT_LOADING, Command
 from ..encodings.errors import LoadError, RdbFormatError
 from ..errors import CommandError
-from ..networking.client import CLIENT_PRIMARY, Client
 from .aof.load import AofLoad
 from .rdb.load import FileLoad, log_metadata
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from ..arguments.glob import Matcher, matcher
+from ..dispatch.client import CLIENT_PUBSUB, Client
 from ..native.binding import overridden_in_c
-from ..networking.client import CLIENT_PUBSUB, Client
 from ..resp.reply import RESP2, bulk, bulk_array, integer
 
 if TYPE_CHECKING:

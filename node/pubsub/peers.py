@@ -20,8 +20,8 @@ from pyredis_cluster.gossip.model.member import Node
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..dispatch.blocking import Blocking
+from ..dispatch.client import Client
 from ..errors import CommandError
-from ..networking.client import Client
 from ..networking.outgoing import Connector, DisconnectReason
 from ..resp.reply import RESP2, bulk
 from .channels import PubSub, Topic

@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable, Sequence
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..config.config import Config
+from ..dispatch.client import CLIENT_CACHING, CLIENT_PUBSUB, CLIENT_TRACKING, Client
 from ..dispatch.command import Command
 from ..dispatch.dispatcher import Dispatcher
 from ..errors import CommandError, as_text
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
-from ..networking.client import CLIENT_CACHING, CLIENT_PUBSUB, CLIENT_TRACKING, Client
 from ..networking.reactor import Reactor
 from ..resp.reply import RESP2, RESP3, bulk, bulk_array, integer
 

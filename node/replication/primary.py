@@ -10,12 +10,12 @@ import secrets
 from typing import TYPE_CHECKING, Final
 
 from ..dispatch.admission import Admission
+from ..dispatch.client import Client
 from ..dispatch.command import CHECK_WRITE, Command
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
 from ..journal.backlog import Backlog
 from ..native.binding import overridden_in_c
-from ..networking.client import Client
 from ..process.logging import user_data
 from ..resp.reply import NO_REPLY
 from .full_sync import FullSync

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
+from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.pausing import PausePurpose
 from ..dispatch.replay import PartialTransactionError, Replayer, ReplayError
 from ..errors import CommandError
-from ..networking.client import CLIENT_PRIMARY, Client
 from ..networking.outgoing import DisconnectReason, Outgoing
 from ..resp.parser import RequestParser
 from .identity import ID_LENGTH

@@ -11,12 +11,12 @@ import enum
 import socket
 from typing import TYPE_CHECKING
 
+from ..dispatch.client import CLIENT_REPLICA
 from ..native.binding import overridden_in_c
-from ..networking.client import CLIENT_REPLICA
 
 if TYPE_CHECKING:
+    from ..dispatch.client import Client
     from ..journal.backlog import Backlog
-    from ..networking.client import Client
 
 SNAPSHOT_OUTPUT_HIGH_BYTES = 1 << 20
 """Reading the snapshot stops while a replica's output buffer is larger than this."""

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ..dispatch.admission import Admission
+from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_ANY, CHECK_NOT_STALE, CHECK_WRITE, Command
 from ..errors import READONLY, CommandError
-from ..networking.client import CLIENT_PRIMARY, Client
 from ..process import oom_score
 from ..process.logging import PRIMARY, REPLICA, set_role
 from .failover import Failover

@@ -15,8 +15,8 @@ from ..errors import CommandError
 
 if TYPE_CHECKING:
     from ..clock import Clock
+    from ..dispatch.client import Client
     from ..dispatch.dispatcher import Dispatcher
-    from ..networking.client import Client
     from ..pubsub.channels import PubSub
 
 log = logging.getLogger("pyredis")

@@ -19,11 +19,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.numbers import parse_integer
 from ..dispatch.admission import Admission
-from ..dispatch.command import CHECK_ANY, CHECK_CHANNELS, CHECK_DENYOOM, CHECK_KEYS, Command
-from ..errors import CommandError, InternalError, RedirectError
-from ..memory.eviction import LARGE_BYTES
-from ..native.binding import overridden_in_c
-from ..networking.client import (
+from ..dispatch.client import (
     CLIENT_ASKING,
     CLIENT_READONLY,
     CLIENT_SCRIPT,
@@ -31,6 +27,10 @@ from ..networking.client import (
     CLIENT_TRUSTED,
     Client,
 )
+from ..dispatch.command import CHECK_ANY, CHECK_CHANNELS, CHECK_DENYOOM, CHECK_KEYS, Command
+from ..errors import CommandError, InternalError, RedirectError
+from ..memory.eviction import LARGE_BYTES
+from ..native.binding import overridden_in_c
 from ..networking.outgoing import Outgoing
 from ..networking.reactor import Handler
 from ..process.internal_errors import report

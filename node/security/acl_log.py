@@ -8,9 +8,9 @@ from itertools import islice
 
 from ..clock import Clock, Instant
 from ..config.config import Config
+from ..dispatch.client import CLIENT_SCRIPT, Client
+from ..dispatch.client_info import info_line
 from ..dispatch.command import Command
-from ..networking.client import CLIENT_SCRIPT, Client
-from ..networking.client_info import info_line
 from .rules import Reason
 
 GROUPING_WINDOW_MS = 60_000

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import logging
 
+from ..dispatch.client import Client
+from ..dispatch.client_info import host_of
 from ..errors import CommandError
-from ..networking.client import Client
-from ..networking.client_info import host_of
 from .failed_logins import FREE_FAILURES, LoginKey
 from .rules import Reason
 from .users import set_authenticated

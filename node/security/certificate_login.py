@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import ssl
 
-from ..networking.client import Client
+from ..dispatch.client import Client
 from ..process.logging import user_data
 from .certificates import names_in
 from .rules import Reason

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 import socket
 
-from ..networking.client import CLIENT_CLOSING, Client
+from ..dispatch.client import CLIENT_CLOSING, Client
 
 NOT_ALLOWED = (
     '{} command not allowed. If the {} option is set to "local", you can run it from a local connection, '

@@ -13,10 +13,10 @@ from pathlib import Path
 from ..clock import Clock
 from ..config.config import Config, ConfigFileError
 from ..dispatch.categories import acl_categories
+from ..dispatch.client import CLIENT_AUTH, CLIENT_CLOSING, Client
 from ..dispatch.command import Command, CommandTable
 from ..errors import CommandError, as_text
 from ..files import write_atomically
-from ..networking.client import CLIENT_AUTH, CLIENT_CLOSING, Client
 from ..process.logging import user_data
 from .acl_log import AclLog
 from .failed_logins import FailedLogins

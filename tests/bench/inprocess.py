@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.local.ports import PortClaims
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.networking.connection import Connection
+from pyredis_cluster.node.dispatch.connection import Connection
 from pyredis_cluster.node.resp.reply import bulk, integer
 from pyredis_cluster.node.server import Server
 

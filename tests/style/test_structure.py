@@ -76,7 +76,7 @@ def test_only_coordinators_import_the_server() -> None:
         *("main", "commands/", "gateway/", "lifecycle/", "migration/", "observability/", "cluster/", "replication/"),
         *("persistence/aof/", "persistence/snapshots", "persistence/startup", "memory/eviction.", "memory/reclaiming"),
         *("scripting/running", "modules/listeners", "dispatch/dispatcher", "dispatch/replay"),
-        *("networking/client.", "networking/connection", "networking/listeners"),
+        *("dispatch/client.", "dispatch/connection", "networking/listeners"),
     )
     importers = {
         path.relative_to(ROOT / "node").as_posix()

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY
 from pyredis_cluster.node.dispatch.replay import Replayer
 from pyredis_cluster.node.keyspace.digest import value_digest
-from pyredis_cluster.node.networking.client import CLIENT_PRIMARY
 from pyredis_cluster.node.persistence.rdb.batch import encode_batches
 
 from .node import Node

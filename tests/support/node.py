@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 
 import hiredis
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.networking.client import Client
+from pyredis_cluster.node.dispatch.client import Client
 from pyredis_cluster.node.platform import Poller
 from pyredis_cluster.node.server import Server
 

@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterable
 
 from ...arguments.numbers import INT64_MAX, UINT64_MAX, integer_or_none, parse_integer
+from ...dispatch.client import Client
 from ...errors import CommandError, WrongTypeError
-from ...networking.client import Client
 from ...resp.reply import array, bulk, integer
 from ...values.array import INDEX_MAX, Array
 

@@ -13,9 +13,9 @@ from typing import Final
 from ...arguments import long_double
 from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none
 from ...datatypes.array import inline_double_or_none
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NotFloatError
-from ...networking.client import Client
 from ...resp.reply import bulk, integer
 from ._common import parse_index, read_array
 

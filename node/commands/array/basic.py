@@ -7,9 +7,9 @@ from itertools import islice
 from typing import Final
 
 from ...arguments.numbers import parse_integer
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import Client
 from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, integer
 from ...values.array import INDEX_MAX, Array
 from ._common import find_array, index_reply, items_reply, parse_index, parse_limit, read_array

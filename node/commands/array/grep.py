@@ -8,9 +8,9 @@ from typing import Final
 
 from ...arguments.glob import Matcher, matcher
 from ...arguments.regex import PATTERN_MAX_BYTES, Budget, Regex
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import Client
 from ...resp.reply import EMPTY_ARRAY, array
 from ._common import index_reply, items_reply, parse_index, parse_limit, read_array
 

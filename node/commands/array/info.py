@@ -5,9 +5,9 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Final
 
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import NoSuchKeyError, SyntaxError_
-from ...networking.client import Client
 from ...resp.reply import ZERO, bulk, integer
 from ...values.array import INDEX_MAX, Array
 from ._common import index_reply, read_array

@@ -13,10 +13,10 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...arguments.numbers import integer_or_none, parse_integer
 from ...cluster.cluster import Cluster
+from ...dispatch.client import CLIENT_ASKING, CLIENT_READONLY, Client
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...networking.client import CLIENT_ASKING, CLIENT_READONLY, Client
 from ...resp.reply import OK, bulk_array, integer, simple
 
 GROUP = "cluster"

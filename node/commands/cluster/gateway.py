@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...gateway import identity
 from ...gateway.backend import Backend
-from ...networking.client import Client
 from ...resp.reply import NO_REPLY, OK, simple
 from ...security.auth import block_if_throttled, reset_to_default_user
 from ...security.certificate_login import log_in_by_certificate

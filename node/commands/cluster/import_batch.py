@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from ...arguments.numbers import integer_or_none
+from ...dispatch.client import CLIENT_IMPORT, Client
 from ...dispatch.command import Command, command, key
 from ...errors import CommandError, as_text
 from ...keyspace.database import Database
-from ...networking.client import CLIENT_IMPORT, Client
 from ...resp.parser import RequestParser
 from ...resp.reply import OK
 from .admin import require_cluster

@@ -11,9 +11,9 @@ from pyredis_cluster.gossip.model.member import NEVER, Node
 from ...arguments.numbers import parse_integer
 from ...cluster.bus_report import info_fields
 from ...cluster.cluster import Cluster
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_, as_text
-from ...networking.client import Client
 from ...resp.reply import array, bulk, bulk_array, integer
 
 GROUP = "cluster"
@@ -106,7 +106,7 @@ def _offset(cluster: Cluster, node: Node) -> int:
 def _endpoint(client: Client, node: Node) -> bytes:
     """Encode a node for CLUSTER SLOTS: its preferred endpoint, port, ID and additional metadata."""
     cluster = client.server.cluster
-    kind = client.server.config.cluster_preferred_endpoint_type
+    kind = client.config.cluster_preferred_endpoint_type
     ip, hostname = cluster.router.ip(node).encode(), node.record.hostname.encode()
     endpoint = client.resp.null if kind == "unknown-endpoint" else bulk(cluster.router.endpoint(node).encode())
     metadata: list[bytes] = []

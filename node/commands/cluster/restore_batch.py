@@ -10,13 +10,13 @@ from collections.abc import Collection
 from typing import Final
 
 from ...datatypes.rewrite import rewrite_key
+from ...dispatch.client import CLIENT_IMPORT, Client
 from ...dispatch.command import command
 from ...dispatch.partial_writes import journal_keys
 from ...encodings.errors import RdbFormatError
 from ...errors import CommandError
 from ...keyspace.expiry_rule import ExpiryPolicy
 from ...keyspace.slots import key_slot
-from ...networking.client import CLIENT_IMPORT, Client
 from ...persistence.rdb.batch import decode_batch
 from ...persistence.rdb.load import load_entries
 from ...persistence.rdb.reader import Entry

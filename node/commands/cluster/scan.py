@@ -12,9 +12,9 @@ from typing import Final
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, key_slot
 
 from ...arguments.options import option
+from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command
 from ...errors import CommandError
-from ...networking.client import Client
 from ...resp.reply import array, bulk, bulk_array
 from ..server.databases import KeyScanOptions
 from .admin import parse_slot, require_cluster

@@ -12,10 +12,10 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...arguments.numbers import integer_or_none, parse_integer
 from ...arguments.options import Options, option, repeated
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...migration.job import Job
-from ...networking.client import Client
 from ...resp.reply import OK, array, bulk, integer
 from .admin import require_cluster
 
@@ -135,6 +135,6 @@ def sync_slots(client: Client, args: list[bytes]) -> bytes:
     if verb != b"ESTABLISH" or len(args) < 8 or args[5].upper() != b"SLOTSRANGE":
         raise SyntaxError_
     source_id, name = (word.decode("ascii", "replace") for word in args[3:5])
-    unix_ms = client.server.clock.unix_ms
+    unix_ms = client.clock.unix_ms
     job = Job(name, False, tuple(sorted(_parse_ranges(args[6:]))), source_id, cluster.my_id, unix_ms, unix_ms)
     return migrations.establish(client, args, job)

@@ -10,10 +10,10 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...arguments.numbers import parse_integer_between
 from ...arguments.options import Options, choice, option
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_, subcommand_error
 from ...keyspace.sizes import slot_bytes
-from ...networking.client import Client
 from ...observability.slot_stats import SlotCost
 from ...resp.reply import OK, array, bulk, integer
 from .admin import parse_slot, require_cluster

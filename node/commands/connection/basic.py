@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from ...arguments.numbers import INT_MAX, parse_integer, parse_integer_between
 from ...arguments.options import Options, option
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_, as_text
-from ...networking.client import (
+from ...dispatch.client import (
     CLIENT_ASKING,
     CLIENT_NO_LISTENERS,
     CLIENT_NO_TOUCH,
@@ -15,7 +13,9 @@ from ...networking.client import (
     CLIENT_REPLY,
     Client,
 )
-from ...networking.client_info import check_client_name
+from ...dispatch.client_info import check_client_name
+from ...dispatch.command import command
+from ...errors import CommandError, SyntaxError_, as_text
 from ...resp.reply import NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
 from ...security.auth import authenticate, block_if_throttled, reset_to_default_user
 from ...security.users import DEFAULT_USER
@@ -67,7 +67,7 @@ def select(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     index = parse_integer_between(args[1], -INT_MAX - 1, INT_MAX)
-    if client.server.config.cluster_enabled and index and client.server.config.cluster_databases == 1:
+    if client.config.cluster_enabled and index and client.config.cluster_databases == 1:
         raise CommandError("SELECT is not allowed in cluster mode")
     if not 0 <= index < len(client.server.keyspace.databases):
         raise CommandError("DB index is out of range")

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from ...arguments.numbers import INT64_MAX, parse_integer
+from ...dispatch.client import CLIENT_NO_LISTENERS, CLIENT_NO_TOUCH, CLIENT_REPLY, Client
+from ...dispatch.client_info import check_client_name, info_line, is_valid_attribute
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...dispatch.pausing import PausePurpose
 from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...networking.client import CLIENT_NO_LISTENERS, CLIENT_NO_TOUCH, CLIENT_REPLY, Client
-from ...networking.client_info import check_client_name, info_line, is_valid_attribute
 from ...observability.client_filters import ClientFilters, KillFilters, visible_clients
 from ...resp.reply import NO_REPLY, OK, ONE, ZERO, integer
 
@@ -202,12 +202,12 @@ def client_pause(client: Client, args: list[bytes]) -> bytes:
     if mode not in (b"write", b"all"):
         raise CommandError("CLIENT PAUSE mode must be WRITE or ALL")
     timeout_ms = parse_integer(args[2], "timeout is not an integer or out of range")
-    clock = client.server.clock
+    clock = client.clock
     if timeout_ms < 0:
         raise CommandError("timeout is negative")
     if timeout_ms > INT64_MAX - clock.unix_ms:
         raise CommandError("timeout is out of range")
-    client.server.blocking.pause(PausePurpose.CLIENT, clock.monotonic_ms + timeout_ms, mode == b"write")
+    client.blocking.pause(PausePurpose.CLIENT, clock.monotonic_ms + timeout_ms, mode == b"write")
     return OK
 
 
@@ -218,7 +218,7 @@ def client_unpause(client: Client, args: list[bytes]) -> bytes:
     Resumes the clients suspended by CLIENT PAUSE.
     Complexity: O(N) where N is the number of paused clients
     """
-    client.server.blocking.unpause(PausePurpose.CLIENT)
+    client.blocking.unpause(PausePurpose.CLIENT)
     return OK
 
 
@@ -235,7 +235,7 @@ def client_unblock(client: Client, args: list[bytes]) -> bytes:
     if reason not in (b"timeout", b"error"):
         raise CommandError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     target = client.server.clients.get(parse_integer(args[2]))
-    if target is None or not client.server.blocking.unblock(target, reason == b"error"):
+    if target is None or not client.blocking.unblock(target, reason == b"error"):
         return ZERO
     return ONE
 

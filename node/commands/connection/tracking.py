@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, flag, repeated
+from ...dispatch.client import CLIENT_CACHING, Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import CLIENT_CACHING, Client
 from ...pubsub.tracking import TrackingState, check_prefixes
 from ...resp.reply import MINUS_ONE, OK, bulk, bulk_array, integer
 

@@ -8,6 +8,7 @@ from ...arguments.numbers import INT64_MAX, parse_integer
 from ...arguments.options import Options, flag, option
 from ...datatypes.module import MissingModuleError
 from ...datatypes.payload import PayloadFooterError, dump_value, load_value
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...encodings.errors import RdbFormatError
 from ...encodings.rdb import ENCODING_NAMES
@@ -15,7 +16,6 @@ from ...errors import CommandError
 from ...keyspace.accesses import AccessMetric
 from ...keyspace.expiry_rule import ExpiryPolicy
 from ...keyspace.sizes import value_bytes
-from ...networking.client import Client
 from ...process.logging import VERBOSE
 from ...resp.reply import OK, bulk
 from ...values.packed import packed
@@ -108,12 +108,12 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
         database.replace(name, packed(value))
         _set_access_metadata(client, name, options)
         return OK
-    now_ms = client.server.clock.unix_ms
+    now_ms = client.clock.unix_ms
     when_ms = ttl_ms if options.absolute else min(ttl_ms + now_ms, INT64_MAX)
     if when_ms <= now_ms and database.keyspace.expiry_policy is ExpiryPolicy.DELETE:
         if options.replace and database.lookup_write(name) is not None:
             database.drop(name)
-            client.propagate_as([b"UNLINK" if client.server.config.lazyfree_lazy_server_del else b"DEL", name])
+            client.propagate_as([b"UNLINK" if client.config.lazyfree_lazy_server_del else b"DEL", name])
         return OK
     database.replace(name, packed(value))
     database.set_expiry(name, when_ms)

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none
 from ...arguments.options import Options, flag, option
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NotIntegerError, as_text
 from ...keyspace.expiry_rule import ExpiryPolicy
-from ...networking.client import Client
 from ...resp.reply import MINUS_ONE, MINUS_TWO, ONE, ZERO, integer
 
 
@@ -27,7 +27,7 @@ def expiry_ms(client: Client, arg: bytes, unit_ms: int, relative: bool) -> int:
     when_ms = when * unit_ms
     if 0 < when_ms <= INT64_MAX:
         if relative:
-            when_ms += client.server.clock.unix_ms
+            when_ms += client.clock.unix_ms
         if when_ms <= INT64_MAX:
             return when_ms
     raise _invalid_time(client)
@@ -59,9 +59,9 @@ def expire_at(client: Client, name: bytes, when_ms: int) -> None:
     as PEXPIREAT, DEL or UNLINK.
     """
     db = client.db
-    if when_ms <= client.server.clock.unix_ms and db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
+    if when_ms <= client.clock.unix_ms and db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
         db.drop(name)
-        client.propagate_as([b"UNLINK" if client.server.config.lazyfree_lazy_expire else b"DEL", name])
+        client.propagate_as([b"UNLINK" if client.config.lazyfree_lazy_expire else b"DEL", name])
         return
     db.set_expiry(name, when_ms)
     db.mark_modified(name)
@@ -132,7 +132,7 @@ def expire(client: Client, args: list[bytes]) -> bytes:
     Sets the expiration time of a key in seconds.
     Complexity: O(1)
     """
-    return _expire(client, args, 1000, client.server.clock.unix_ms)
+    return _expire(client, args, 1000, client.clock.unix_ms)
 
 
 @command(
@@ -151,7 +151,7 @@ def pexpire(client: Client, args: list[bytes]) -> bytes:
     Sets the expiration time of a key in milliseconds.
     Complexity: O(1)
     """
-    return _expire(client, args, 1, client.server.clock.unix_ms)
+    return _expire(client, args, 1, client.clock.unix_ms)
 
 
 @command(
@@ -219,7 +219,7 @@ def ttl(client: Client, args: list[bytes]) -> bytes:
     Returns the expiration time in seconds of a key.
     Complexity: O(1)
     """
-    return _ttl(client, args[1], 1000, client.server.clock.unix_ms)
+    return _ttl(client, args[1], 1000, client.clock.unix_ms)
 
 
 @command(
@@ -238,7 +238,7 @@ def pttl(client: Client, args: list[bytes]) -> bytes:
     Returns the expiration time in milliseconds of a key.
     Complexity: O(1)
     """
-    return _ttl(client, args[1], 1, client.server.clock.unix_ms)
+    return _ttl(client, args[1], 1, client.clock.unix_ms)
 
 
 @command(

@@ -11,12 +11,12 @@ from itertools import repeat
 from ...arguments.numbers import INT_MAX, parse_integer_between
 from ...arguments.options import Options, flag, option
 from ...datatypes.base import copy_value, type_of
+from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import KeySpec, command, key, keys
 from ...errors import CommandError, NoSuchKeyError, RedirectError
 from ...gateway.scope import visible_slots
 from ...keyspace.database import Database
 from ...keyspace.slots import random_key
-from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import OK, ONE, ZERO, bulk, integer, simple
 
 RANDOM_KEY_TRIES_MAX = 100
@@ -42,7 +42,7 @@ def del_(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of keys, and for a key that holds a collection the number of its
     elements.
     """
-    if client.server.config.lazyfree_lazy_user_del:
+    if client.config.lazyfree_lazy_user_del:
         return unlink(client, args)
     return integer(sum(map(client.db.delete, args[1:])))
 
@@ -255,7 +255,7 @@ def move(client: Client, args: list[bytes]) -> bytes:
     Moves a key to another database.
     Complexity: O(1)
     """
-    if client.server.config.cluster_enabled and client.server.config.cluster_databases == 1:
+    if client.config.cluster_enabled and client.config.cluster_databases == 1:
         raise CommandError("MOVE is not allowed in cluster mode")
     target = _database(client, _parse_index(args[2]))
     if target is client.db:

@@ -11,10 +11,10 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, as_given, everything, flag, option
 from ...datatypes.payload import dump_value
+from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command
 from ...errors import CommandError
 from ...keyspace.database import Value
-from ...networking.client import Client
 from ...networking.migrate_links import Link, LinkError
 from ...networking.outgoing import Address, DisconnectReason
 from ...resp.reply import OK, simple
@@ -96,7 +96,7 @@ def migrate(client: Client, args: list[bytes]) -> bytes:
     Complexity: that of DUMP, RESTORE and DEL for each key, and the transfer.
     """  # noqa: E501
     request = _parse(args)
-    if client.server.replication.is_synchronous and not client.server.config.cluster_allow_data_loss:
+    if client.server.replication.is_synchronous and not client.config.cluster_allow_data_loss:
         raise CommandError(
             "MIGRATE can send uncommitted values. With cluster-durability sync, use CLUSTER MIGRATESLOTS or "
             "CONFIG SET cluster-allow-data-loss yes"

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from ...datatypes.string import encoding_under
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import CommandError
 from ...keyspace.accesses import AccessMetric
-from ...networking.client import Client
 from ...resp.reply import ONE, bulk, integer
 
 

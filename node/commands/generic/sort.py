@@ -10,11 +10,11 @@ from pyredis_cluster.gossip.model.slots import hash_tag, key_slot
 from ...arguments.numbers import float_or_none, parse_integer
 from ...arguments.options import Options, choice, flag, option, repeated
 from ...datatypes.rewrite import batched_commands
+from ...dispatch.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ...dispatch.command import KeySpec, command, key
 from ...errors import CommandError, WrongTypeError
 from ...keyspace.database import Database, Value
 from ...native.binding import native
-from ...networking.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ...resp.reply import bulk_array, integer
 from ...values.hash import Hash
 from ...values.list.list import List
@@ -105,7 +105,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
     db = client.db
     if found:
         elements = [b"" if element is None else bytes(element) for element in found]
-        db.store(options.store, List.of(elements, client.server.config.list_max_listpack_size))
+        db.store(options.store, List.of(elements, client.config.list_max_listpack_size))
         db.keyspace.dirty += len(elements) - 1
         if options.has_unordered_ties:
             client.propagate_as([b"DEL", options.store], *batched_commands([b"RPUSH", options.store], elements))
@@ -138,7 +138,7 @@ def _run_sort(
 ) -> Sequence[bytes | bytearray | None]:
     """Return the selected elements in order, or the values of the GET patterns for them."""
     name = args[1]
-    if client.server.config.cluster_enabled and client.db.pinned_slot is None and not client.flags & CLIENT_TRUSTED:
+    if client.config.cluster_enabled and client.db.pinned_slot is None and not client.flags & CLIENT_TRUSTED:
         _check_slots(name, options)  # A replayed command may date from when the database was unsharded.
     _check_permission(client, args, options)
     value = unpacked(client.db.lookup_read(name))

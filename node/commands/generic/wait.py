@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ...arguments.numbers import integer_or_none, parse_integer, parse_integer_between, parse_non_negative
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError
-from ...networking.client import Client
 from ...resp.reply import NO_REPLY, array, integer
 
 _WAIT_TIMEOUT_MAX_MS = 1 << 53

@@ -21,11 +21,11 @@ from ...arguments.numbers import (
 )
 from ...arguments.options import flag
 from ...arguments.scan_options import ScanOptions, scan_pairs_reply, scan_reply
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NotFloatError, SyntaxError_
 from ...gateway.scope import export_cursor, import_cursor
 from ...keyspace.database import Value
-from ...networking.client import Client
 from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
 from ...values.expiring_hash import ExpiringHash
 from ...values.hash import Hash
@@ -65,7 +65,7 @@ def _get_field(client: Client, name: bytes, value: Value | None, field: bytes) -
         found: bytes | None = find_in(value, field)
         return found
     if type(value) is Packed and has_field_ttls(value):
-        is_known, found = find_unexpired(value, field, client.server.clock.unix_ms)
+        is_known, found = find_unexpired(value, field, client.clock.unix_ms)
         if is_known:
             return found
     return client.db.unpack_for_read(name, value, Hash).fields.get(field)
@@ -92,7 +92,7 @@ def _set_one(client: Client, name: bytes, field: bytes, string: bytes, *, keep_t
     """Set one field and return whether it is new."""
     db = client.db
     value = db.lookup_write(name)
-    config = client.server.config
+    config = client.config
     if type(value) is Hash:
         created = value.set(field, string, config.hash_max_listpack_entries, config.hash_max_listpack_value)
         db.mark_modified(name)
@@ -119,7 +119,7 @@ def _set_pairs(client: Client, args: list[bytes]) -> int:
     if count % 2:
         assert client.command is not None
         raise client.command.arity_error()
-    config = client.server.config
+    config = client.config
     entries_max, value_max_bytes = config.hash_max_listpack_entries, config.hash_max_listpack_value
     value = client.db.lookup_write(name)
     if type(value) is not Hash:

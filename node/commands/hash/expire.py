@@ -11,11 +11,11 @@ from typing import ClassVar
 
 from ...arguments.numbers import INT_MAX, integer_or_none, parse_integer
 from ...arguments.options import Options, choice, flag, option
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, as_text
 from ...keyspace.expiry_rule import ExpiryPolicy
 from ...keyspace.field_expiry import put_packed_fields, set_field_expiry
-from ...networking.client import Client
 from ...resp.reply import ONE, ZERO, array, integer
 from ...values.expiring_hash import ExpiringHash
 from ...values.hash import Hash
@@ -114,7 +114,7 @@ def parse_time(arg: bytes) -> int:
 
 def field_expiry_ms(client: Client, when: int, unit_ms: int, *, relative: bool) -> int:
     """Convert a time to Unix milliseconds, or raise CommandError if it is too large."""
-    when_ms = when * unit_ms + (client.server.clock.unix_ms if relative else 0)
+    when_ms = when * unit_ms + (client.clock.unix_ms if relative else 0)
     if when_ms > TIME_MAX_MS:
         assert client.command is not None
         raise _time_too_large(client.command.name)
@@ -127,7 +127,7 @@ def _time_too_large(name: str) -> CommandError:
 
 def has_passed(client: Client, when_ms: int) -> bool:
     """Return whether this expiry time deletes a field immediately. Replicas and loading nodes wait for an HDEL."""
-    return when_ms <= client.server.clock.unix_ms and client.db.keyspace.expiry_policy is ExpiryPolicy.DELETE
+    return when_ms <= client.clock.unix_ms and client.db.keyspace.expiry_policy is ExpiryPolicy.DELETE
 
 
 def expire_fields_at(client: Client, name: bytes, value: Hash, fields: list[bytes], when_ms: int) -> None:
@@ -156,7 +156,7 @@ def persist_fields(client: Client, name: bytes, value: Hash, fields: list[bytes]
         client.db.mark_modified(name, b"hpersist")
         selection = [b"FIELDS", b"%d" % len(persisted), *persisted]
         # A migration or an import can apply this after the expiry time. A Redis replica would then ignore it.
-        is_late = min(expiries.values()) <= client.server.clock.unix_ms
+        is_late = min(expiries.values()) <= client.clock.unix_ms
         extension = [[b"HPEXPIREAT", name, b"%d" % TIME_MAX_MS, *selection]] if is_late else []
         client.propagate_as(*extension, [b"HPERSIST", name, *selection])
     return persisted
@@ -264,7 +264,7 @@ def httl(client: Client, args: list[bytes]) -> bytes:
     Returns the time to live of hash fields in seconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _field_ttls(client, args, 1000, client.server.clock.unix_ms)
+    return _field_ttls(client, args, 1000, client.clock.unix_ms)
 
 
 @command(
@@ -282,7 +282,7 @@ def hpttl(client: Client, args: list[bytes]) -> bytes:
     Returns the time to live of hash fields in milliseconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _field_ttls(client, args, 1, client.server.clock.unix_ms)
+    return _field_ttls(client, args, 1, client.clock.unix_ms)
 
 
 @command("hexpiretime", arity=-5, flags="readonly fast", keys=key("RO access"), since="7.4.0", group="hash")
@@ -492,7 +492,7 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
         value = _set(client, name, pairs, keep_ttls=True)
         expire_fields_at(client, name, value, [*dict.fromkeys(pairs[::2])], when_ms)
     else:
-        config = client.server.config
+        config = client.config
         entries_max, value_max_bytes = config.hash_max_listpack_entries, config.hash_max_listpack_value
         if not put_packed_fields(db, name, pairs, when_ms, entries_max, value_max_bytes):
             set_field_expiry(db, name, _set(client, name, pairs, keep_ttls=True), pairs[::2], when_ms)
@@ -506,7 +506,7 @@ def _set(client: Client, name: bytes, pairs: Sequence[bytes], *, keep_ttls: bool
     """Set fields in the unpacked hash, and return it."""
     value = writable_hash(client, name)
     is_new_key = not value.fields
-    config = client.server.config
+    config = client.config
     for at in range(0, len(pairs), 2):
         put = value.update if keep_ttls and type(value) is ExpiringHash else value.set
         put(pairs[at], pairs[at + 1], config.hash_max_listpack_entries, config.hash_max_listpack_value)

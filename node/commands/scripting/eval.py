@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from ...dispatch.client import Client
 from ...dispatch.command import Command, command, numkeys
 from ...dispatch.docs import container_help
 from ...errors import CommandError
-from ...networking.client import Client
 from ...resp.reply import OK, ONE, ZERO, array, bulk
 from ...scripting.running import number_of_keys
 

@@ -6,10 +6,10 @@ from collections.abc import Container
 
 from ...arguments.glob import matches
 from ...arguments.options import Options, flag, option
+from ...dispatch.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
 from ...dispatch.command import Command, command, numkeys
 from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text, subcommand_error
-from ...networking.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
 from ...resp.reply import OK, array, bulk, integer, simple
 from ...scripting.functions import ENGINE, IMPORT_LIBRARY, Function, Library, Policy, parse_dump, parse_shebang
 

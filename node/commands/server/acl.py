@@ -6,10 +6,10 @@ import secrets
 
 from ...arguments.numbers import parse_integer
 from ...dispatch.categories import acl_categories, all_categories
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text, subcommand_error
-from ...networking.client import Client
 from ...resp.reply import OK, array, bulk, bulk_array, integer
 from ...security.acl_log import Entry
 from ...security.rules import Reason, Selector
@@ -25,7 +25,7 @@ LOG_DEFAULT_COUNT = 10
 
 
 def _require_acl_file(client: Client) -> Users:
-    if not client.server.config.aclfile:
+    if not client.config.aclfile:
         raise CommandError(
             "This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL"
             " SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in"
@@ -185,7 +185,7 @@ def _log_entry(client: Client, entry: Entry) -> bytes:
         b"context": bulk(context),
         b"object": bulk(subject),
         b"username": bulk(user),
-        b"age-seconds": client.resp.double((client.server.clock.monotonic_ms - entry.updated.monotonic_ms) / 1000),
+        b"age-seconds": client.resp.double((client.clock.monotonic_ms - entry.updated.monotonic_ms) / 1000),
         b"client-info": bulk(entry.client_info),
         b"entry-id": integer(entry.number),
         b"timestamp-created": integer(entry.created_unix_ms),

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from ...arguments.glob import matches
 from ...dispatch.categories import acl_categories
+from ...dispatch.client import Client
 from ...dispatch.command import Command, CommandTable, command, subcommands_of
 from ...dispatch.docs import container_help, docs_entry, info_entry, key_flags
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import Client
 from ...resp.reply import array, bulk, bulk_array, integer
 
 FLAGS = "loading stale"

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from ...arguments.numbers import INT64_MAX, parse_integer_between
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, subcommand_error
-from ...networking.client import Client
 from ...observability.command_log import CommandLog, Entry
 from ...resp.reply import OK, array, bulk, bulk_array, integer
 

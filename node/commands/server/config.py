@@ -6,10 +6,10 @@ import logging
 
 from ...cluster.unsharded_databases import DIRECTIVE as UNSHARDED_DATABASES
 from ...config.rewrite import rewrite
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text
-from ...networking.client import Client
 from ...resp.reply import OK
 from ...security.protected import is_allowed
 
@@ -31,7 +31,7 @@ def config_get(client: Client, args: list[bytes]) -> bytes:
     Returns the values of the configuration parameters that match the given names or glob patterns.
     Complexity: O(N) where N is the number of parameters
     """
-    found = client.server.config.get(*map(as_text, args[2:]))
+    found = client.config.get(*map(as_text, args[2:]))
     return client.resp.bulk_map([_encode(part) for pair in found.items() for part in pair])
 
 
@@ -42,7 +42,7 @@ def config_set(client: Client, args: list[bytes]) -> bytes:
     Atomically sets configuration parameters at run time.
     Complexity: O(N) where N is the number of parameters
     """
-    config = client.server.config
+    config = client.config
     if (
         len(args) == 4
         and config.table.get(as_text(args[2]).lower()) is config.table[UNSHARDED_DATABASES]
@@ -64,7 +64,7 @@ def config_rewrite(client: Client, args: list[bytes]) -> bytes:
     Saves the current configuration to the config file, preserving its comments and order.
     Complexity: O(N) where N is the size of the config file
     """
-    config, users = client.server.config, client.server.users
+    config, users = client.config, client.server.users
     if config.path is None:
         raise CommandError("The server is running without a config file")
     try:

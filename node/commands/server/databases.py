@@ -13,11 +13,11 @@ from ...arguments.numbers import INT_MAX, parse_cursor, parse_integer_between
 from ...arguments.options import option
 from ...arguments.scan_options import ScanOptions, scan_reply
 from ...datatypes.base import type_of
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...gateway.scope import check_script_scope, scan_database, visible_slots
 from ...keyspace.database import Database
-from ...networking.client import Client
 from ...resp.reply import OK, bulk_array, integer
 
 
@@ -112,7 +112,7 @@ def _counts_as_lazy(client: Client, args: list[bytes]) -> bool:
     Memory is freed incrementally even with SYNC, so that a large flush does not stall the node.
     """
     if len(args) == 1:
-        lazily: bool = client.server.config.lazyfree_lazy_user_flush
+        lazily: bool = client.config.lazyfree_lazy_user_flush
         return lazily
     word = args[1].upper()
     if len(args) > 2 or word not in (b"SYNC", b"ASYNC"):
@@ -177,7 +177,7 @@ def swapdb(client: Client, args: list[bytes]) -> bytes:
     Swaps two Redis databases.
     Complexity: O(N) where N is the count of clients watching or blocking on keys from both databases.
     """
-    if client.server.config.cluster_enabled:
+    if client.config.cluster_enabled:
         raise CommandError("SWAPDB is not allowed in cluster mode")
     keyspace = client.db.keyspace
     first = parse_integer_between(args[1], -INT_MAX - 1, INT_MAX, "invalid first DB index")

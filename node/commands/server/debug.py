@@ -21,12 +21,12 @@ from ...config.rewrite import rewrite
 from ...datatypes.base import encoding
 from ...datatypes.payload import dump_value
 from ...datatypes.string import encoding_under
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
 from ...keyspace.accesses import AccessMetric
 from ...keyspace.digest import dataset_digest, hexadecimal, value_digest
 from ...keyspace.field_expiry import shift_expiry_times
-from ...networking.client import Client
 from ...observability.info.sections import LRU_CLOCK_MASK
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
 from ...security.protected import NOT_ALLOWED, is_allowed
@@ -85,7 +85,7 @@ def debug(client: Client, args: list[bytes]) -> bytes:
     A container for debugging commands. See DEBUG HELP.
     Complexity: Depends on subcommand.
     """
-    if not is_allowed(client, client.server.config.enable_debug_command):
+    if not is_allowed(client, client.config.enable_debug_command):
         raise CommandError(NOT_ALLOWED.format("DEBUG", "enable-debug-command"))
     found = subcommands.get(args[1].lower())
     if found is None or not found[0] <= len(args) <= found[1]:
@@ -348,7 +348,7 @@ def _jmap(client: Client, args: list[bytes]) -> bytes:
 @subcommand("CONFIG-REWRITE-FORCE-ALL", 2)
 def _config_rewrite_force_all(client: Client, args: list[bytes]) -> bytes:
     """Like CONFIG REWRITE, but also write directives that have their default values."""
-    config = client.server.config
+    config = client.config
     if config.path is None:
         raise CommandError("The server is running without a config file")
     try:

@@ -9,10 +9,10 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...arguments.numbers import integer_or_none, parse_integer_between
 from ...arguments.options import Options, option, repeated
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError
-from ...networking.client import Client
 from ...observability.heavy_hitters import HeavyHitters
 from ...observability.hot_keys import HotKeys, Plan
 from ...resp.reply import OK, array, bulk, integer
@@ -134,7 +134,7 @@ def _selected_slots(client: Client, session: HotKeys) -> bytes:
     mask = slot_set.ALL_SLOTS
     if session.plan.slots is not None:
         mask = slot_set.mask_of(session.plan.slots)
-    elif client.server.config.cluster_enabled:
+    elif client.config.cluster_enabled:
         mask = client.server.cluster.core.myself.owned
     return array([array([*map(integer, dict.fromkeys(each))]) for each in slot_set.ranges(mask)])
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from ...dispatch.client import CLIENT_SCRIPT, Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...lifecycle.shutdown import FAILED, ShutdownOptions
-from ...networking.client import CLIENT_SCRIPT, Client
 from ...resp.reply import OK, bulk_array
 
 GROUP = "server"
@@ -63,7 +63,7 @@ def shutdown(client: Client, args: list[bytes]) -> bytes:
         if not controller.abort():
             raise CommandError("No shutdown in progress.")
         return OK
-    if options.failover and not client.server.config.cluster_enabled:
+    if options.failover and not client.config.cluster_enabled:
         raise CommandError("SHUTDOWN FAILOVER is only supported in cluster mode.")
     busy = client.server.scripting.running
     if busy is not None and not options.no_save:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from ...dispatch.client import Client
 from ...dispatch.command import Command, command, subcommands_of
 from ...dispatch.docs import container_help
 from ...dispatch.histogram import cumulative_us
 from ...errors import CommandError, as_text
-from ...networking.client import Client
 from ...observability.latency_report import doctor_report, graph
 from ...resp.reply import array, bulk, integer
 
@@ -17,7 +17,7 @@ PER_NODE_TIPS = ("nondeterministic_output", "request_policy:all_nodes", "respons
 
 
 def _now_s(client: Client) -> int:
-    return client.server.clock.uncached_unix_us() // 1_000_000
+    return client.clock.uncached_unix_us() // 1_000_000
 
 
 @command("latency|latest", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)

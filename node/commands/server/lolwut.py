@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ...arguments.numbers import parse_integer, parse_integer_between
+from ...dispatch.client import Client
 from ...dispatch.command import command
-from ...networking.client import Client
 from ...version import REDIS_VERSION, VERSION
 
 WIDTH_MAX = 512

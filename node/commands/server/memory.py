@@ -6,11 +6,11 @@ from contextlib import suppress
 
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, option
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import SyntaxError_
 from ...keyspace.sizes import key_bytes
-from ...networking.client import Client
 from ...observability.info.sections import memory_overhead
 from ...observability.memory_report import doctor_report
 from ...process.allocated import allocator_stats, malloc_stats

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from ...arguments.options import Options, repeated
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text
 from ...modules.importing import ModuleError
 from ...modules.replies import encode_reply
-from ...networking.client import Client
 from ...resp.reply import OK
 from ...security.protected import NOT_ALLOWED, is_allowed
 
@@ -42,7 +42,7 @@ def module_list(client: Client, args: list[bytes]) -> bytes:
 
 
 def _require_enabled(client: Client) -> None:
-    if not is_allowed(client, client.server.config.enable_module_command):
+    if not is_allowed(client, client.config.enable_module_command):
         raise CommandError(NOT_ALLOWED.format("MODULE", "enable-module-command"))
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from ...dispatch.client import CLIENT_MONITOR, CLIENT_REPLICA, Client
 from ...dispatch.command import command
 from ...errors import CommandError
-from ...networking.client import CLIENT_MONITOR, CLIENT_REPLICA, Client
 from ...resp.reply import NO_REPLY, OK
 
 

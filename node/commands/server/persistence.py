@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import Client
 from ...persistence.snapshots import ChildActiveError
 from ...resp.reply import OK, integer, simple
 

@@ -10,9 +10,9 @@ from pyredis_cluster.gossip.model.member import COUNTER_MAX
 
 from ...arguments.numbers import parse_integer, parse_integer_between
 from ...arguments.options import Options, as_given, everything, flag, option, repeated
+from ...dispatch.client import CLIENT_PRIMARY, CLIENT_REPLICA, Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import CLIENT_PRIMARY, CLIENT_REPLICA, Client
 from ...replication.failover import FailoverState
 from ...replication.primary_link import VOLATILE, LinkState
 from ...replication.replica_link import SyncState

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ...dispatch.client import Client
 from ...errors import WrongTypeError
 from ...keyspace.database import Database
 from ...keyspace.observer import Event
-from ...networking.client import Client
 from ...values.stream.block import Entries
 from ...values.stream.ids import format_entries
 from ...values.stream.stream import Stream

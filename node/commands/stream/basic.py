@@ -10,9 +10,9 @@ from typing import Final
 
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, option
+from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NoSuchKeyError, WrongTypeError
-from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import OK, ZERO, bulk, integer
 from ...values.stream.block import DATA_MAX_BYTES, ID_MAX, SEQUENCE_BITS, UINT64_MAX
 from ...values.stream.ids import format_id, parse_end, parse_id, parse_start
@@ -108,12 +108,12 @@ def _next_id(last_id: int, options: _AddOptions, now_ms: int) -> int:
 
 def _add(client: Client, stream: Stream, args: list[bytes], options: _AddOptions) -> int:
     """Append an entry in the general case and return its ID."""
-    entry_id = _next_id(stream.last_id, options, client.server.clock.unix_ms)
+    entry_id = _next_id(stream.last_id, options, client.clock.unix_ms)
     entry = (*args[options.id_at + 1 :],)
     data_bytes = sum(map(len, entry))
     if data_bytes > DATA_MAX_BYTES:
         raise CommandError("Elements are too large to be stored")
-    config = client.server.config
+    config = client.config
     if stream.append(entry_id, entry, data_bytes, config.stream_node_max_entries, config.stream_node_max_bytes):
         client.db.unpacked.recent[args[1]] = None
     return entry_id
@@ -121,7 +121,7 @@ def _add(client: Client, stream: Stream, args: list[bytes], options: _AddOptions
 
 def _add_extended(client: Client, args: list[bytes], options: _AddOptions) -> bytes:
     """Run XADD with idempotence or group-aware trimming. Each effect is propagated as a separate command."""
-    name, now_ms = args[1], client.server.clock.unix_ms
+    name, now_ms = args[1], client.clock.unix_ms
     idempotence = options.idempotence
     stream = find_stream(client, name)
     is_new = stream is None

@@ -10,10 +10,10 @@ from typing import Final
 
 from ...arguments.numbers import INT64_MAX, INT_MAX, parse_integer, parse_integer_between
 from ...arguments.options import Options, as_given, flag, option
+from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, as_text
 from ...journal.optional import wrap_optional
-from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import array, bulk, integer
 from ...values.stream.groups import DELIVERIES_MAX
 from ...values.stream.ids import claim_command, format_entries, format_id, id_or_none, parse_id, parse_start
@@ -97,7 +97,7 @@ class _Claims:
             # FORCE creates a pending entry with one delivery (Redis: streamCreateNACK).
             count = 1
         else:
-            if self._idle_ms and self._client.server.clock.unix_ms - before[1] < self._idle_ms:
+            if self._idle_ms and self._client.clock.unix_ms - before[1] < self._idle_ms:
                 return False
             count = before[2]
         if deliveries is None:
@@ -156,7 +156,7 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
         ids.append(entry_id)
         at += 1
     options = _ClaimOptions.parse(args, at) if at < len(args) else _ClaimOptions()
-    now_ms = client.server.clock.unix_ms
+    now_ms = client.clock.unix_ms
     when_ms = options.time_ms
     if options.idle_ms is not None:
         when_ms = now_ms - options.idle_ms
@@ -215,7 +215,7 @@ def xautoclaim(client: Client, args: list[bytes]) -> bytes:
     min_idle_ms = parse_integer(args[4], "Invalid min-idle-time argument for XAUTOCLAIM")
     first = parse_start(args[5])
     options = _AutoClaimOptions.parse(args, 6)
-    now_ms = client.server.clock.unix_ms
+    now_ms = client.clock.unix_ms
     before = client.db.keyspace.dirty
     claims = _Claims(client, args, max(0, min_idle_ms), now_ms, just_ids=options.just_ids)
     _, group = read_group(client, args)

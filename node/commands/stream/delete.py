@@ -10,9 +10,9 @@ from typing import Final
 
 from ...arguments.numbers import INT64_MAX, parse_integer, parse_integer_between
 from ...arguments.options import Options, as_given, choice, option
+from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, SyntaxError_
-from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import ZERO, array, integer
 from ...values.stream.block import ID_MAX
 from ...values.stream.ids import format_id, parse_id
@@ -152,7 +152,7 @@ class Trimming:
             return 0
         if self.limit is not None:
             return self.limit
-        limit: int = BLOCKS_TRIMMED_MAX * client.server.config.stream_node_max_entries
+        limit: int = BLOCKS_TRIMMED_MAX * client.config.stream_node_max_entries
         return min(limit, LIMIT_MAX) if limit else LIMIT_IF_UNBOUNDED
 
     def trim(self, client: Client, stream: Stream) -> int:

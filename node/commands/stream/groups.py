@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, flag, option
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...networking.client import Client
 from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer
 from ...values.stream.groups import READ_UNKNOWN, Group
 from ...values.stream.ids import format_id, parse_any_id, parse_end, parse_id, parse_start
@@ -185,7 +185,7 @@ def xgroup_createconsumer(client: Client, args: list[bytes]) -> bytes:
     _, group = _require_group(client, args)
     if args[4] in group.consumers:
         return ZERO
-    ensure_consumer(client, args[2], group, args[4], client.server.clock.unix_ms)
+    ensure_consumer(client, args[2], group, args[4], client.clock.unix_ms)
     return ONE
 
 
@@ -299,7 +299,7 @@ def xpending(client: Client, args: list[bytes]) -> bytes:
         owner = group.consumers.get(args[at + 3])
         if owner is None:
             return EMPTY_ARRAY
-    now_ms = client.server.clock.unix_ms
+    now_ms = client.clock.unix_ms
     replies: list[bytes] = []
     for entry_id in group.pending_from(first, owner) if count > 0 else ():
         if entry_id > last:

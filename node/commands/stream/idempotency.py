@@ -13,10 +13,10 @@ import xxhash
 
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, repeated
+from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NoSuchKeyError
 from ...journal.optional import configuration_entry, wrap_optional
-from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import OK
 from ...values.stream.block import UINT64_MAX
 from ...values.stream.idempotency import DURATION_MAX_SECONDS, ENTRIES_MAX, Producers
@@ -70,7 +70,7 @@ class Idempotence:
 def ensure_producers(client: Client, stream: Stream) -> Producers:
     """Return a stream's producer table, creating it if necessary."""
     if stream.producers is None:
-        config = client.server.config
+        config = client.config
         stream.producers = Producers(config.stream_idmp_duration, config.stream_idmp_maxsize)
     return stream.producers
 
@@ -80,7 +80,7 @@ def record(client: Client, name: bytes, stream: Stream, ids: tuple[bytes, bytes,
     producer, idempotent_id, entry_id = ids
     producers = ensure_producers(client, stream)
     entries = [] if producers.added else [configuration_entry(name, producers)]
-    producers.record(producer, idempotent_id, entry_id, client.server.clock.unix_ms)
+    producers.record(producer, idempotent_id, entry_id, client.clock.unix_ms)
     return [*entries, wrap_optional(name, b"XIDMPRECORD", name, producer, idempotent_id, format_id(entry_id))]
 
 
@@ -163,7 +163,7 @@ def xidmprecord(client: Client, args: list[bytes]) -> bytes:
     # A replicated record may refer to an entry that has since been deleted.
     if not client.flags & CLIENT_TRUSTED and stream.get(entry_id) is None:
         raise CommandError("No such message in stream")
-    known = ensure_producers(client, stream).find(producer, idempotent_id, client.server.clock.unix_ms)
+    known = ensure_producers(client, stream).find(producer, idempotent_id, client.clock.unix_ms)
     # An ID that has expired on the primary may still be known here, if this node's clock is behind.
     if known not in (None, entry_id) and not client.flags & CLIENT_TRUSTED:
         raise CommandError("IID already exists for this producer with a different stream ID")

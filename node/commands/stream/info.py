@@ -6,10 +6,10 @@ from itertools import islice, pairwise
 from typing import Final
 
 from ...arguments.numbers import parse_integer
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import NoSuchKeyError, subcommand_error
-from ...networking.client import Client
 from ...resp.reply import EMPTY_ARRAY, ZERO, array, bulk, integer
 from ...values.stream.block import ID_MAX
 from ...values.stream.groups import NEVER, READ_UNKNOWN, Consumer, Group
@@ -102,10 +102,10 @@ def _full_group(client: Client, stream: Stream, name: bytes, count: int) -> byte
 def _producers_fields(client: Client, producers: Producers | None) -> list[bytes]:
     """Encode the idempotence fields. A stream without producers shows the limits that its first one would get."""
     if producers is None:
-        config = client.server.config
+        config = client.config
         values = [config.stream_idmp_duration, config.stream_idmp_maxsize, 0, 0, 0, 0]
     else:
-        producers.expire(client.server.clock.unix_ms)
+        producers.expire(client.clock.unix_ms)
         counts = [len(producers), producers.count(), producers.added, producers.duplicates]
         values = [producers.duration_seconds, producers.entries_max, *counts]
     return [part for name, value in zip(_PRODUCERS_FIELDS, values, strict=True) for part in (name, integer(value))]
@@ -218,7 +218,7 @@ def xinfo_consumers(client: Client, args: list[bytes]) -> bytes:
         raise no_group_for_key(args[2], args[3])
     if not group.consumers:
         return EMPTY_ARRAY
-    now_ms = client.server.clock.unix_ms
+    now_ms = client.clock.unix_ms
     return array(
         [
             client.resp.map(

@@ -10,9 +10,9 @@ from functools import lru_cache
 from typing import Final
 
 from ...arguments.numbers import INT64_MAX, parse_integer
+from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command
 from ...errors import CommandError, SyntaxError_, as_text
-from ...networking.client import Client
 from ...resp.reply import NO_REPLY, array, bulk, integer
 from ...values.stream.block import ID_MAX, Entries, Entry
 from ...values.stream.groups import DELIVERIES_MAX, Consumer, Group
@@ -114,7 +114,7 @@ def _parse_request(client: Client, args: list[bytes], *, grouped: bool) -> _Requ
         request = _cached_request((*args,), grouped)
     else:
         request = _Request(args, grouped)
-    if request.timeout_ms is not None and request.timeout_ms > INT64_MAX - client.server.clock.unix_ms:
+    if request.timeout_ms is not None and request.timeout_ms > INT64_MAX - client.clock.unix_ms:
         raise CommandError("timeout is out of range")
     return request
 
@@ -184,9 +184,7 @@ def xread(client: Client, args: list[bytes]) -> bytes:
         format_id(after) if position == b"$" else position
         for (_, position), (_, _, after) in zip(request.streams, streams, strict=True)
     ]
-    return client.server.blocking.block(
-        client, blocked, request.names, request.timeout_ms, _timeout_reply, value_type=Stream
-    )
+    return client.blocking.block(client, blocked, request.names, request.timeout_ms, _timeout_reply, value_type=Stream)
 
 
 # XREADGROUP
@@ -259,7 +257,7 @@ def _claim(
 ) -> list[bytes]:
     """Transfer idle pending entries to the consumer and return them encoded."""
     assert request.min_idle_ms is not None
-    now_ms = client.server.clock.unix_ms
+    now_ms = client.clock.unix_ms
     replies = []
     for entry_id in stream.idle_pending_ids(group, now_ms - request.min_idle_ms, request.count):
         entry = stream.get(entry_id)
@@ -285,7 +283,7 @@ def _read_new(
         return None
     stream.advance(group, ids)
     if request.needs_ack:
-        consumer.active_ms = client.server.clock.unix_ms
+        consumer.active_ms = client.clock.unix_ms
         group.deliver_all(ids, consumer, consumer.active_ms)
     client.db.keyspace.dirty += 1
     return entries
@@ -333,7 +331,7 @@ def _read_history(
     propagated: list[list[bytes]],
 ) -> bytes:
     """Encode the consumer's pending entries, with null for those that have been deleted."""
-    now_ms = client.server.clock.unix_ms
+    now_ms = client.clock.unix_ms
     replies = []
     for entry_id in group.pending_from(after + 1, consumer):
         entry = stream.get(entry_id)
@@ -351,12 +349,12 @@ def _read_history(
 
 def _next_claim_ms(client: Client, groups: _Groups, min_idle_ms: int) -> int:
     """Return the earliest monotonic time at which a pending entry may become idle enough to claim."""
-    now_ms = client.server.clock.unix_ms
+    now_ms = client.clock.unix_ms
     oldest_ms = now_ms
     for _, stream, group, _ in groups:
         for entry_id in stream.idle_pending_ids(group, now_ms, 1):
             oldest_ms = min(oldest_ms, group.delivery(entry_id)[1])
-    return client.server.clock.monotonic_ms + max(oldest_ms + min_idle_ms - now_ms, CLAIMS_INTERVAL_MIN_MS)
+    return client.clock.monotonic_ms + max(oldest_ms + min_idle_ms - now_ms, CLAIMS_INTERVAL_MIN_MS)
 
 
 @command(
@@ -383,7 +381,7 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
     propagated: list[list[bytes]] = []
     found = []
     for name, stream, group, after in groups:
-        consumer, is_new = ensure_consumer(client, name, group, request.consumer, client.server.clock.unix_ms)
+        consumer, is_new = ensure_consumer(client, name, group, request.consumer, client.clock.unix_ms)
         effects: list[list[bytes]] = []
         if after is not None:
             found.append((name, _read_history(client, name, stream, group, consumer, after, request, effects)))
@@ -397,9 +395,9 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
         return _reply(client, found)
     if request.timeout_ms is None or not client.may_block:
         return client.resp.null_array
-    client.server.blocking.block(
+    client.blocking.block(
         client, args, request.names, request.timeout_ms, _timeout_reply, value_type=Stream, wakes_on_delete=True
     )
     if request.min_idle_ms is not None:
-        client.server.blocking.run_again_at(client, _next_claim_ms(client, groups, request.min_idle_ms))
+        client.blocking.run_again_at(client, _next_claim_ms(client, groups, request.min_idle_ms))
     return NO_REPLY

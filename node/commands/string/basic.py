@@ -8,9 +8,9 @@ from __future__ import annotations
 from typing import Any
 
 from ...arguments.numbers import parse_integer
+from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key, keys
 from ...errors import CommandError, WrongTypeError
-from ...networking.client import CLIENT_TRUSTED, Client
 from ...resp.reply import EMPTY_BULK, ONE, ZERO, bulk, integer
 from ..generic.expire import expiry_ms
 
@@ -239,7 +239,7 @@ def strlen(client: Client, args: list[bytes]) -> bytes:
 
 
 def _check_length(client: Client, length: int) -> None:
-    if length > client.server.config.proto_max_bulk_len and not client.flags & CLIENT_TRUSTED:
+    if length > client.config.proto_max_bulk_len and not client.flags & CLIENT_TRUSTED:
         raise CommandError("string exceeds maximum allowed size (proto-max-bulk-len)")
 
 

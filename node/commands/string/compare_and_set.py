@@ -11,9 +11,9 @@ from typing import Any
 from xxhash import xxh3_64_hexdigest
 
 from ...arguments.options import Options, option
+from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command, key
 from ...errors import CommandError, WrongTypeError
-from ...networking.client import Client
 from ...resp.reply import ONE, ZERO, bulk
 from .basic import read_string
 

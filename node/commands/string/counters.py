@@ -5,9 +5,9 @@ from __future__ import annotations
 from ...arguments.long_double import add_decimals
 from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none, parse_integer
 from ...datatypes.string import SHARED_COUNT, SHARED_INTEGERS
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NotIntegerError, WrongTypeError
-from ...networking.client import Client
 from ...resp.reply import bulk, integer
 
 

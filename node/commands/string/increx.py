@@ -14,10 +14,10 @@ from math import inf
 from ...arguments.long_double import BITS_MAX, format_long_double, from_ratio, parse_long_double
 from ...arguments.numbers import INT64_MAX, INT64_MIN, parse_integer
 from ...arguments.options import flag, option
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, SyntaxError_, WrongTypeError
 from ...keyspace.expiry_rule import ExpiryPolicy
-from ...networking.client import Client
 from ...resp.reply import array
 from ..generic.expire import TimeOptions, expire_at
 
@@ -181,7 +181,7 @@ def _store(
     if options.enx and db.expiry_ms(name) is not None:
         when_ms = None
     deletes = db.keyspace.expiry_policy is ExpiryPolicy.DELETE
-    if when_ms is not None and when_ms <= client.server.clock.unix_ms and deletes:
+    if when_ms is not None and when_ms <= client.clock.unix_ms and deletes:
         if db.exists(name):
             expire_at(client, name, when_ms)
         return

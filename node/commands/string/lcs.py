@@ -10,9 +10,9 @@ from collections.abc import Iterator
 
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, flag, option
+from ...dispatch.client import Client
 from ...dispatch.command import command, keys
 from ...errors import CommandError
-from ...networking.client import Client
 from ...resp.reply import array, bulk, integer
 
 CELL_BYTES = 4
@@ -82,7 +82,7 @@ def lcs(client: Client, args: list[bytes]) -> bytes:
     options = _LcsOptions.parse(args, 3) if len(args) > 3 else _LcsOptions()
     if options.length_only and options.indexes:
         raise CommandError("If you want both the length and indexes, please just use IDX.")
-    if (len(first) + 1) * (len(second) + 1) * CELL_BYTES > client.server.config.proto_max_bulk_len:
+    if (len(first) + 1) * (len(second) + 1) * CELL_BYTES > client.config.proto_max_bulk_len:
         raise CommandError("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")
     rows = _rows(first, second)
     length = len(second) - rows[-1].bit_count()

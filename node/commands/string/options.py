@@ -9,10 +9,10 @@ from collections.abc import Sequence
 
 from ...arguments.numbers import INT_MAX, integer_or_none
 from ...arguments.options import flag
+from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command, key
 from ...errors import CommandError, WrongTypeError
 from ...keyspace.expiry_rule import ExpiryPolicy
-from ...networking.client import Client
 from ...resp.reply import ONE, ZERO
 from ..generic.expire import TimeOptions, expire_at, expiry_ms
 from .basic import get, set_expiring
@@ -91,7 +91,7 @@ def _set_with_options(client: Client, args: list[bytes], options: _SetOptions) -
 def _set_until(client: Client, name: bytes, value: bytes, when_ms: int, word: bytes = b"PXAT") -> bytes:
     """Set a key with an expiry time. If that has passed, a primary deletes the key, as Redis 8 and Valkey 9 do."""
     db = client.db
-    if when_ms > client.server.clock.unix_ms or db.keyspace.expiry_policy is not ExpiryPolicy.DELETE:
+    if when_ms > client.clock.unix_ms or db.keyspace.expiry_policy is not ExpiryPolicy.DELETE:
         return set_expiring(client, name, value, when_ms, word)
     if db.lookup_write(name) is not None:
         expire_at(client, name, when_ms)

@@ -12,10 +12,10 @@ from typing import Any
 from ...arguments.multi_key import CardinalityOptions
 from ...arguments.numbers import parse_float, parse_integer
 from ...arguments.options import Options, flag, option
+from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command, key, numkeys
 from ...errors import CommandError, SyntaxError_, WrongTypeError
 from ...keyspace.database import Value
-from ...networking.client import Client
 from ...resp.reply import bulk_array, integer
 from ...values.packed import unpacked
 from ...values.score_index import ScoreIndex

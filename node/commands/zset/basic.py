@@ -18,11 +18,11 @@ from ...arguments.numbers import (
 )
 from ...arguments.options import Options, flag
 from ...arguments.scan_options import ScanOptions, scan_pairs_reply, scan_reply
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, SyntaxError_
 from ...gateway.scope import export_cursor, import_cursor
 from ...keyspace.database import Value
-from ...networking.client import Client
 from ...resp.doubles import format_double
 from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
 from ...values.packed import Ranking, count_before, find_in, is_scannable, length_of, ranked_in
@@ -93,7 +93,7 @@ def remove_ranks(client: Client, name: bytes, zset: Ranking, start: int, stop: i
 
 def new_sorted_set(client: Client, scores: dict[bytes, float]) -> SortedSet:
     """Create a sorted set with the encoding that the configured limits call for. O(n log n)."""
-    config = client.server.config
+    config = client.config
     fits = (
         len(scores) <= config.zset_max_listpack_entries
         and max(map(len, scores), default=0) <= config.zset_max_listpack_value
@@ -155,7 +155,7 @@ def add_one(client: Client, name: bytes, found: Value | None, member: bytes, sco
     """Run ZADD for one member without options. `found` is the key's value, looked up for writing."""
     db = client.db
     if type(found) is not SortedSet:
-        config = client.server.config
+        config = client.config
         limits = config.zset_max_listpack_entries, config.zset_max_listpack_value
         if (added := db.put_scores(name, [member], [score], *limits)) is not None:
             return integer(added)
@@ -164,7 +164,7 @@ def add_one(client: Client, name: bytes, found: Value | None, member: bytes, sco
             return ONE
         found = db.unpack_for_write(name, found, SortedSet)
     if found.encoding is LISTPACK and member not in found.scores:
-        config = client.server.config
+        config = client.config
         found.convert_to_fit(member, config.zset_max_listpack_entries, config.zset_max_listpack_value)
     before = found.put(member, score)
     if before is None:
@@ -209,7 +209,7 @@ def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) ->
     scores = parse_floats(args[first::2])
     members = args[first + 1 :: 2]
     db = client.db
-    config = client.server.config
+    config = client.config
     entries_max, value_max = config.zset_max_listpack_entries, config.zset_max_listpack_value
     found = db.lookup_write(args[1])
     if first == 2 and (new := db.put_scores(args[1], members, scores, entries_max, value_max)) is not None:

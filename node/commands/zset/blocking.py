@@ -8,9 +8,9 @@ from __future__ import annotations
 from ...arguments.multi_key import parse_multi_pop
 from ...arguments.numbers import parse_non_negative
 from ...arguments.timeout import parse_timeout_ms
+from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command, key, keys, numkeys
 from ...errors import SyntaxError_
-from ...networking.client import Client
 from ...resp.reply import EMPTY_ARRAY, bulk
 from ...values.packed import Ranking, is_scannable
 from ...values.sorted_set import SortedSet
@@ -161,12 +161,12 @@ def _timeout_reply(client: Client) -> bytes:
 def _block(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
     if not client.may_block:
         return client.resp.null_array
-    return client.server.blocking.block(client, args, names, timeout_ms, _timeout_reply, value_type=SortedSet)
+    return client.blocking.block(client, args, names, timeout_ms, _timeout_reply, value_type=SortedSet)
 
 
 def _blocking_pop(client: Client, args: list[bytes], lowest: bool) -> bytes:
     """Run BZPOPMIN or BZPOPMAX (Redis: blockingGenericZpopCommand)."""
-    timeout_ms = parse_timeout_ms(args[-1], client.server.clock.unix_ms)
+    timeout_ms = parse_timeout_ms(args[-1], client.clock.unix_ms)
     names = args[1:-1]
     found = _first_sorted_set(client, names)
     if found is None:
@@ -238,7 +238,7 @@ def bzmpop(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(K) + O(M*log(N)) with K the number of keys, N the size of the sorted set, M members popped
     """
     names, lowest, count = parse_multi_pop(args, 2, MIN_MAX)
-    timeout_ms = parse_timeout_ms(args[1], client.server.clock.unix_ms)
+    timeout_ms = parse_timeout_ms(args[1], client.clock.unix_ms)
     found = _first_sorted_set(client, names)
     if found is None:
         return _block(client, args, names, timeout_ms)

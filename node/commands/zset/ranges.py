@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 
 from ...arguments.numbers import float_or_none, parse_integer, parse_short_float
 from ...arguments.options import Options, choice, flag, option
+from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError
-from ...networking.client import Client
 from ...resp.reply import EMPTY_ARRAY, ZERO, bulk_array, integer
 from ...values.packed import Ranking, count_before, ranked_in
 from ...values.score_index import Bound

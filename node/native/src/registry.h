@@ -8,10 +8,10 @@
 #define EACH_CLASS(X) \
     X("keyspace.accesses", Accesses, accesses, ACCESSES_SLOTS) \
     X("journal.backlog", Backlog, backlog, BACKLOG_SLOTS) \
-    X("networking.client", Client, client, CLIENT_SLOTS) \
+    X("dispatch.client", Client, client, CLIENT_SLOTS) \
     X("clock", Clock, clock, CLOCK_SLOTS) \
     X("dispatch.command", Command, command, COMMAND_SLOTS) \
-    X("networking.connection", Connection, connection, CONNECTION_SLOTS) \
+    X("dispatch.connection", Connection, connection, CONNECTION_SLOTS) \
     X("keyspace.database", Database, database, DATABASE_SLOTS) \
     X("dispatch.dispatcher", Dispatcher, dispatcher, DISPATCHER_SLOTS) \
     X("scripting.engine", Engine, engine, ENGINE_SLOTS) \
@@ -41,7 +41,7 @@
     X("dispatch.replay", Replayer, replayer, REPLAYER_SLOTS) \
     X("values.table", Table, table, TABLE_SLOTS) \
     X("security.user", User, user, USER_SLOTS) \
-    X("networking.client", Transaction, transaction, NO_SLOTS) \
+    X("dispatch.client", Transaction, transaction, NO_SLOTS) \
     X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
     X("pubsub.tracking", Tracking, tracking, NO_SLOTS)
 
@@ -234,18 +234,18 @@
     X("values.expiry_index", BUCKET_SHIFT) \
     X("values.expiry_index", LAG_BITS) \
     X("values.expiry_index", SHARDS) \
-    X("networking.client", CLIENT_CLOSING) \
-    X("networking.client", CLIENT_BLOCKED) \
-    X("networking.client", CLIENT_IMPORT) \
-    X("networking.client", CLIENT_MULTI) \
-    X("networking.client", CLIENT_RECEIVES_PUSHES) \
-    X("networking.client", CLIENT_SCRIPT) \
-    X("networking.client", CLIENT_TRACKING) \
-    X("networking.connection", MESSAGE_COPIED_MAX_BYTES) \
-    X("networking.connection", READ_CHUNK_BYTES) \
-    X("networking.connection", READ_CHUNK_LARGE_BYTES) \
-    X("networking.connection", BATCH_COMMANDS_MAX) \
-    X("networking.connection", BATCH_NS) \
+    X("dispatch.client", CLIENT_CLOSING) \
+    X("dispatch.client", CLIENT_BLOCKED) \
+    X("dispatch.client", CLIENT_IMPORT) \
+    X("dispatch.client", CLIENT_MULTI) \
+    X("dispatch.client", CLIENT_RECEIVES_PUSHES) \
+    X("dispatch.client", CLIENT_SCRIPT) \
+    X("dispatch.client", CLIENT_TRACKING) \
+    X("dispatch.connection", MESSAGE_COPIED_MAX_BYTES) \
+    X("dispatch.connection", READ_CHUNK_BYTES) \
+    X("dispatch.connection", READ_CHUNK_LARGE_BYTES) \
+    X("dispatch.connection", BATCH_COMMANDS_MAX) \
+    X("dispatch.connection", BATCH_NS) \
     X("networking.reactor", DRAIN_TARGET_NS) \
     X("networking.reactor", STALL_NS) \
     X("networking.reactor", EVENTS_PER_POLL) \

@@ -11,8 +11,8 @@ import resource
 import sys
 from typing import TYPE_CHECKING
 
+from ...dispatch.client_info import client_type, memory_bytes, query_bytes
 from ...native.binding import disabled_reason, extension_status
-from ...networking.client_info import client_type, memory_bytes, query_bytes
 from ...platform import POLLER_NAME, read_thread_usage
 from ...process.allocated import allocator_stats
 from ...process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes

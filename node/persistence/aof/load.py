@@ -14,10 +14,10 @@ from pathlib import Path
 from time import perf_counter
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from ...dispatch.client import CLIENT_PRIMARY, Client
 from ...dispatch.replay import UNKNOWN, Replayer, ReplayError
 from ...encodings.errors import LoadError, RdbFormatError
 from ...errors import is_internal_error
-from ...networking.client import CLIENT_PRIMARY, Client
 from ...process.logging import user_data
 from ...resp.parser import RequestParser
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata

@@ -16,12 +16,12 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...config.kinds import ConfigError
 from ...dispatch.admission import Admission
+from ...dispatch.client import CLIENT_PRIMARY, Client
 from ...dispatch.command import CHECK_ANY, CHECK_WRITE, Command
+from ...dispatch.connection import close_unanswered
 from ...encodings.errors import LoadError
 from ...errors import CommandError
 from ...files import write_snapshot_file
-from ...networking.client import CLIENT_PRIMARY, Client
-from ...networking.connection import close_unanswered
 from ..fsync_thread import Disk
 from .directory import AofFiles
 from .rewrite import AofRewriter

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 from pyredis_cluster.node.dispatch.blocking import SERVED_KEYS_MAX
+from pyredis_cluster.node.dispatch.client import CLIENT_BLOCKED, Client
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.keyspace.database import ExpiryPolicy
-from pyredis_cluster.node.networking.client import CLIENT_BLOCKED, Client
 
 if TYPE_CHECKING:
     from tests.support.node import Node

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.dispatch.categories import acl_categories
+from pyredis_cluster.node.dispatch.client import Client
 from pyredis_cluster.node.dispatch.command import Command, CommandTable, KeySpec, discover
 from pyredis_cluster.node.dispatch.docs import arguments_of, legacy_range, subcommands_of
 from pyredis_cluster.node.dispatch.syntax import Argument, parse_syntax
-from pyredis_cluster.node.networking.client import Client
 from pyredis_cluster.node.resp.reply import OK
 
 

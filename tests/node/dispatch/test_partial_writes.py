@@ -17,8 +17,8 @@ import pytest
 from pyredis_cluster.chaos.workloads import RandomCommands
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.modules.json.document import Document
+from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY
 from pyredis_cluster.node.dispatch.replay import Replayer
-from pyredis_cluster.node.networking.client import CLIENT_PRIMARY
 from pyredis_cluster.node.scripting.running import ScriptRunner
 
 from tests.node.migration.test_equivalence import contents

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.dispatch.admission import Admission
+from pyredis_cluster.node.dispatch.client import Client
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.memory.reclaiming import Reclaimer
-from pyredis_cluster.node.networking.client import Client
 from pyredis_cluster.node.replication.primary_link import LinkState, PrimaryLink
 
 Node = Any

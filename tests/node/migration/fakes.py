@@ -215,7 +215,7 @@ class ScriptedSource:
     """The peer of a `SlotImport`, connected to a node as a client."""
 
     def __init__(self, server: Server) -> None:
-        from pyredis_cluster.node.networking.connection import Connection
+        from pyredis_cluster.node.dispatch.connection import Connection
 
         self.sock, theirs = socket.socketpair()
         theirs.setblocking(False)

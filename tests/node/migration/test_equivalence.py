@@ -16,12 +16,12 @@ from typing import Any
 import pytest
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.datatypes import rewrite
+from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY
+from pyredis_cluster.node.dispatch.connection import Connection
 from pyredis_cluster.node.dispatch.replay import Replayer
 from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
 from pyredis_cluster.node.migration.job import JobState
-from pyredis_cluster.node.networking.client import CLIENT_PRIMARY
-from pyredis_cluster.node.networking.connection import Connection
 from pyredis_cluster.node.persistence.rdb import batch
 from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.packed import unpacked

@@ -13,9 +13,9 @@ from collections import Counter
 from types import FrameType
 from typing import Any
 
-from pyredis_cluster.node.dispatch import dispatcher
+from pyredis_cluster.node.dispatch import connection, dispatcher
 from pyredis_cluster.node.native.binding import native
-from pyredis_cluster.node.networking import connection, reactor
+from pyredis_cluster.node.networking import reactor
 
 from tests.bench.inprocess import REQUESTS, InProcessNode, in_process_node
 

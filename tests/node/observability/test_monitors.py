@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.networking.client import Client
-from pyredis_cluster.node.networking.connection import Connection
+from pyredis_cluster.node.dispatch.client import Client
+from pyredis_cluster.node.dispatch.connection import Connection
 
 pytestmark = pytest.mark.usefixtures("plane")
 

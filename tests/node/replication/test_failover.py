@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.networking.connection import Connection
+from pyredis_cluster.node.dispatch.connection import Connection
 
 Node = Any
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.networking.client import Client
+from pyredis_cluster.node.dispatch.client import Client
 from pyredis_cluster.node.replication.replica_link import STREAM_OUTPUT_HIGH_BYTES, ReplicaLink, SyncState
 
 SET = encode_command([b"SET", b"k", b"v"])

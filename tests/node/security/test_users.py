@@ -10,7 +10,7 @@ from typing import Any
 import hiredis
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
-from pyredis_cluster.node.networking.client import Client
+from pyredis_cluster.node.dispatch.client import Client
 from pyredis_cluster.node.security.failed_logins import FREE_FAILURES
 from pyredis_cluster.node.server import Server
 

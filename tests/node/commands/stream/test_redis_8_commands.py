@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.datatypes.rewrite import rewrite_key
+from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY, Client
 from pyredis_cluster.node.encodings import rdb
 from pyredis_cluster.node.memory import reclaiming
-from pyredis_cluster.node.networking.client import CLIENT_PRIMARY, Client
 
 from tests.support.node import Node, served, wait
 

@@ -16,8 +16,8 @@ import pytest
 import trio
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.dispatch.connection import Connection
 from pyredis_cluster.node.encodings.errors import LoadError
-from pyredis_cluster.node.networking.connection import Connection
 from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
 from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer

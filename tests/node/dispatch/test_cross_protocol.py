@@ -6,7 +6,7 @@ from contextlib import nullcontext
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_commands
-from pyredis_cluster.node.networking.cross_protocol import LOG_INTERVAL_MS
+from pyredis_cluster.node.dispatch.cross_protocol import LOG_INTERVAL_MS
 
 from tests.bench.inprocess import in_process_node
 from tests.node.native.pure_python import python_methods

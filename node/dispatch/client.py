@@ -14,13 +14,13 @@ from ..keyspace.watch import Watch
 from ..resp.reply import NO_REPLY, QUEUED, RESP2, Resp2
 
 if TYPE_CHECKING:
-    from ..dispatch.command import Command
     from ..gateway.backend import Backend
     from ..gateway.frontend import Frontend
     from ..pubsub.channels import Topic
     from ..pubsub.tracking import TrackingState
     from ..security.user import User
     from ..server import Server
+    from .command import Command
     from .connection import Connection
 
 CLIENT_AUTH = 1
@@ -125,9 +125,12 @@ class Client:
         "authenticated",
         "backend",
         "blocked",
+        "blocking",
         "called_from",
+        "clock",
         "close_reason",
         "command",
+        "config",
         "connection",
         "created_ns",
         "db",
@@ -161,6 +164,9 @@ class Client:
 
     def __init__(self, server: Server, identifier: int, connection: Connection | None = None) -> None:
         self.server = server
+        self.config = server.config
+        self.clock = server.clock
+        self.blocking = server.blocking
         self.id = identifier
         self.connection = connection
         self.db: Database = server.keyspace.databases[0]

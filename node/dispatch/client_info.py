@@ -11,6 +11,7 @@ import sys
 from time import perf_counter_ns
 
 from ..errors import CommandError, as_text
+from ..networking.traffic import request_bytes
 from ..process.allocated import buffer_bytes
 from .client import (
     CLIENT_BLOCKED,
@@ -23,7 +24,6 @@ from .client import (
     CLIENT_REPLICA,
     Client,
 )
-from .traffic import request_bytes
 
 CLIENT_TYPES = {
     b"normal": "normal",

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..native.binding import overridden_in_c
+from ..networking.reactor import READABLE, WRITABLE
 from ..platform import NO_EVENTS, PEER_CLOSED
 from ..resp.parser import RequestParser
 from .client import (
@@ -27,7 +28,6 @@ from .client import (
     CLIENT_TRUSTED,
     Client,
 )
-from .reactor import READABLE, WRITABLE
 
 if TYPE_CHECKING:
     from ..server import Server

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 
 from ..config.config import Config
 from ..errors import CommandError
+from ..networking.reactor import Reactor
+from ..networking.traffic import Stats
 from ..process.allocated import Allocated
 from ..resp.reply import EMPTY_BULK
 from .client import CLIENT_MONITOR, CLIENT_REPLICA, Client
-from .reactor import Reactor
-from .traffic import Stats
 
 if TYPE_CHECKING:
     from .connection import Connection
