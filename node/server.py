@@ -126,7 +126,7 @@ class Server:
         # Data
         databases = config.cluster_databases if config.cluster_enabled else config.databases
         unsharded = config.cluster_unsharded_databases if config.cluster_enabled else ()
-        self.keyspace = Keyspace(databases, self.clock, self.rng, unsharded)
+        self.keyspace = Keyspace(config, databases, self.clock, self.rng, unsharded)
         self.keyspace.on_expired = self._propagate_expiry
         self.expiry_rule = ExpiryRule(config, self.keyspace, lambda: self.is_replica)
         self.journal = Journal()

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag
 
+from ..config.config import Config
 from ..datatypes.string import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..errors import WrongTypeError
 from ..native.binding import overridden_in_c
@@ -70,6 +71,7 @@ class Database(PackedValues):
         "access_metadata",
         "accesses",
         "blocked",
+        "config",
         "expires",
         "index",
         "keyspace",
@@ -84,8 +86,9 @@ class Database(PackedValues):
         "watched",
     )  # fmt: skip
 
-    def __init__(self, keyspace: Keyspace, index: int) -> None:
+    def __init__(self, keyspace: Keyspace, config: Config, index: int) -> None:
         self.keyspace = keyspace
+        self.config = config
         self.index = index
         self.accesses: Accesses | None = None
         self.access_metadata: Table[int] = Table()

@@ -8,6 +8,7 @@ from random import Random
 from pyredis_cluster.gossip.model.slots import pinned_slot_of
 
 from ..clock import Clock
+from ..config.config import Config
 from .accesses import Accesses
 from .database import Database
 from .expiry_rule import ExpiryPolicy
@@ -39,7 +40,9 @@ class Keyspace:
         "rng",
     )
 
-    def __init__(self, database_count: int, clock: Clock, rng: Random, unsharded: Iterable[int] = ()) -> None:
+    def __init__(
+        self, config: Config, database_count: int, clock: Clock, rng: Random, unsharded: Iterable[int] = ()
+    ) -> None:
         self.clock = clock
         self.rng = rng
         self.dirty = 0
@@ -68,7 +71,7 @@ class Keyspace:
         self.free_later: Callable[[object, int], None] | None = None
         """If set, called to free a removed value in the background, with the number of objects it counts as."""
         self.observers: tuple[Observer, ...] = ()
-        self.databases = [Database(self, index) for index in range(database_count)]
+        self.databases = [Database(self, config, index) for index in range(database_count)]
         self.set_unsharded(frozenset(unsharded))
 
     def set_unsharded(self, unsharded: frozenset[int]) -> list[Database]:

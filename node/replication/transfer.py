@@ -41,7 +41,7 @@ class Transfer:
         self.started_unix_ms = keyspace.clock.unix_ms
         self.keys_loaded = 0
         self._database_count = len(keyspace.databases)
-        self.staging = Keyspace(self._database_count, keyspace.clock, keyspace.rng)
+        self.staging = Keyspace(config, self._database_count, keyspace.clock, keyspace.rng)
         self.staging.free_later = keyspace.free_later
         self._reader = SnapshotReader(config, self._database_count)
         self._header = b""

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.clock import Clock
+from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.datatypes.base import DefaultLimits
 from pyredis_cluster.node.datatypes.payload import dump_value, load_value
 from pyredis_cluster.node.files import write_snapshot_file
@@ -86,7 +87,7 @@ def sample() -> dict[bytes, Any]:
 
 
 def filled() -> Keyspace:
-    keyspace = Keyspace(16, Clock(), Random(1))
+    keyspace = Keyspace(Config(), 16, Clock(), Random(1))
     for key, value in sample().items():
         keyspace.databases[0].set(key, value)
     keyspace.databases[0].set_expiry(b"{tag}dies", FAR_FUTURE_MS)
@@ -224,7 +225,7 @@ def test_file_saved_by_redis_server_loads(redis: ServerProcess, compression: str
     redis.call("SET", "repeating", b"abcabcab" * 500 + b"a" * 5000)
     keyspace.databases[0].set(b"repeating", b"abcabcab" * 500 + b"a" * 5000)
     redis.call("SAVE")
-    loaded = Keyspace(16, Clock(), Random(1))
+    loaded = Keyspace(Config(), 16, Clock(), Random(1))
     load = FileLoad(redis.directory / "dump.rdb", loaded, LIMITS, expired_before_ms=loaded.clock.unix_ms)
     load.run()
     assert contents(loaded) == contents(keyspace)

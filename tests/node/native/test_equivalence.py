@@ -21,6 +21,7 @@ from msgpack import Packer
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.clock import Clock
+from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.dispatch.replay import Replayer
 from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database, ExpiryPolicy
 from pyredis_cluster.node.keyspace.digest import dataset_digest
@@ -160,7 +161,7 @@ def test_database_operations_match(steps: list[tuple[str, bytes]], extra: int) -
     for mode in ("c", "python"):
         clock = Clock()
         clock.unix_ms = 1000
-        keyspace = Keyspace(1, clock, Random(1))
+        keyspace = Keyspace(Config(), 1, clock, Random(1))
         database = keyspace.databases[0]
         fill_slot(database, extra)
         seen: list[Any] = []
@@ -220,7 +221,7 @@ def assert_same_in_both_modes(work: Callable[[], list[Any]]) -> None:
 
 def test_handling_of_shrunk_and_empty_collections_matches() -> None:
     def work() -> list[Any]:
-        database = Keyspace(1, Clock(), Random(1)).databases[0]
+        database = Keyspace(Config(), 1, Clock(), Random(1)).databases[0]
         created = [Hash.of([], 9, 9), Set(), SortedSet(), List()]
         created += [Hash.of([(b"f", b"v")], 9, 9), Set([b"m"]), SortedSet({b"m": 1.0}), Set(map(str.encode, "abc"))]
         for number, value in enumerate(created):
@@ -260,7 +261,7 @@ def test_expiry_index_operations_match(size: int, steps: list[tuple[int, int | N
 @pytest.mark.parametrize("policy", ExpiryPolicy)
 def test_access_to_keys_with_ttl_matches(policy: ExpiryPolicy) -> None:
     def work() -> list[Any]:
-        keyspace = Keyspace(1, Clock(), Random(1))
+        keyspace = Keyspace(Config(), 1, Clock(), Random(1))
         database = keyspace.databases[0]
         keyspace.expiry_policy = policy
         keyspace.clock.unix_ms = 1000

@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 from pyredis_cluster.node.clock import Clock
+from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.keyspace.sizes import key_bytes, slot_bytes
@@ -25,7 +26,7 @@ KEYS = [*TAGGED, *(b"%d:" % number * (1 + number % 3 * 40) for number in range(1
 
 @pytest.fixture
 def database() -> Database:
-    return Keyspace(1, Clock(), Random(1)).databases[0]
+    return Keyspace(Config(), 1, Clock(), Random(1)).databases[0]
 
 
 def change_key(database: Database, model: dict[bytes, int], rng: Random, key: bytes, when_ms: int) -> None:

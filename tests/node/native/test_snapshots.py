@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.clock import Clock
+from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.datatypes.base import DefaultLimits
 from pyredis_cluster.node.datatypes.hash import build_hash
 from pyredis_cluster.node.datatypes.list import build_list
@@ -43,7 +44,7 @@ COPIED_MAX_BYTES = 3 << 20
 
 
 def keyspace() -> Keyspace:
-    return Keyspace(2, Clock(), Random(1))
+    return Keyspace(Config(), 2, Clock(), Random(1))
 
 
 def text(rng: Random) -> bytes:

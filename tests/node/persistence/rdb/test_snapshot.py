@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.clock import Clock
+from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.datatypes import payload as encode
 from pyredis_cluster.node.datatypes.base import DefaultLimits
 from pyredis_cluster.node.encodings import intset, listpack, rdb
@@ -82,7 +83,7 @@ def plain(value: Any) -> Any:
 
 
 def keyspace(database_count: int = 2) -> Keyspace:
-    return Keyspace(database_count, Clock(), Random(1))
+    return Keyspace(Config(), database_count, Clock(), Random(1))
 
 
 def read(chunks: list[bytes], database_count: int = 2) -> tuple[list[Entry], SnapshotReader]:
