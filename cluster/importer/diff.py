@@ -17,7 +17,6 @@ from pyredis_cluster.node.encodings import rdb
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX, parse_shebang
 from pyredis_cluster.node.values.array import Array
-from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.packed import unpacked
 from pyredis_cluster.node.values.stream.stream import Stream
@@ -177,18 +176,16 @@ def _load(dump: Dump | None, now_ms: int) -> Any:
     if dump is None or (dump.expiry_ms is not None and dump.expiry_ms <= now_ms):
         return None
     value = unpacked(load_value(dump.payload, prepare_decoding()))
-    return None if isinstance(value, ExpiringHash) and not _contents(value, now_ms) else value
+    return None if isinstance(value, Hash) and value.expiries and not _contents(value, now_ms) else value
 
 
 def _contents(value: Any, now_ms: int) -> object:
     """Return what must be equal in two values of one type, whatever their encodings."""
     if isinstance(value, OpaqueValue):  # Only one side may have compressed its strings.
         return read_parts(value.encoded, rdb.read_length(value.encoded, 0)[1])[0]
-    if isinstance(value, ExpiringHash):
-        fields = ((name, data, value.fields.expiries.get(name)) for name, data in value.fields.entries.items())
-        return {field for field in fields if field[2] is None or field[2] > now_ms}
     if isinstance(value, Hash):
-        return {(name, data, None) for name, data in value.fields.items()}
+        fields = ((name, data, value.expiry_ms(name)) for name, data in value.fields.items())
+        return {field for field in fields if not 0 <= field[2] <= now_ms}
     if isinstance(value, Array):
         return [*value.items()], value.cursor
     digest = type_of(value).digest(value, 0)

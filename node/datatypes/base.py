@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from ..encodings.errors import RdbFormatError
+from ..values.hash import HashLimits
 from ..values.packed import Packed, encoding_of, kind_of, unpacked
 from ..values.set import SetLimits
 from .readers import PartsReader
@@ -25,12 +26,10 @@ The value may be None for an empty collection, or a `PartsReader` that decodes t
 Commands = Iterator[list[bytes]]
 
 
-class Limits(SetLimits, Protocol):
+class Limits(HashLimits, SetLimits, Protocol):
     """The directives that choose between compact and large encodings. `Config` provides them."""
 
     list_max_listpack_size: int
-    hash_max_listpack_entries: int
-    hash_max_listpack_value: int
     zset_max_listpack_entries: int
     zset_max_listpack_value: int
 

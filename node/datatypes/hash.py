@@ -13,8 +13,8 @@ from typing import Final
 
 from ..encodings import listpack, rdb, ziplist, zipmap
 from ..encodings.errors import RdbFormatError
-from ..values.expiring_hash import LISTPACK_EX, ExpiringHash
-from ..values.hash import LISTPACK, Hash
+from ..values.expiry_index import AnyExpiryIndex
+from ..values.hash import LISTPACK, LISTPACK_EX, Hash
 from ..values.table import Mapping
 from .base import Commands, Encoded, Limits, Loaded, ValueType, register
 from .digest import hash_pair, mix_unordered
@@ -43,34 +43,34 @@ _TYPES_WITH_TTLS: Final = (
 @register
 class HashType(ValueType[Hash]):
     name = b"hash"
-    classes = (Hash, ExpiringHash)
+    classes = (Hash,)
     group = acl_category = "hash"
     event_class = "h"
     rdb_types = (rdb.TYPE_HASH, *_BLOB_DECODERS, *_TYPES_WITH_TTLS)
     object_type = 4
 
     def encoding(self, value: Hash) -> bytes:
-        return value.encoding
+        return LISTPACK_EX if value.encoding is LISTPACK and value.expiries is not None else value.encoding
 
     def copy(self, value: Hash) -> Hash:
         return value.copy()
 
     def content_bytes(self, value: Hash, samples: int) -> int:
-        size = mapping_bytes(_all_fields(value), samples)
-        if isinstance(value, ExpiringHash):
-            size += extrapolate(map(ttl_bytes, value.fields.expiries), len(value.fields.expiries), samples)
+        size = mapping_bytes(value.fields, samples)
+        if value.expiries is not None:
+            size += extrapolate(map(ttl_bytes, value.expiries), len(value.expiries), samples)
         return size
 
     def digest(self, value: Hash, digest: int) -> int:
-        with_ttl = value.fields.expiries if isinstance(value, ExpiringHash) else ()
-        items = _all_fields(value).items()
+        with_ttl = value.expiries or ()
+        items = value.fields.items()
         return mix_unordered(digest, (hash_pair(*item, has_ttl=item[0] in with_ttl) for item in items))
 
     def save(self, value: Hash) -> Encoded:
-        if isinstance(value, ExpiringHash):
-            if value.encoding == LISTPACK_EX:
-                return rdb.TYPE_HASH_LISTPACK_EX, _write_listpack_with_ttls(value)
-            return rdb.TYPE_HASH_METADATA, _write_fields_with_ttls(value)
+        if value.expiries is not None:
+            if value.encoding == LISTPACK:
+                return rdb.TYPE_HASH_LISTPACK_EX, _write_listpack_with_ttls(value.fields, value.expiries)
+            return rdb.TYPE_HASH_METADATA, _write_fields_with_ttls(value.fields, value.expiries)
         strings = chain.from_iterable(value.fields.items())
         if value.encoding == LISTPACK:
             return rdb.TYPE_HASH_LISTPACK, (rdb.encode_string(listpack.encode(strings)),)
@@ -85,17 +85,12 @@ class HashType(ValueType[Hash]):
         return StringsReader(count, build_hash, width=2), position
 
     def rewrite(self, key: bytes, value: Hash) -> Commands:
-        yield from batched_commands([b"HSET", key], chain.from_iterable(_all_fields(value).items()))
-        if isinstance(value, ExpiringHash):
-            expiries = value.fields.expiries
+        yield from batched_commands([b"HSET", key], chain.from_iterable(value.fields.items()))
+        if value.expiries is not None:
+            expiries = value.expiries
             for when_ms, run in groupby(expiries, expiries.get):
                 for fields in batches(run):
                     yield [b"HPEXPIREAT", key, b"%d" % (when_ms or 0), b"FIELDS", b"%d" % len(fields), *fields]
-
-
-def _all_fields(value: Hash) -> Mapping[bytes]:
-    """Return the fields, including expired ones."""
-    return value.fields.entries if isinstance(value, ExpiringHash) else value.fields
 
 
 def build_hash(elements: list[bytes], limits: Limits) -> Hash | None:
@@ -110,8 +105,7 @@ def build_hash(elements: list[bytes], limits: Limits) -> Hash | None:
     return value
 
 
-def _write_listpack_with_ttls(value: ExpiringHash) -> Iterator[bytes]:
-    entries, expiries = value.fields.entries, value.fields.expiries
+def _write_listpack_with_ttls(entries: Mapping[bytes], expiries: AnyExpiryIndex) -> Iterator[bytes]:
     # Sorted by time, because Redis expires fields from the front until it meets a live one.
     expiring = sorted((when_ms, field) for field in expiries if (when_ms := expiries.get(field)) is not None)
     parts = [part for when_ms, field in expiring for part in (field, entries[field], b"%d" % when_ms)]
@@ -120,17 +114,16 @@ def _write_listpack_with_ttls(value: ExpiringHash) -> Iterator[bytes]:
     yield rdb.encode_string(listpack.encode(parts))
 
 
-def _write_fields_with_ttls(value: ExpiringHash) -> Iterator[bytes]:
-    expiries = value.fields.expiries
+def _write_fields_with_ttls(entries: Mapping[bytes], expiries: AnyExpiryIndex) -> Iterator[bytes]:
     first_ms = expiries.first_ms()
-    yield rdb.INT64.pack(first_ms) + rdb.encode_length(len(value))
+    yield rdb.INT64.pack(first_ms) + rdb.encode_length(len(entries))
 
     def encode(item: tuple[bytes, bytes]) -> bytes:
         when_ms = expiries.get(item[0])
         relative_ms = 0 if when_ms is None else when_ms - first_ms + 1
         return rdb.encode_length(relative_ms) + rdb.encode_string(item[0]) + rdb.encode_string(item[1])
 
-    remaining = iter(value.fields.entries.items())
+    remaining = iter(entries.items())
     while chunk := b"".join(map(encode, islice(remaining, CHUNK_ELEMENTS))):
         yield chunk
 
@@ -166,8 +159,8 @@ def _build_with_ttls(
         return None
     if min(expiries.values()) < 0 or max(expiries.values()) > TIME_MAX_MS:
         raise RdbFormatError("expiry time of a hash field is out of range")
-    expiries = {field: when_ms for field, when_ms in expiries.items() if when_ms}
-    return ExpiringHash.with_ttls(entries, expiries, limits.hash_max_listpack_entries, limits.hash_max_listpack_value)
+    times = [item for item in expiries.items() if item[1]]
+    return Hash.of(entries.items(), limits.hash_max_listpack_entries, limits.hash_max_listpack_value, times)
 
 
 class _FieldsReader(PartsReader):

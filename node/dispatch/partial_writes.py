@@ -11,11 +11,10 @@ from collections.abc import Collection
 from ..datatypes.base import Limits
 from ..datatypes.module import Box
 from ..datatypes.payload import dump_value, load_value
-from ..keyspace import field_expiry
 from ..keyspace.database import Database
 from ..process.internal_errors import panic
 from ..values.array import Array
-from ..values.packed import COLLECTIONS, has_field_ttls, packed
+from ..values.packed import COLLECTIONS, packed
 from ..values.stream.stream import Stream
 from .client import Client
 from .command import WRITING_KEY_FLAGS, Command
@@ -70,8 +69,7 @@ def store_as_restored(database: Database, name: bytes, value: object, limits: Li
     payload = dump_value(value)
     restored = packed(load_value(payload, limits, verify_checksum=False))
     database.put(name, restored)
-    if has_field_ttls(restored):
-        field_expiry.index_hash(database, name, restored)
+    database.index_field_ttls(name, restored)
     return [b"RESTORE", name, b"%d" % (database.expiry_ms(name) or 0), payload, b"REPLACE", b"ABSTTL"]
 
 

@@ -19,14 +19,21 @@ from ..datatypes.string import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..errors import WrongTypeError
 from ..native.binding import overridden_in_c
 from ..values.array import Array
-from ..values.expiring_hash import ExpiringHash
-from ..values.expiry_index import AnyExpiryIndex, ExpiryIndex, SmallExpiryIndex
-from ..values.hash import Hash
+from ..values.expiry_index import AnyExpiryIndex, ExpiryIndex, SmallExpiryIndex, set_expiry_time
 from ..values.list.list import List
-from ..values.packed import COLLECTIONS, Packed, has_field_ttls, is_scannable, kind_of, length_of, packed, unpack
+from ..values.packed import (
+    COLLECTIONS,
+    Packed,
+    first_expiry_in,
+    has_field_ttls,
+    is_scannable,
+    kind_of,
+    length_of,
+    packed,
+    unpack,
+)
 from ..values.stream.stream import Stream
 from ..values.table import CompactDict, Mapping, Table, scan_keys
-from . import field_expiry
 from .accesses import Accesses
 from .expiry_rule import ExpiryPolicy
 from .observer import Event
@@ -254,7 +261,8 @@ class Database(PackedValues):
                 self.slots[slot] = Table(keys)
                 self.large_slots[slot] = None
         elif type(before) is not bytes and before is not value:
-            self.subexpires.discard(key)
+            if not has_field_ttls(value):
+                self.subexpires.discard(key)
             if (type(before) in COLLECTIONS or type(before) is Array) and self.keyspace.free_later is not None:
                 self.keyspace.free_later(before, 0)
         self.keyspace.dirty += 1
@@ -268,8 +276,7 @@ class Database(PackedValues):
         self.set(key, value)
         if type(value) in COLLECTIONS:
             self.unpacked.recent[key] = None
-        if has_field_ttls(value):
-            field_expiry.index_hash(self, key, value)
+        self.index_field_ttls(key, value)
 
     def replace(self, key: bytes, value: Value) -> None:
         """Like `store`, but report the key as new, because Redis deletes the old one first."""
@@ -317,10 +324,15 @@ class Database(PackedValues):
 
     @overridden_in_c("database_mark_shrunk")
     def mark_shrunk(self, key: bytes, value: Any, event: Event = None) -> None:
-        """Record that elements were removed from a collection, and delete the key if none remain."""
+        """Record that elements were removed from a collection, and delete the key if none remain.
+
+        A packed `value` is an edited copy, which replaces the stored one.
+        """
         if len(value) == 0:
             self.notify(key, event)
             self.remove(key, b"del")
+        elif type(value) is Packed:
+            self.put(key, value, event)
         else:
             self.mark_modified(key, event)
 
@@ -409,28 +421,21 @@ class Database(PackedValues):
     def unpack_for_write(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
         """Return the mutable form of a looked-up value that is not exactly of class `kind`.
 
-        A packed value is replaced by its unpacked form, in O(n). A hash with field TTLs is prepared for the command.
+        A packed value is replaced by its unpacked form, in O(n).
 
         Raises:
             WrongTypeError: If the value is of another type.
         """
-        if type(value) is Packed and kind_of(value) is kind:
-            value = self.slots[key_slot(key)][key] = unpack(value)
-            self.unpacked.recent[key] = None
-        elif type(value) is not ExpiringHash or kind is not Hash:
+        if type(value) is not Packed or kind_of(value) is not kind:
             raise WrongTypeError
-        if type(value) is ExpiringHash:
-            field_expiry.prepare(self, key, value)
-        return cast(Collection, value)
+        collection: Collection = unpack(value)
+        self.slots[key_slot(key)][key] = collection
+        self.unpacked.recent[key] = None
+        return collection
 
     def unpack_for_read(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
         """Like `unpack_for_write`, but return a temporary copy of a very small value."""
-        if (
-            type(value) is Packed
-            and len(value) <= TEMPORARY_COPY_MAX_BYTES
-            and kind_of(value) is kind
-            and not has_field_ttls(value)
-        ):
+        if type(value) is Packed and len(value) <= TEMPORARY_COPY_MAX_BYTES and kind_of(value) is kind:
             return cast(Collection, unpack(value))
         return self.unpack_for_write(key, value, kind)
 
@@ -469,6 +474,19 @@ class Database(PackedValues):
     def clear_expiry(self, key: bytes) -> bool:
         """Remove the key's TTL and return whether it had one. The caller must also call `mark_modified`."""
         return self.expires.discard(key)
+
+    def schedule_field_expiry(self, key: bytes, when_ms: int) -> None:
+        """Make active expiry visit a hash with field TTLs no later than `when_ms`."""
+        before_ms = self.subexpires.get(key)
+        if before_ms is None or when_ms < before_ms:
+            self.subexpires = set_expiry_time(self.subexpires, key, when_ms)
+
+    def index_field_ttls(self, key: bytes, value: Value) -> None:
+        """Schedule the expiry of a newly stored value's fields, if it is a hash with field TTLs."""
+        if has_field_ttls(value):
+            self.schedule_field_expiry(
+                key, first_expiry_in(value) if type(value) is Packed else value.expiries.first_ms()
+            )
 
     # WATCH
 

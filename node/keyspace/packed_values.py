@@ -14,20 +14,6 @@ class PackedValues:
 
     __slots__ = ()
 
-    @overridden_in_c("packed_values_put_fields")
-    def put_fields(
-        self, key: bytes, pairs: list[bytes], entries_max: int, value_max_bytes: int, is_stamped: bool = False
-    ) -> int | None:
-        """Set hash fields and return how many were new. With `is_stamped`, each value starts with its expiry time."""
-        return None
-
-    @overridden_in_c("packed_values_add_members")
-    def add_members(
-        self, key: bytes, members: list[bytes], intset_max: int, entries_max: int, value_max_bytes: int
-    ) -> int | None:
-        """Add set members and return how many were new."""
-        return None
-
     @overridden_in_c("packed_values_put_scores")
     def put_scores(
         self, key: bytes, members: list[bytes], scores: list[float], entries_max: int, value_max_bytes: int
@@ -38,11 +24,6 @@ class PackedValues:
     @overridden_in_c("packed_values_push")
     def push(self, key: bytes, elements: list[bytes], at_head: bool, fill: int) -> int | None:
         """Push list elements and return the new length."""
-        return None
-
-    @overridden_in_c("packed_values_remove_entries")
-    def remove_entries(self, key: bytes, names: list[bytes]) -> int | None:
-        """Remove fields or members, unless none would remain, and return how many existed. Check the type first."""
         return None
 
     @overridden_in_c("packed_values_remove_ranks")

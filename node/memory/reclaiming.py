@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from ..keyspace.expiry_rule import ExpiryPolicy
-from ..keyspace.field_expiry import expire_due
+from ..operations.hashes import expire_due
 from ..values.stream.idempotency import expire_idempotent_ids
 from .defrag import Defragmenter
 from .lazy_free import LazyFree

@@ -9,7 +9,7 @@ msgpack. Instances of a class of our own would be traversed by the garbage colle
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
@@ -20,9 +20,8 @@ from ..native.binding import native, overridden_in_c
 from . import hash as hash_values
 from . import set as set_values
 from . import sorted_set as sorted_set_values
-from .expiring_hash import LISTPACK_EX, ExpiringFields, ExpiringHash
 from .expiry_index import build_expiry_index
-from .hash import Hash
+from .hash import LISTPACK_EX, NO_TTL, Hash
 from .list import list as list_values
 from .list.list import List
 from .score_index import Bound
@@ -42,15 +41,12 @@ assert PACKED_MAX_ELEMENTS <= sorted_set_values.LINEAR_SEARCH_MAX
 PACKED_MAX_LIST_BYTES: Final = 1 << 17
 """Larger lists stay unpacked. The listpack limits already bound the size of the other types."""
 
-SCANNED_MAX_BYTES: Final = 8192
+SCANNED_MAX_BYTES: Final = 8192 if native else 512
 """Larger values are unpacked even for a read, so that repeated reads do not scan them each time."""
-
-INDEXED_MAX_MEMBERS: Final = 256
-"""The largest set for which `common_members` builds a temporary index. A packed set of 512 bytes always qualifies."""
 
 STAMP_BYTES: Final = 6
 NEVER_MS: Final = (1 << 8 * STAMP_BYTES) - 1
-"""In a hash with field TTLs, each value starts with a big-endian stamp: its expiry time, or `NEVER_MS`."""
+"""In a hash with field TTLs, the msgpack is followed by a little-endian stamp for each field: a time or `NEVER_MS`."""
 
 _pack: Final[Callable[[object], bytes]] = Packer(use_bin_type=False).pack
 
@@ -62,21 +58,17 @@ class _Format(NamedTuple):
 
 
 def _hash(data: bytes) -> Hash:
-    result = Hash.__new__(Hash)
+    result = Hash()
     result.fields = unpackb(data, raw=True, strict_map_key=False)
-    result.encoding = hash_values.LISTPACK
     return result
 
 
-def _expiring_hash(data: bytes) -> ExpiringHash:
-    fields, expiries = {}, {}
-    for field, stamped in unpackb(data, raw=True, strict_map_key=False).items():
-        fields[field] = stamped[STAMP_BYTES:]
-        if (when_ms := int.from_bytes(stamped[:STAMP_BYTES])) != NEVER_MS:
-            expiries[field] = when_ms
-    result = ExpiringHash.__new__(ExpiringHash)
-    result.fields = ExpiringFields(fields, build_expiry_index(expiries))
-    result.encoding = LISTPACK_EX
+def _expiring_hash(data: bytes) -> Hash:
+    first = len(data) - STAMP_BYTES * (data[0] & 15 if data[0] < 0xA0 else int.from_bytes(data[1:3]))
+    result = _hash(data[:first])
+    stamps = [int.from_bytes(data[at : at + STAMP_BYTES], "little") for at in range(first, len(data), STAMP_BYTES)]
+    times = zip(result.fields, stamps, strict=True)
+    result.expiries = build_expiry_index({field: when_ms for field, when_ms in times if when_ms != NEVER_MS})
     return result
 
 
@@ -103,6 +95,9 @@ PACKED_HASH, PACKED_SET, PACKED_INTSET, PACKED_SORTED_SET, PACKED_LIST, PACKED_Q
 )
 """For the C extension, which writes packed values to snapshots without unpacking them."""
 PACKED_EXPIRING_HASH = ord(_EXPIRING_HASH)
+HASH_FORMATS, SET_FORMATS, INTSET_FORMAT = _HASH + _EXPIRING_HASH, _SET + _INTSET, _INTSET
+EMPTY_HASH, EMPTY_SET, EMPTY_INTSET = _HASH + "\x80", _SET + "\x90", _INTSET + "\x90"
+"""These stand for a missing key. They are never stored."""
 _FORMATS: Final[dict[str, _Format]] = {
     _HASH: _Format(Hash, hash_values.LISTPACK, _hash),
     _EXPIRING_HASH: _Format(Hash, LISTPACK_EX, _expiring_hash),
@@ -119,20 +114,11 @@ _SCANNED_KINDS: Final = {tag: each.kind for tag, each in _FORMATS.items() if nat
 
 
 def _of_hash(value: Hash) -> tuple[str, object] | None:
-    return (_HASH, value.fields) if value.encoding is hash_values.LISTPACK and type(value.fields) is dict else None
-
-
-def _of_expiring_hash(value: ExpiringHash) -> tuple[str, object] | None:
-    fields = value.fields
-    if value.encoding is not LISTPACK_EX or type(fields.entries) is not dict:
+    if value.encoding is not hash_values.LISTPACK or type(value.fields) is not dict:
         return None
-    stamped = {}
-    for field, string in fields.entries.items():
-        when_ms = fields.expiries.get(field)
-        if when_ms is not None and not 0 <= when_ms < NEVER_MS:
-            return None
-        stamped[field] = (NEVER_MS if when_ms is None else when_ms).to_bytes(STAMP_BYTES) + string
-    return _EXPIRING_HASH, stamped
+    if value.expiries is None:
+        return _HASH, value.fields
+    return (_EXPIRING_HASH, value.fields) if max(map(value.expiry_ms, value.expiries)) < NEVER_MS else None
 
 
 def _of_set(value: Set) -> tuple[str, object] | None:
@@ -154,7 +140,6 @@ def _of_list(value: List) -> tuple[str, object] | None:
 
 _CONTENT: Final[dict[type, Callable[[Any], tuple[str, object] | None]]] = {
     Hash: _of_hash,
-    ExpiringHash: _of_expiring_hash,
     Set: _of_set,
     SortedSet: _of_sorted_set,
     List: _of_list,
@@ -169,7 +154,12 @@ def packed(value: Any) -> Any:
     if content is None or not 0 < len(value) <= PACKED_MAX_ELEMENTS or (found := content(value)) is None:
         return value
     tag, elements = found
-    return tag + _pack(elements).decode("latin-1")
+    data = _pack(elements)
+    if tag == _EXPIRING_HASH:  # NO_TTL becomes NEVER_MS.
+        data += b"".join(
+            [(value.expiry_ms(field) & NEVER_MS).to_bytes(STAMP_BYTES, "little") for field in value.fields]
+        )
+    return tag + data.decode("latin-1")
 
 
 def unpack(value: Packed) -> Any:
@@ -179,30 +169,23 @@ def unpack(value: Packed) -> Any:
 
 @overridden_in_c("packed_find")
 def find_in(value: Packed, key: bytes) -> Any:
-    """Return a hash field's value, a sorted set member's score, or True for a set member; None if absent. O(n).
-
-    In a hash with field TTLs, the value has its stamp.
-    """
-    if value[0] == _EXPIRING_HASH:
-        return unpackb(value[1:].encode("latin-1"), raw=True, strict_map_key=False).get(key)
+    """Return a hash field's value, a sorted set member's score, or True for a set member; None if absent. O(n)."""
     found = unpack(value)
     if type(found) is Set:
         return key in found or None
     return (found.scores if type(found) is SortedSet else found.fields).get(key)
 
 
-def find_unexpired(value: Packed, field: bytes, now_ms: int) -> tuple[bool, bytes | None]:
-    """Look up a field in a packed hash with field TTLs, without unpacking it.
+@overridden_in_c("packed_expiry")
+def expiry_in(value: Packed, field: bytes) -> int:
+    """Like `Hash.expiry_ms`. O(n)."""
+    return int(unpack(value).expiry_ms(field))
 
-    Returns:
-        Whether that sufficed, which it does not if the field has expired, and the field's value or None.
-    """
-    if native is None or len(value) > SCANNED_MAX_BYTES:
-        return False, None
-    stamped = find_in(value, field)
-    if stamped is None:
-        return True, None
-    return int.from_bytes(stamped[:STAMP_BYTES]) > now_ms, stamped[STAMP_BYTES:]
+
+@overridden_in_c("packed_first_expiry")
+def first_expiry_in(value: Packed) -> int:
+    """Return the earliest expiry time of a hash's fields, or `NO_TTL`."""
+    return int(unpack(value).expiries.first_ms()) if value[0] == _EXPIRING_HASH else NO_TTL
 
 
 def is_scannable(value: Any, kind: type) -> bool:
@@ -210,8 +193,9 @@ def is_scannable(value: Any, kind: type) -> bool:
     return type(value) is Packed and _SCANNED_KINDS.get(value[0]) is kind and len(value) <= SCANNED_MAX_BYTES
 
 
+@overridden_in_c("packed_length")
 def length_of(value: Packed) -> int:
-    """Return the number of elements or fields of a packed value without field TTLs. O(1)."""
+    """Return the number of elements or fields of a packed value. O(1)."""
     header = ord(value[1])  # A msgpack array or map, with its count in the low 4 bits or in the next 2 bytes.
     count = header & 15 if header < 0xA0 else ord(value[2]) << 8 | ord(value[3])
     return count - (value[0] in (_LIST, _QUICKLIST))
@@ -224,10 +208,19 @@ def strings_of(value: Packed, start: int, stop: int) -> list[bytes]:
     return [*(chain.from_iterable(found.fields.items()) if type(found) is Hash else found)][start:stop]
 
 
-@overridden_in_c("packed_common")
-def common_members(first: Packed, second: Packed) -> list[bytes]:
-    """Return the members of one set, in stored order, that are in another of up to INDEXED_MAX_MEMBERS. O(n + m)."""
-    return [*filter(unpack(second).entries.__contains__, unpack(first).entries)]
+def entries_at(value: Packed, positions: Sequence[int], width: int) -> list[bytes]:
+    """Return the members (`width` 1), or the alternating fields and values (2), at some positions."""
+    if len(positions) == 1:
+        return strings_of(value, width * positions[0], width * (positions[0] + 1))
+    strings = strings_of(value, 0, width * length_of(value))
+    return [string for at in positions for string in strings[width * at : width * (at + 1)]]
+
+
+@overridden_in_c("packed_filter")
+def filter_members(members: list[bytes], value: Packed, is_member: bool) -> list[bytes]:
+    """Return the members that are in a set, or those that are not. O(n + m)."""
+    entries = unpack(value).entries
+    return [member for member in members if (member in entries) is is_member]
 
 
 @overridden_in_c("packed_count_before")
@@ -256,9 +249,35 @@ def kind_of(value: Any) -> type:
 
 def has_field_ttls(value: Any) -> bool:
     """Return whether the value is a hash, packed or not, with field TTLs."""
-    return type(value) is ExpiringHash or (type(value) is Packed and value[0] == _EXPIRING_HASH)
+    return value[0] == _EXPIRING_HASH if type(value) is Packed else type(value) is Hash and value.expiries is not None
 
 
 def encoding_of(value: Packed) -> bytes:
     """Return the OBJECT ENCODING of a packed value."""
     return _FORMATS[value[0]].encoding
+
+
+# Edited copies. Only the C extension makes them, for a few entries at a time. None means that the caller must unpack.
+
+
+@overridden_in_c("packed_with_entries")
+def with_entries(
+    value: Packed, strings: list[bytes], entries_max: int, string_max_bytes: int, when_ms: int | None
+) -> tuple[Packed, int] | None:
+    """Add set members, or set alternating fields and values, if they fit the limits and the encoding.
+
+    The fields get `when_ms`, which may be `NO_TTL`, unless it is None. Return the copy and the number of new entries.
+    """
+    return None
+
+
+@overridden_in_c("packed_without_entries")
+def without_entries(value: Packed, names: list[bytes]) -> tuple[Packed, int] | None:
+    """Remove fields or members. Return the copy, or "" if it would be empty, and the number of removed entries."""
+    return None
+
+
+@overridden_in_c("packed_with_expiry")
+def with_expiry(value: Packed, fields: list[bytes], when_ms: int) -> Packed | None:
+    """Like `Hash.set_expiry`, for several fields."""
+    return None

@@ -13,7 +13,7 @@ from random import Random
 
 from ..native.binding import overridden_in_c
 from .score_index import Bound, ScoreIndex
-from .table import Mapping, Table, random_key, scan_entries, table_if_large
+from .table import Mapping, random_key, scan_entries, table_if_large
 
 UNORDERED_MAX_ENTRIES = 1024
 """Larger sets always have an index."""
@@ -88,13 +88,10 @@ class SortedSet:
         scores = self.scores
         if self.encoding is LISTPACK:
             score += 0.0
-        if isinstance(scores, Table):
-            before = scores.swap(member, score)
-        else:
-            before = scores.get(member)
-            scores[member] = score
-            if before is None:
-                self.scores = table_if_large(scores)
+        before = scores.get(member)
+        scores[member] = score
+        if before is None:
+            self.scores = table_if_large(scores)
         index = self._index
         if index is None:
             if len(scores) > UNORDERED_MAX_ENTRIES:

@@ -9,7 +9,7 @@ present from its start to its end, whatever is inserted, removed or split in bet
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from random import Random
 from typing import TYPE_CHECKING, Generic, TypeVar
@@ -37,6 +37,9 @@ MERGED_MAX_ENTRIES = 64
 
 SAMPLE_BOUND_FACTOR = 4
 """`Table.random_key` assumes that no partition is more than this many times as large as the mean."""
+
+SAMPLE_ALL_FACTOR = 3
+"""A sample of more than a third of a table's keys is drawn from a list of them all."""
 
 SCAN_EMPTY_FACTOR = 10
 """A scan step visits at most `count` times this many partitions, as in Redis."""
@@ -119,25 +122,6 @@ class Table(Generic[V]):
             self._size += 1
             if after > PARTITION_MAX_ENTRIES:
                 self._split(index)
-
-    @overridden_in_c("table_swap")
-    def swap(self, key: bytes, value: V) -> V | None:
-        """Store a value and return the previous one, or None."""
-        index = hash(key) & self._mask
-        partition = self._partitions[index]
-        before = partition.get(key)
-        partition[key] = value
-        if before is None:
-            self._size += 1
-            if len(partition) > PARTITION_MAX_ENTRIES:
-                self._split(index)
-        return before
-
-    def setdefault(self, key: bytes, value: V) -> V:
-        if key in self:
-            return self[key]
-        self[key] = value
-        return value
 
     @overridden_in_c("table___delitem__")
     def __delitem__(self, key: bytes) -> None:
@@ -308,6 +292,27 @@ def random_key(mapping: Mapping[V], rng: Random) -> bytes:
     if not mapping:
         raise KeyError("random_key of an empty mapping")
     return next(islice(mapping, int(rng.random() * len(mapping)), None))
+
+
+def random_positions(size: int, count: int, rng: Random) -> Sequence[int]:
+    """Pick numbers below `size`: up to `count` distinct ones, or if it is negative, `-count` with repetition."""
+    if count >= size or not size:
+        return range(size)
+    if count == 1:
+        return [int(rng.random() * size)]
+    return rng.sample(range(size), count) if count >= 0 else rng.choices(range(size), k=-count)
+
+
+def random_keys(mapping: Mapping[V], count: int, rng: Random) -> list[bytes]:
+    """Pick keys as `random_positions` picks numbers. O(count)."""
+    if not isinstance(mapping, Table) or abs(count) * SAMPLE_ALL_FACTOR > len(mapping):
+        return [*map([*mapping].__getitem__, random_positions(len(mapping), count, rng))]
+    if count < 0:
+        return [mapping.random_key(rng) for _ in range(-count)]
+    chosen: dict[bytes, None] = {}
+    while len(chosen) < count:
+        chosen[mapping.random_key(rng)] = None
+    return [*chosen]
 
 
 def sample_keys(keys: Mapping[V], count: int, rng: Random) -> list[bytes]:

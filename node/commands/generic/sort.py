@@ -13,12 +13,12 @@ from ...datatypes.rewrite import batched_commands
 from ...dispatch.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ...dispatch.command import KeySpec, command, key
 from ...errors import CommandError, WrongTypeError
-from ...keyspace.database import Database, Value
+from ...keyspace.database import Database
 from ...native.binding import native
+from ...operations import hashes
 from ...resp.reply import bulk_array, integer
-from ...values.hash import Hash
 from ...values.list.list import List
-from ...values.packed import has_field_ttls, unpacked
+from ...values.packed import unpacked
 from ...values.set import Set
 from ...values.sorted_set import SortedSet
 
@@ -226,19 +226,10 @@ def _lookup_pattern(db: Database, pattern: bytes, elements: list[bytes]) -> Sequ
     after, arrow, field = after.partition(b"->")
     if not field:
         after += arrow
-    found = [db.lookup_read(before + element + after) for element in elements]
-    if not field:
-        return [_string_or_none(value) for value in found]
-    return [_field(db, before + element + after, value, field) for element, value in zip(elements, found, strict=True)]
-
-
-def _string_or_none(value: Value | None) -> bytes | bytearray | None:
-    return value if isinstance(value, (bytes, bytearray)) else None
-
-
-def _field(db: Database, key: bytes, value: Value | None, field: bytes) -> bytes | None:
-    value = db.unpack_for_write(key, value, Hash) if has_field_ttls(value) else unpacked(value)
-    return value.fields.get(field) if isinstance(value, Hash) else None
+    names = [before + element + after for element in elements]
+    if field:
+        return [hashes.get_if_hash(db, name, field) for name in names]
+    return [value if isinstance(value, (bytes, bytearray)) else None for value in map(db.lookup_read, names)]
 
 
 # Ordering

@@ -6,7 +6,6 @@ writes that involve no TTL as HSET or HDEL, which Redis 7 also understands.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import ClassVar
 
 from ...arguments.numbers import INT_MAX, integer_or_none, parse_integer
@@ -15,19 +14,15 @@ from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, as_text
 from ...keyspace.expiry_rule import ExpiryPolicy
-from ...keyspace.field_expiry import put_packed_fields, set_field_expiry
+from ...operations import hashes
 from ...resp.reply import ONE, ZERO, array, integer
-from ...values.expiring_hash import ExpiringHash
-from ...values.hash import Hash
+from ...values.hash import NO_FIELD, NO_TTL
 from ..generic.expire import Conditions
-from .basic import read_hash, writable_hash
 
 TIME_MAX_MS = (1 << 46) - 1
 """The latest allowed expiry time (Redis: HFE_MAX_ABS_TIME_MSEC)."""
 
-NO_FIELD = -2
-NO_TTL = -1
-CONDITION_NOT_MET, TTL_SET, DELETED = 0, 1, 2
+CONDITION_NOT_MET, TTL_SET, DELETED = map(integer, (0, 1, 2))
 """The replies of the HEXPIRE family for an existing field."""
 
 _CONDITIONS = frozenset((b"FNX", b"FXX"))
@@ -49,9 +44,7 @@ def parse_fields(args: list[bytes], first: int) -> list[bytes]:
     return fields
 
 
-def fields_option(
-    count_error: str, missing_error: str, *, arguments_min: int, arguments_each: int = 1
-) -> Sequence[bytes]:
+def fields_option(count_error: str, missing_error: str, *, arguments_min: int, arguments_each: int = 1) -> list[bytes]:
     """Declare a `FIELDS numfields ...` option.
 
     Args:
@@ -71,7 +64,7 @@ def fields_option(
             raise CommandError("wrong number of arguments")
         return 1 + count * arguments_each
 
-    return option("FIELDS", lambda _, *fields: [*fields], (), takes=takes, once=True)
+    return option("FIELDS", lambda _, *fields: [*fields], [], takes=takes, once=True)
 
 
 def _option_error(word: bytes) -> CommandError:
@@ -85,7 +78,7 @@ def _option_error(word: bytes) -> CommandError:
 class _ExpireOptions(Conditions):
     """The options of the HEXPIRE family."""
 
-    fields: Sequence[bytes] = fields_option(
+    fields: list[bytes] = fields_option(
         "Parameter `numFields` should be greater than 0",
         "FIELDS requires at least numfields and one field argument",
         arguments_min=2,
@@ -130,62 +123,63 @@ def has_passed(client: Client, when_ms: int) -> bool:
     return when_ms <= client.clock.unix_ms and client.db.keyspace.expiry_policy is ExpiryPolicy.DELETE
 
 
-def expire_fields_at(client: Client, name: bytes, value: Hash, fields: list[bytes], when_ms: int) -> None:
-    """Set the expiry time of existing fields, or delete them if it has passed."""
-    if not fields:
-        return
+def _delete_fields(client: Client, name: bytes, fields: list[bytes], value: hashes.Found | None = None) -> None:
+    """Delete distinct, existing fields."""
+    if hashes.delete(client.db, name, fields, value):
+        client.propagated = [[b"HDEL", name, *fields]]
+
+
+def _expire_fields(client: Client, name: bytes, fields: list[bytes], when_ms: int, value: hashes.Found) -> None:
+    """Set the expiry time of distinct, existing fields, or delete them if it has passed."""
     if has_passed(client, when_ms):
-        for field in fields:
-            value.fields.pop(field, None)
-        client.db.mark_shrunk(name, value, b"hdel")
-        client.propagate_as([b"HDEL", name, *fields])
-    else:
-        set_field_expiry(client.db, name, value, fields, when_ms)
-        client.db.mark_modified(name, b"hexpire")
-        client.propagate_as([b"HPEXPIREAT", name, b"%d" % when_ms, b"FIELDS", b"%d" % len(fields), *fields])
-    client.db.keyspace.dirty += len(fields) - 1
+        _delete_fields(client, name, fields, value)
+    elif fields:
+        hashes.set_expiry(client.db, name, fields, when_ms, value)
+        client.db.keyspace.dirty += len(fields) - 1
+        client.propagated = [[b"HPEXPIREAT", name, b"%d" % when_ms, b"FIELDS", b"%d" % len(fields), *fields]]
 
 
-def persist_fields(client: Client, name: bytes, value: Hash, fields: list[bytes]) -> list[bytes]:
-    """Clear the TTLs of fields and return the fields that had one."""
-    if type(value) is not ExpiringHash:
-        return []
-    expiries = {field: when_ms for field in fields if (when_ms := field_expiry(value, field)) is not None}
-    persisted = [*filter(value.fields.persist, expiries)]
+def _persist_fields(client: Client, name: bytes, fields: list[bytes], value: hashes.Found) -> list[bytes]:
+    """Clear the TTLs of fields, and return HPERSIST's reply for each."""
+    persisted: dict[bytes, int] = {}
+    replies = []
+    for at, when_ms in enumerate(hashes.expiry_times(client.db, name, fields, value)):
+        if when_ms < 0 or fields[at] in persisted:
+            replies.append(integer(min(when_ms, NO_TTL)))
+        else:
+            persisted[fields[at]] = when_ms
+            replies.append(ONE)
     if persisted:
-        client.db.mark_modified(name, b"hpersist")
+        hashes.set_expiry(client.db, name, [*persisted], NO_TTL, value)
         selection = [b"FIELDS", b"%d" % len(persisted), *persisted]
+        client.propagated = [[b"HPERSIST", name, *selection]]
         # A migration or an import can apply this after the expiry time. A Redis replica would then ignore it.
-        is_late = min(expiries.values()) <= client.clock.unix_ms
-        extension = [[b"HPEXPIREAT", name, b"%d" % TIME_MAX_MS, *selection]] if is_late else []
-        client.propagate_as(*extension, [b"HPERSIST", name, *selection])
-    return persisted
-
-
-def field_expiry(value: Hash, field: bytes) -> int | None:
-    """Return a field's expiry time in Unix milliseconds, or None."""
-    return value.fields.expiries.get(field) if type(value) is ExpiringHash else None
+        if min(persisted.values()) <= client.clock.unix_ms:
+            client.propagated.insert(0, [b"HPEXPIREAT", name, b"%d" % TIME_MAX_MS, *selection])
+    return replies
 
 
 def _expire(client: Client, args: list[bytes], unit_ms: int, *, relative: bool) -> bytes:
     name = args[1]
-    value = writable_hash(client, name)
+    value = hashes.lookup_write(client.db, name)
     when_ms = field_expiry_ms(client, parse_time(args[2]), unit_ms, relative=relative)
     options = _ExpireOptions.parse(args, 3)
     options.check()
     passed = has_passed(client, when_ms)
-    chosen: dict[bytes, None] = {}
+    chosen: dict[bytes, int] = {}
     replies = []
-    for field in options.fields:
-        if field not in value.fields or (passed and field in chosen):
-            replies.append(NO_FIELD)
-        elif options.allows(when_ms if field in chosen else field_expiry(value, field), when_ms):
-            chosen[field] = None
+    for at, stored_ms in enumerate(hashes.expiry_times(client.db, name, options.fields, value)):
+        field = options.fields[at]
+        current_ms = chosen.get(field, stored_ms)
+        if current_ms == NO_FIELD:
+            replies.append(integer(NO_FIELD))
+        elif options.allows(None if current_ms == NO_TTL else current_ms, when_ms):
+            chosen[field] = NO_FIELD if passed else when_ms
             replies.append(DELETED if passed else TTL_SET)
         else:
             replies.append(CONDITION_NOT_MET)
-    expire_fields_at(client, name, value, [*chosen], when_ms)
-    return array([*map(integer, replies)])
+    _expire_fields(client, name, [*chosen], when_ms, value)
+    return array(replies)
 
 
 @command("hexpire", arity=-6, flags="write fast", keys=key("RW update"), since="7.4.0", group="hash")
@@ -237,16 +231,9 @@ def hpexpireat(client: Client, args: list[bytes]) -> bytes:
 
 
 def _field_ttls(client: Client, args: list[bytes], unit_ms: int, since_ms: int) -> bytes:
-    value = read_hash(client, args[1])
-    replies = []
-    for field in parse_fields(args, 2):
-        if value is None or field not in value.fields:
-            replies.append(NO_FIELD)
-        elif (when_ms := field_expiry(value, field)) is None:
-            replies.append(NO_TTL)
-        else:
-            replies.append((when_ms - since_ms + unit_ms - 1) // unit_ms)
-    return array([*map(integer, replies)])
+    value = hashes.lookup_read(client.db, args[1])
+    times = hashes.expiry_times(client.db, args[1], parse_fields(args, 2), value)
+    return array([integer(when if when < 0 else (when - since_ms + unit_ms - 1) // unit_ms) for when in times])
 
 
 @command(
@@ -312,15 +299,8 @@ def hpersist(client: Client, args: list[bytes]) -> bytes:
     Removes the time to live of hash fields.
     Complexity: O(N) where N is the number of specified fields
     """
-    value = writable_hash(client, args[1])
-    fields = parse_fields(args, 2)
-    present = {field: None for field in fields if field in value.fields}
-    persisted = {*persist_fields(client, args[1], value, [*present])}
-    replies = []
-    for field in fields:
-        replies.append(1 if field in persisted else NO_TTL if field in present else NO_FIELD)
-        persisted.discard(field)
-    return array([*map(integer, replies)])
+    value = hashes.lookup_write(client.db, args[1])
+    return array(_persist_fields(client, args[1], parse_fields(args, 2), value))
 
 
 # HGETEX, HGETDEL and HSETEX
@@ -371,7 +351,7 @@ class _GetOptions(_TimeOptions):
     alternative = "PERSIST"
     ex, px, exat, pxat = (_time_option("hgetex", word) for word in ("EX", "PX", "EXAT", "PXAT"))
     persist: bool = flag("PERSIST", group="time", once=True)
-    fields: Sequence[bytes] = fields_option(
+    fields: list[bytes] = fields_option(
         "invalid number of fields", "wrong number of arguments for 'hgetex' command", arguments_min=1
     )
 
@@ -382,7 +362,7 @@ class _SetOptions(_TimeOptions):
     keep_ttl: bool = flag("KEEPTTL", group="time", once=True)
     present: bool | None = choice({"FNX": False, "FXX": True}, None, group="condition", once=True)
     """True if all fields must exist, False if none may."""
-    fields: Sequence[bytes] = fields_option(
+    fields: list[bytes] = fields_option(
         "invalid number of fields", "wrong number of arguments for 'hsetex' command", arguments_min=1, arguments_each=2
     )
     """Alternating fields and values."""
@@ -404,27 +384,31 @@ def hgetex(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of specified fields
     """  # noqa: E501
     name = args[1]
-    value = writable_hash(client, name)
+    value = hashes.lookup_write(client.db, name)
     options = _GetOptions.parse(args, 2)
     when_ms = options.when_ms(client)
     fields = options.fields
     if not fields:
         raise CommandError("missing FIELDS argument")
-    values = [value.fields.get(field) for field in fields]
-    present = [*dict.fromkeys(field for field, string in zip(fields, values, strict=True) if string is not None)]
+    if when_ms is not None and has_passed(client, when_ms):
+        return _get_and_delete(client, name, fields, value)
+    strings = hashes.get_many(client.db, name, fields, value)
     if when_ms is not None:
-        if has_passed(client, when_ms):
-            values = _null_repeats(fields, values)
-        expire_fields_at(client, name, value, present, when_ms)
+        _expire_fields(client, name, [*_existing(fields, strings)], when_ms, value)
     elif options.persist:
-        persist_fields(client, name, value, present)
-    return client.resp.bulks(values)
+        _persist_fields(client, name, fields, value)
+    return client.resp.bulks(strings)
 
 
-def _null_repeats(fields: Sequence[bytes], values: list[bytes | None]) -> list[bytes | None]:
-    """Replace the values of repeated fields with None, because the first occurrence deletes the field."""
-    left = dict(zip(fields, values, strict=True))
-    return [left.pop(field, None) for field in fields]
+def _existing(fields: list[bytes], strings: list[bytes | None]) -> dict[bytes, bytes]:
+    return {fields[at]: string for at, string in enumerate(strings) if string is not None}
+
+
+def _get_and_delete(client: Client, name: bytes, fields: list[bytes], value: hashes.Found) -> bytes:
+    """Run HGETDEL. A repeated field is null, because its first occurrence deletes it."""
+    existing = _existing(fields, hashes.get_many(client.db, name, fields, value))
+    _delete_fields(client, name, [*existing], value)
+    return client.resp.bulks([existing.pop(field, None) for field in fields])
 
 
 @command(
@@ -442,17 +426,8 @@ def hgetdel(client: Client, args: list[bytes]) -> bytes:
     Returns the values of hash fields and deletes them. Deletes the hash if no fields remain.
     Complexity: O(N) where N is the number of specified fields
     """
-    value = writable_hash(client, args[1])
-    fields = parse_fields(args, 2)
-    values = _null_repeats(fields, [value.fields.get(field) for field in fields])
-    deleted = [field for field, string in zip(fields, values, strict=True) if string is not None]
-    for field in deleted:
-        value.fields.pop(field)
-    if deleted:
-        client.db.mark_shrunk(args[1], value)
-        client.db.keyspace.dirty += len(deleted) - 1
-        client.propagate_as([b"HDEL", args[1], *deleted])
-    return client.resp.bulks(values)
+    value = hashes.lookup_write(client.db, args[1])
+    return _get_and_delete(client, args[1], parse_fields(args, 2), value)
 
 
 @command(
@@ -477,41 +452,25 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
     if not pairs:
         raise CommandError("missing FIELDS argument")
     db, name = client.db, args[1]
+    value = hashes.lookup_write(db, name)
     if options.present is not None:
-        value = writable_hash(client, name)
-        if any((field in value.fields) is not options.present for field in pairs[::2]):
+        strings = hashes.get_many(db, name, pairs[::2], value)
+        if any((string is None) is options.present for string in strings):
             return ZERO
-    count = len(pairs) // 2
-    dirty = db.keyspace.dirty
-    if when_ms is None:
-        if type(_set(client, name, pairs, keep_ttls=options.keep_ttl)) is ExpiringHash and options.keep_ttl:
-            client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"%d" % count, *pairs])
-        else:
-            client.propagate_as([b"HSET", name, *pairs])
+    selection = [b"FIELDS", b"%d" % (len(pairs) // 2), *pairs]
+    if options.keep_ttl and hashes.has_ttls(value):
+        hashes.put(db, name, pairs, hashes.KEEP_TTL, value)
+        client.propagated = [[b"HSETEX", name, b"KEEPTTL", *selection]]
+    elif when_ms is None:
+        hashes.put(db, name, pairs, NO_TTL, value)
+        client.propagated = [[b"HSET", name, *pairs]]
     elif has_passed(client, when_ms):
-        value = _set(client, name, pairs, keep_ttls=True)
-        expire_fields_at(client, name, value, [*dict.fromkeys(pairs[::2])], when_ms)
+        hashes.put(db, name, pairs, NO_TTL, value)
+        fields = [*dict.fromkeys(pairs[::2])]
+        _delete_fields(client, name, fields)
+        db.keyspace.dirty -= len(fields)  # each pair counts once
     else:
-        config = client.config
-        entries_max, value_max_bytes = config.hash_max_listpack_entries, config.hash_max_listpack_value
-        if not put_packed_fields(db, name, pairs, when_ms, entries_max, value_max_bytes):
-            set_field_expiry(db, name, _set(client, name, pairs, keep_ttls=True), pairs[::2], when_ms)
+        hashes.put(db, name, pairs, when_ms, value)
         db.notify(name, b"hexpire")
-        client.propagated = [[b"HSETEX", name, b"PXAT", b"%d" % when_ms, b"FIELDS", b"%d" % count, *pairs]]
-    db.keyspace.dirty = dirty + count
+        client.propagated = [[b"HSETEX", name, b"PXAT", b"%d" % when_ms, *selection]]
     return ONE
-
-
-def _set(client: Client, name: bytes, pairs: Sequence[bytes], *, keep_ttls: bool) -> Hash:
-    """Set fields in the unpacked hash, and return it."""
-    value = writable_hash(client, name)
-    is_new_key = not value.fields
-    config = client.config
-    for at in range(0, len(pairs), 2):
-        put = value.update if keep_ttls and type(value) is ExpiringHash else value.set
-        put(pairs[at], pairs[at + 1], config.hash_max_listpack_entries, config.hash_max_listpack_value)
-    if is_new_key:
-        client.db.put(name, value)
-    else:
-        client.db.mark_modified(name)
-    return value

@@ -26,8 +26,8 @@ from ...dispatch.command import command
 from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
 from ...keyspace.accesses import AccessMetric
 from ...keyspace.digest import dataset_digest, hexadecimal, value_digest
-from ...keyspace.field_expiry import shift_expiry_times
 from ...observability.info.sections import LRU_CLOCK_MASK
+from ...operations.hashes import shift_expiry_times
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
 from ...security.protected import NOT_ALLOWED, is_allowed
 from ...values.hash import Hash

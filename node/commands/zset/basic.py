@@ -25,7 +25,7 @@ from ...gateway.scope import export_cursor, import_cursor
 from ...keyspace.database import Value
 from ...resp.doubles import format_double
 from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
-from ...values.packed import Ranking, count_before, find_in, is_scannable, length_of, ranked_in
+from ...values.packed import Ranking, count_before, find_in, is_scannable, length_of, ranked_in, without_entries
 from ...values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 
 NAN_RESULT = "resulting score is not a number (NaN)"
@@ -308,7 +308,11 @@ def zrem(client: Client, args: list[bytes]) -> bytes:
         return ZERO
     if type(zset) is not SortedSet:
         if is_scannable(zset, SortedSet):
-            if (removed := db.remove_entries(args[1], args[2:])) is not None:
+            if edit := without_entries(zset, args[2:]):
+                rest, removed = edit
+                if removed:
+                    db.mark_shrunk(args[1], rest)
+                    db.keyspace.dirty += removed - 1
                 return integer(removed)
             if length_of(zset) == 1 and find_in(zset, args[2]) is not None:
                 db.mark_shrunk(args[1], ())

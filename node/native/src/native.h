@@ -46,7 +46,7 @@ EACH_TUPLE(DECLARE_TUPLE)
 #define DECLARE_OVERRIDE(class, function, kind) PyObject *function(SIGNATURE_##kind);
 EACH_OVERRIDE(DECLARE_OVERRIDE)
 
-/* ORIGINAL(hash_set) is the Python method that hash_set overrides. */
+/* ORIGINAL(hash_update) is the Python method that hash_update overrides. */
 #define ENUMERATE_ORIGINAL(class, function, kind) ORIGINAL_##function,
 enum { EACH_OVERRIDE(ENUMERATE_ORIGINAL) ORIGINALS };
 extern PyObject *native_originals[ORIGINALS];
@@ -185,6 +185,13 @@ static inline bool native_is_string(const Entry *entry) {
     return entry->kind == KIND_STRING || (entry->kind == KIND_OBJECT && PyBytes_CheckExact(entry->object));
 }
 
+/* Whether a value needs no bookkeeping when it is overwritten or deleted: no lazy freeing and no field TTLs. */
+static inline bool native_is_flat(const Entry *entry) {
+    return entry->kind == KIND_PACKED
+        ? entry->string.data[0] != constants.PACKED_EXPIRING_HASH
+        : native_is_string(entry) || (entry->kind == KIND_OBJECT && PyByteArray_CheckExact(entry->object));
+}
+
 /* Fill in the value fields of `entry`. */
 void native_describe(PyObject *value, Entry *entry);
 
@@ -205,10 +212,9 @@ Entry native_compact_at(const CompactDict *dict, size_t at);
 /* Describe a key and a value as an entry, without taking references. */
 Entry native_entry_of(PyObject *key, PyObject *value);
 
-/* Insert or replace an entry. With `strings_only`, an existing value that is not a string is kept, and the result is
-   PUT_SKIPPED. If `before` is not NULL, it receives a new reference to the replaced value. */
+/* Insert or replace an entry. With `flat_only`, an existing value is kept, and the result is PUT_SKIPPED, unless it is flat or both are packed hashes with field TTLs. If `before` is not NULL, it receives a new reference to the replaced value. */
 enum { PUT_FAILED = -1, PUT_REPLACED, PUT_ADDED, PUT_SKIPPED };
-int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool strings_only, PyObject **before);
+int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool flat_only, PyObject **before);
 
 /* Get the index and the entry of a key. Returns false if it does not exist, or is a score and so has no metadata. */
 bool native_compact_locate(const CompactDict *dict, PyObject *key, size_t *at, Entry *entry);
@@ -328,11 +334,11 @@ CompactDict *native_partition_at(PyObject *mapping, size_t index, bool *is_repea
 PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path);
 
 /* mapping[key] = value. Arguments and result are those of native_compact_store. */
-int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before,
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool flat_only, PyObject **before,
                        bool *fast_path);
 
 /* The same with a prepared entry, for a CompactDict or Table only. */
-int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before,
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool flat_only, PyObject **before,
                          bool *fast_path);
 
 /* Whether one more entry fits without converting a dict to a Table. */

@@ -86,7 +86,7 @@
 #define RUNNER_SLOTS(X) \
     X(is_busy) X(_client) X(_dispatcher) X(_engine) X(_is_single_slot) X(_killed) X(_may_write) X(_no_flags) \
     X(_read_only) X(_slot) X(_started_ns) X(_started_us) X(_wrote) X(args) X(caller) X(name)
-#define HASH_SLOTS(X) X(encoding) X(fields)
+#define HASH_SLOTS(X) X(encoding) X(expiries) X(fields)
 #define SCORE_INDEX_SLOTS(X) X(_max_members) X(_max_scores) X(_members) X(_scores) X(_size) X(_tree)
 #define SET_SLOTS(X) X(encoding) X(entries)
 #define SORTED_SET_SLOTS(X) X(_index) X(encoding) X(scores)
@@ -122,16 +122,13 @@
     X(expiry, expiry_discard, O) \
     X(expiry, expiry_get, O) \
     X(expiry, expiry_set, FASTCALL) \
-    X(hash, hash_set, FASTCALL) \
+    X(hash, hash_update, FASTCALL) \
     X(journal, journal_append, FASTCALL) \
     X(keyspace_events, keyspace_events_on_key_changed, FASTCALL) \
     X(list, list_append, FASTCALL) \
     X(list, list_appendleft, FASTCALL) \
-    X(packed_values, packed_values_add_members, FASTCALL) \
     X(packed_values, packed_values_push, FASTCALL) \
-    X(packed_values, packed_values_put_fields, FASTCALL) \
     X(packed_values, packed_values_put_scores, FASTCALL) \
-    X(packed_values, packed_values_remove_entries, FASTCALL) \
     X(packed_values, packed_values_remove_ranks, FASTCALL) \
     X(packed_values, packed_values_trim, FASTCALL) \
     X(parser, parser_feed, O) \
@@ -147,8 +144,7 @@
     X(score_index, score_index_insert, FASTCALL) \
     X(score_index, score_index_pop_first, NOARGS) \
     X(score_index, score_index_remove, FASTCALL) \
-    X(set, set_add, FASTCALL) \
-    X(set, set_pop, O) \
+    X(set, set_update, FASTCALL) \
     X(snapshot_reader, snapshot_reader__read_entries, O) \
     X(sorted_set, sorted_set_count_before, O) \
     X(sorted_set, sorted_set_pop_lowest, NOARGS) \
@@ -164,7 +160,6 @@
     X(table, table_get, FASTCALL) \
     X(table, table_pop, FASTCALL) \
     X(table, table_random_key, O) \
-    X(table, table_swap, FASTCALL) \
     X(user, user_may_use_keys, FASTCALL)
 
 /* X(class alias, method): methods that C calls by name. */

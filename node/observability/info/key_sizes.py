@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from ...datatypes.base import type_of
 from ...keyspace.database import Database, Value
 from ...keyspace.keyspace import Keyspace
-from ...values.packed import Packed, has_field_ttls, length_of, unpacked
+from ...values.packed import Packed, length_of
 from ...values.table import random_key
 
 EXACT_MAX_KEYS = 2000
@@ -61,7 +61,7 @@ def _iterate_values(database: Database, is_exact: bool) -> Iterator[Value]:
 
 
 def _length(value: Value) -> int:
-    return length_of(value) if type(value) is Packed and not has_field_ttls(value) else len(unpacked(value))
+    return length_of(value) if type(value) is Packed else len(value)
 
 
 def _label(bits: int) -> str:

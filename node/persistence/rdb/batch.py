@@ -84,7 +84,9 @@ def decode_batch(batch: bytes, database: int, limits: Limits) -> dict[bytes, Ent
     entries = reader.feed(batch)
     reader.close()
     has_extras = reader.leftover or reader.aux or reader.functions or reader.module_aux_skipped or reader.empty_keys
-    if has_extras or not {type(entry[2]) for entry in entries} <= _CLASSES:
+    classes = {type(entry[2]) for entry in entries}
+    has_ttls = Hash in classes and any(has_field_ttls(entry[2]) for entry in entries)
+    if has_extras or has_ttls or not classes <= _CLASSES:
         raise RdbFormatError("it holds more than strings and small collections", reader.offset)
     # The commands that replicas get cannot express a time before 1.
     return {

@@ -9,11 +9,9 @@ from typing import BinaryIO, Final
 
 from ...datatypes.base import Limits
 from ...encodings.errors import RdbFormatError
-from ...keyspace.field_expiry import index_hash
 from ...keyspace.keyspace import Keyspace
 from ...native.binding import native
 from ...process.logging import user_data
-from ...values.expiring_hash import ExpiringHash
 from ...values.packed import COLLECTIONS, packed
 from .reader import Entry, SnapshotReader
 
@@ -48,8 +46,7 @@ def load_entries(
             database.put(key, stored)
             if database.size == size:
                 raise RdbFormatError(f"duplicated key {user_data(repr(key[:128]))} in database {index}")
-        if type(value) is ExpiringHash and not may_replace:
-            index_hash(database, key, value)
+            database.index_field_ttls(key, value)
         if expiry_ms is not None:
             database.set_expiry(key, expiry_ms)
     return expired

@@ -110,7 +110,7 @@ def test_unpacking_does_not_count_as_a_change(node: Node) -> None:
     other = node.connect()
     node.run(b"WATCH", b"hash", client=other)
     dirty = node.server.keyspace.dirty
-    assert node.ask("HSETNX", "hash", "f", "w") == 0
+    assert node.ask("HDEL", "hash", *range(2, 200)) == 0
     assert not isinstance(node.client.db.get_raw(b"hash"), Packed)
     assert node.server.keyspace.dirty == dirty
     assert node.run(b"MULTI", client=other) == b"+OK\r\n"
@@ -128,7 +128,7 @@ def test_idle_collection_is_packed_and_unpacked_on_use(node: Node) -> None:
         pass
     assert all(isinstance(database.get_raw(key), Packed) for key in WRITERS if key != b"string")
     assert len(database.unpacked) == 0
-    assert node.ask("HSETNX", "hash", "g", "2") == 1
+    assert node.ask("HSETNX", "hash", "g", "2" * 65) == 1
     assert [*database.unpacked.recent] == [b"hash"]
 
 

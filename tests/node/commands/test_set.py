@@ -50,7 +50,7 @@ def test_no_op_writes_are_not_propagated(node: Node) -> None:
 def test_removing_the_last_member_deletes_the_key(node: Node) -> None:
     node.ask("SADD", "s", "a", "b")
     assert node.ask("SREM", "s", "b", "a") == 2
-    assert node.client.db.lookup_write(b"s") is None
+    assert unpacked(node.client.db.lookup_write(b"s")) is None
 
 
 def test_membership_and_cardinality(node: Node) -> None:
@@ -88,7 +88,7 @@ def test_move_between_sets(node: Node) -> None:
     assert node.ask("SMOVE", "s", "d", "a") == 0
     assert node.ask("SMOVE", "s", "s", "b") == 1
     assert node.ask("SMOVE", "s", "d", "b") == 1
-    assert node.client.db.lookup_write(b"s") is None
+    assert unpacked(node.client.db.lookup_write(b"s")) is None
     assert members(node, "d") == {b"a", b"b"}
     assert node.propagated()[1:] == [[b"SMOVE", b"s", b"d", b"a"], [b"SMOVE", b"s", b"d", b"b"]]
 
@@ -131,7 +131,7 @@ def test_pop_of_all_members_is_propagated_as_a_deletion(node: Node) -> None:
     node.server.config.lazyfree_lazy_server_del = True
     node.ask("SPOP", "s", 100)
     assert node.propagated() == [[b"DEL", b"s"], [b"SADD", b"s", b"a"], [b"UNLINK", b"s"]]
-    assert node.client.db.lookup_write(b"s") is None
+    assert unpacked(node.client.db.lookup_write(b"s")) is None
 
 
 def test_pop_arguments(node: Node) -> None:
@@ -223,7 +223,7 @@ def test_configured_limits_decide_the_encoding(node: Node) -> None:
 def test_wrong_type_is_rejected_and_unchanged(node: Node, request_line: str) -> None:
     node.client.db.set(b"l", b"text")
     assert node.error(*request_line.split()) == WRONG_TYPE
-    assert node.client.db.lookup_write(b"l") == b"text"
+    assert unpacked(node.client.db.lookup_write(b"l")) == b"text"
     assert node.propagated() == []
 
 
@@ -244,7 +244,7 @@ def test_set_operations_match_python_sets(node: Node, seed: int) -> None:
         assert len(reply) == len(expected)
         assert {*reply} == expected
         assert node.ask(word + "STORE", "to", *names) == len(expected)
-        stored = node.client.db.lookup_write(b"to")
+        stored = unpacked(node.client.db.lookup_write(b"to"))
         assert expected == (set() if stored is None else {*stored})
     assert node.ask("SINTERCARD", 4, *names) == len(intersection)
     for limit in (1, 3, 10_000):
@@ -256,7 +256,7 @@ def test_stored_result_replaces_any_value_and_its_expiry(node: Node) -> None:
     node.client.db.set(b"to", b"text")
     node.client.db.set_expiry(b"to", node.server.clock.unix_ms + 1000)
     assert node.ask("SUNIONSTORE", "to", "a", "none") == 2
-    assert node.client.db.lookup_write(b"to").encoding == b"intset"
+    assert unpacked(node.client.db.lookup_write(b"to")).encoding == b"intset"
     assert node.client.db.expiry_ms(b"to") is None
 
 
@@ -266,7 +266,7 @@ def test_empty_result_deletes_the_destination(node: Node) -> None:
         node.client.db.set(b"to", b"text")
         node.propagated()
         assert node.ask(word, "to", "none", "none") == 0
-        assert node.client.db.lookup_write(b"to") is None
+        assert unpacked(node.client.db.lookup_write(b"to")) is None
         assert node.propagated() == [[word.encode(), b"to", b"none", b"none"]]
         node.ask(word, "to", "none")
         assert node.propagated() == []
@@ -284,7 +284,7 @@ def test_integer_only_result_is_stored_as_intset(node: Node) -> None:
     node.ask("SADD", "a", *range(200), "text")
     node.ask("SADD", "b", *range(190, 300))
     node.ask("SINTERSTORE", "to", "a", "b")
-    assert node.client.db.lookup_write(b"to").encoding == b"intset"
+    assert unpacked(node.client.db.lookup_write(b"to")).encoding == b"intset"
 
 
 @pytest.mark.parametrize(

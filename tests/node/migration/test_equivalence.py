@@ -23,7 +23,7 @@ from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
 from pyredis_cluster.node.migration.job import JobState
 from pyredis_cluster.node.persistence.rdb import batch
-from pyredis_cluster.node.values.expiring_hash import ExpiringHash
+from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.packed import unpacked
 from pyredis_cluster.node.values.stream.stream import Stream
 
@@ -100,8 +100,8 @@ def contents(node: Node, slots: Any) -> dict[tuple[int, bytes], object]:
             value, metadata = unpacked(database.get_raw(key)), None
             if type(value) is Stream:
                 metadata = stream_metadata(value)
-            elif type(value) is ExpiringHash:
-                metadata = {field: value.fields.expiries.get(field) for field in value.fields.expiries}
+            elif type(value) is Hash and value.expiries:
+                metadata = {field: value.expiries.get(field) for field in value.expiries}
             found[database.index, key] = value_digest(database, key), database.expiry_ms(key), metadata
     return found
 

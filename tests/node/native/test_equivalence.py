@@ -286,7 +286,7 @@ def test_access_to_keys_with_ttl_matches(policy: ExpiryPolicy) -> None:
     assert_same_in_both_modes(work)
 
 
-table_steps = st.lists(st.tuples(st.sampled_from(["set", "swap", "del", "get", "in", "pop"]), st.integers(0, 900)))
+table_steps = st.lists(st.tuples(st.sampled_from(["set", "del", "get", "in", "pop"]), st.integers(0, 900)))
 
 
 @settings(max_examples=60)
@@ -299,8 +299,6 @@ def test_table_operations_match(size: int, steps: list[tuple[str, int]], emptied
             key = b"%d" % number
             if step == "set":
                 table[key] = number
-            elif step == "swap":
-                seen.append(table.swap(key, number))
             elif step == "del" and key in table:
                 del table[key]
             elif step == "get":
@@ -327,7 +325,8 @@ LIMITS = SimpleNamespace(set_max_intset_entries=10, set_max_listpack_entries=10,
 def test_hash_operations_match(size: int, steps: list[tuple[int, bytes]], entries_max: int) -> None:
     def work() -> list[Any]:
         value = Hash.of([(b"%d" % number, b"1") for number in range(size)], entries_max, 4)
-        seen = [(value.set(b"%d" % number, text, entries_max, 4), value.encoding) for number, text in steps]
+        limits = SimpleNamespace(hash_max_listpack_entries=entries_max, hash_max_listpack_value=4)
+        seen = [(value.update([b"%d" % number, text], limits), value.encoding) for number, text in steps]
         value._check()
         return [*seen, [*value.fields.items()]]
 
@@ -340,7 +339,7 @@ def test_set_operations_match(size: int, members: list[int | bytes]) -> None:
     def work() -> list[Any]:
         value = Set.of([b"%d" % number for number in range(size)], LIMITS)
         texts = [b"%d" % each if type(each) is int else each for each in members]
-        seen = [(value.add(text, LIMITS), value.encoding) for text in texts]  # type: ignore[arg-type]
+        seen = [(value.update([text], LIMITS), value.encoding) for text in texts]  # type: ignore[arg-type]
         value._check()
         return [*seen, [*value.entries]]
 
@@ -389,13 +388,14 @@ def test_set_pop_is_uniform_and_returns_each_member_once(size: int) -> None:
             value = Set(members, HASHTABLE)
             popped = []
             while len(value):
-                popped.append(value.pop(rng))
+                popped.append(random_key(value.entries, rng))
+                value.remove(popped[-1:])
                 if len(value) % 100 == 0:
                     value._check()
             assert {*popped} == members
             assert len(popped) == size
             with pytest.raises(KeyError):
-                value.pop(rng)
+                random_key(value.entries, rng)
             early.update(int(member) < size // 2 for member in popped[: size // 2])
         assert abs(early[True] - early[False]) <= 6 * early.total() ** 0.5
         return []
@@ -442,7 +442,7 @@ def test_unexpected_argument_types_behave_as_in_python() -> None:
         zset._check()
         found: list[Any] = [zset.pop_lowest(), zset.pop_highest(), zset.items(0, 20)]
         found += map(zset.count_before, [(700.0, b"float:700", False), (700, None, True)])
-        for method in (zset.put, Hash().set, Set().add):
+        for method in (zset.put, Hash().update, Set().update):
             with pytest.raises(TypeError):
                 method(b"a")  # type: ignore[call-arg]
         return found

@@ -7,15 +7,15 @@ from math import inf
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.keyspace.database import TEMPORARY_COPY_MAX_BYTES
-from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.list.list import List
 from pyredis_cluster.node.values.packed import (
-    INDEXED_MAX_MEMBERS,
-    common_members,
+    PACKED_MAX_ELEMENTS,
     count_before,
-    find_unexpired,
+    expiry_in,
+    filter_members,
+    find_in,
+    first_expiry_in,
     length_of,
     packed,
     ranked_in,
@@ -80,15 +80,14 @@ def test_hash_contents_match(fields: dict[bytes, bytes]) -> None:
 
 @given(st.lists(elements, min_size=1, unique=True), st.lists(elements, min_size=1, unique=True))
 def test_common_members_match(first: list[bytes], second: list[bytes]) -> None:
-    expected = [member for member in first if member in second]
-    assert common_members(packed(Set(first, LISTPACK)), packed(Set(second, LISTPACK))) == expected
+    for wanted in (True, False):
+        expected = [member for member in first if (member in second) is wanted]
+        assert filter_members(first, packed(Set(second, LISTPACK)), wanted) == expected
 
 
-def test_every_set_that_sinter_leaves_packed_can_be_indexed() -> None:
-    shortest = [b"", *(bytes([byte]) for byte in range(INDEXED_MAX_MEMBERS - 1))]
-    value = packed(Set(shortest, LISTPACK))
-    assert len(value) >= TEMPORARY_COPY_MAX_BYTES
-    assert common_members(value, value) == shortest
+def test_the_largest_packed_set_can_filter() -> None:
+    members = [b"%d" % number for number in range(PACKED_MAX_ELEMENTS)]
+    assert filter_members([*members, b"x"], packed(Set(members, LISTPACK)), True) == members
 
 
 @given(
@@ -101,11 +100,12 @@ def test_fields_with_ttls_match(items: dict[bytes, tuple[bytes, int | None]], ab
     items[b"timed"] = b"value", 2
     fields = {field: string for field, (string, _) in items.items()}
     expiries = {field: when_ms for field, (_, when_ms) in items.items() if when_ms is not None}
-    value = packed(ExpiringHash.with_ttls(fields, expiries, 128, 64))
-    assert (unpack(value).fields.entries, unpack(value).fields.expiries) == (fields, expiries)
+    value = packed(Hash.of(fields.items(), 128, 64, expiries.items()))
+    assert (unpack(value).fields, unpack(value).expiries) == (fields, expiries)
     for field in (*fields, absent):
-        is_known, string = find_unexpired(value, field, 2)
-        assert not is_known or (string == fields.get(field) and expiries.get(field, inf) > 2)
+        assert find_in(value, field) == fields.get(field)
+        assert expiry_in(value, field) == expiries.get(field, -1 if field in fields else -2)
+    assert first_expiry_in(value) == min(expiries.values())
 
 
 @pytest.mark.c_extension

@@ -25,7 +25,7 @@ from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
 from pyredis_cluster.node.platform import private_dirty_bytes
-from pyredis_cluster.node.values.expiring_hash import ExpiringHash
+from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.packed import packed, ranked_in
 from pyredis_cluster.node.values.stream.stream import Stream
 
@@ -70,7 +70,7 @@ def integers(rng: Random) -> list[bytes]:
 
 def expiring_hash(rng: Random) -> Any:
     entries = dict.fromkeys(texts(rng), b"v")
-    return ExpiringHash.with_ttls(entries, {next(iter(entries)): 1 << 41}, 512, 64)
+    return Hash.of(entries.items(), 512, 64, {next(iter(entries)): 1 << 41}.items())
 
 
 def stream(rng: Random) -> Stream:

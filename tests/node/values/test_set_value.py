@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.node.values.set import HASHTABLE, INTSET, LISTPACK, Set, SetLimits, is_integer
+from pyredis_cluster.node.values.table import random_keys
 
 
 def limits(intset: int = 512, entries: int = 128, value: int = 64) -> SetLimits:
@@ -28,10 +29,10 @@ def test_set_equals_a_python_set_after_any_operations(steps: list[tuple[bool, by
     value, expected = Set(), set[bytes]()
     for adding, member in steps:
         if adding:
-            assert value.add(member, small) is (member not in expected)
+            assert value.update([member], small) == (member not in expected)
             expected.add(member)
         else:
-            assert value.remove(member) is (member in expected)
+            assert value.remove([member]) == (member in expected)
             expected.discard(member)
         value._check()
         assert {*value} == expected
@@ -62,27 +63,27 @@ def test_intset_is_iterated_in_the_order_of_its_integers() -> None:
 def test_full_intset_becomes_a_hashtable() -> None:
     value = Set()
     for number in range(512):
-        value.add(b"%d" % number, LIMITS)
+        value.update([b"%d" % number], LIMITS)
     assert value.encoding is INTSET
-    value.add(b"512", LIMITS)
+    value.update([b"512"], LIMITS)
     assert value.encoding is HASHTABLE
 
 
 def test_non_integer_converts_intset_to_listpack_or_hashtable_by_size() -> None:
     for count, encoding in ((127, LISTPACK), (128, HASHTABLE)):
         value = Set.of([b"%d" % number for number in range(count)], LIMITS)
-        value.add(b"text", LIMITS)
+        value.update([b"text"], LIMITS)
         assert value.encoding is encoding
 
 
 def test_listpack_becomes_a_hashtable_at_its_limits() -> None:
     value = Set.of([b"m%d" % number for number in range(128)], LIMITS)
     assert value.encoding is LISTPACK
-    value.add(b"one more", LIMITS)
+    value.update([b"one more"], LIMITS)
     assert value.encoding is HASHTABLE
     wide = Set.of([b"a", b"x" * 64], LIMITS)
     assert wide.encoding is LISTPACK
-    wide.add(b"x" * 65, LIMITS)
+    wide.update([b"x" * 65], LIMITS)
     assert wide.encoding is HASHTABLE
 
 
@@ -92,14 +93,14 @@ def test_size_hint_selects_encoding_up_front() -> None:
     assert Set.for_adding(b"a", 128, LIMITS).encoding is LISTPACK
     assert Set.for_adding(b"a", 129, LIMITS).encoding is HASHTABLE
     value = Set.of([b"a"], LIMITS)
-    value.reserve(129, LIMITS)
+    value.update([b"a"] * 129, LIMITS)
     assert value.encoding is HASHTABLE
 
 
 def test_copy_is_independent_and_keeps_the_encoding() -> None:
     value = Set([b"1"], LISTPACK)
     twin = value.copy()
-    twin.add(b"2", LIMITS)
+    twin.update([b"2"], LIMITS)
     assert [*value] == [b"1"]
     assert twin.encoding is LISTPACK
 
@@ -116,22 +117,18 @@ def test_all_sampling_methods_are_uniform(size: int) -> None:
     rng = Random(7)
     rounds = 40 * size
     draws = {
-        "random": Counter(value.random(rng) for _ in range(rounds)),
-        "choices": Counter(member for _ in range(rounds // 20) for member in value.choices(20, rng)),
-        "sample": Counter(member for _ in range(rounds // 20) for member in value.sample(20, rng)),
+        "random": Counter(random_keys(value.entries, 1, rng)[0] for _ in range(rounds)),
+        "choices": Counter(member for _ in range(rounds // 20) for member in random_keys(value.entries, -20, rng)),
+        "sample": Counter(member for _ in range(rounds // 20) for member in random_keys(value.entries, 20, rng)),
     }
     for kind, drawn in draws.items():
         # The mean is `size` and the standard deviation sqrt(2 * size). Allow six deviations.
         assert chi_square(drawn, members) < size + 6 * (2 * size) ** 0.5, kind
 
 
-def test_sample_has_no_duplicates_and_pop_removes() -> None:
+def test_sample_has_no_duplicates() -> None:
     members = [b"m%d" % number for number in range(700)]
     value = Set(members, HASHTABLE)
     rng = Random(7)
     for count in (1, 100, 500, 700):
-        assert len({*value.sample(count, rng)}) == count
-    popped = [value.pop(rng) for _ in range(700)]
-    assert sorted(popped) == sorted(members)
-    assert len(value) == 0
-    value._check()
+        assert len({*random_keys(value.entries, count, rng)}) == count

@@ -162,11 +162,8 @@ def test_random_key_of_empty_mapping_raises() -> None:
             random_key(empty, Random(1))
 
 
-def test_setdefault_and_clear() -> None:
+def test_clear_removes_everything() -> None:
     table: Table[int] = Table({b"a": 1})
-    assert table.setdefault(b"a", 2) == 1
-    assert table.setdefault(b"b", 2) == 2
-    assert table[b"b"] == 2
     table.clear()
     assert len(table) == 0
     table._check()

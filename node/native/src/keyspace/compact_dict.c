@@ -393,7 +393,7 @@ static int replace(CompactDict *dict, size_t at, const Entry *value, const Entry
     return PUT_REPLACED;
 }
 
-int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool strings_only, PyObject **before) {
+int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool flat_only, PyObject **before) {
     Entry old;
     bool is_present;
     uint64_t tag = tag_of(hash);
@@ -401,7 +401,7 @@ int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, 
     if (!is_present) {
         return insert(dict, at, tag, entry);
     }
-    if (strings_only && !native_is_string(&old)) {
+    if (flat_only && !native_is_flat(&old) && (old.kind != KIND_PACKED || native_is_flat(entry))) {
         return PUT_SKIPPED;
     }
     if (before != NULL && (*before = native_value_of(&old)) == NULL) {

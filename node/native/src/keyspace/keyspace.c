@@ -244,10 +244,9 @@ int native_put_packed(PyObject *database, PyObject *key, Slice packed, long long
         : 1;
 }
 
-/* Store a string or packed collection. Only strings are overwritten here, because other values may need lazy
-   freeing. */
+/* Store a string or packed collection. Python overwrites values that are not flat. */
 static PyObject *put(PyObject *self, PyObject *key, PyObject *value, PyObject *event) {
-    bool is_simple = PyBytes_CheckExact(value) || PyUnicode_CheckExact(value);
+    bool is_simple = PyBytes_CheckExact(value) || PyUnicode_CheckExact(value) || PyByteArray_CheckExact(value);
     PyObject *keys = is_simple ? mapping_for(self, key) : NULL;
     bool fast_path = keys != NULL;
     int done = fast_path ? native_mapping_put(keys, key, value, true, NULL, &fast_path) : PUT_SKIPPED;
@@ -296,7 +295,8 @@ PyObject *database_remove(PyObject *self, PyObject *const *args, Py_ssize_t coun
     bool fast_path = false;
     Entry entry;
     bool is_present = count == 2 && native_lookup(self, args[0], &entry, &fast_path);
-    if (!is_present || !has_keyspace(self) || PyObject_Size(FIELD(self, database, subexpires)) != 0) {
+    if (!is_present || !has_keyspace(self)
+        || (!native_is_flat(&entry) && PyObject_Size(FIELD(self, database, subexpires)) != 0)) {
         return native_fallback_args(ORIGINAL(database_remove), self, args, count);
     }
     PyObject *value = native_value_of(&entry);
@@ -317,7 +317,7 @@ PyObject *database_delete(PyObject *self, PyObject *const *args, Py_ssize_t coun
     if (fast_path && !is_present) {
         Py_RETURN_FALSE;
     }
-    if (!fast_path || !native_is_string(&entry) || !has_no_listener(self) || !has_keyspace(self)) {
+    if (!fast_path || !native_is_flat(&entry) || !has_no_listener(self) || !has_keyspace(self)) {
         return native_fallback_args(ORIGINAL(database_delete), self, args, count);
     }
     return remove_key(self, args[0], entry.has_expiry, NULL) < 0 ? NULL : Py_NewRef(Py_True);
@@ -327,6 +327,9 @@ PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t
     if (count < 2 || count > 3) {
         PyErr_SetString(PyExc_TypeError, "expected shrunk(key, collection, event)");
         return NULL;
+    }
+    if (PyUnicode_CheckExact(args[1]) && PyUnicode_GET_LENGTH(args[1]) > 0) {
+        return put(self, args[0], args[1], count == 3 ? args[2] : NULL);
     }
     if (native_mapping_size(native_collection_mapping(args[1])) <= 0 || !has_keyspace(self)) {
         return native_fallback_args(ORIGINAL(database_mark_shrunk), self, args, count);

@@ -313,18 +313,17 @@ static int put_into_dict(PyObject *dict, PyObject *key, PyObject *value, PyObjec
                                                                     : PUT_REPLACED;
 }
 
-int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool strings_only, PyObject **before,
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool flat_only, PyObject **before,
                          bool *fast_path) {
     CompactDict *dict = native_compact_for_key(mapping, key);
     *fast_path = dict != NULL;
-    int done =
-        dict == NULL ? PUT_REPLACED : native_compact_store(dict, PyObject_Hash(key), entry, strings_only, before);
+    int done = dict == NULL ? PUT_REPLACED : native_compact_store(dict, PyObject_Hash(key), entry, flat_only, before);
     return done == PUT_ADDED && IS(mapping, table) && count_insertion(mapping, key) < 0 ? PUT_FAILED : done;
 }
 
-int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool strings_only, PyObject **before,
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool flat_only, PyObject **before,
                        bool *fast_path) {
-    *fast_path = PyBytes_CheckExact(key) && !(strings_only && mapping != NULL && PyDict_CheckExact(mapping));
+    *fast_path = PyBytes_CheckExact(key) && !(flat_only && mapping != NULL && PyDict_CheckExact(mapping));
     if (!*fast_path) {
         return PUT_REPLACED;
     }
@@ -332,7 +331,7 @@ int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool s
         return put_into_dict(mapping, key, value, before);
     }
     Entry entry = native_entry_of(key, value);
-    return native_mapping_store(mapping, key, &entry, strings_only, before, fast_path);
+    return native_mapping_store(mapping, key, &entry, flat_only, before, fast_path);
 }
 
 int native_delete(PyObject *mapping, PyObject *key) {
@@ -391,24 +390,6 @@ PyObject *table___setitem__(PyObject *self, PyObject *const *args, Py_ssize_t co
         return native_fallback(ORIGINAL(table___setitem__), self, args[0], args[1]);
     }
     return done == PUT_FAILED ? NULL : Py_NewRef(Py_None);
-}
-
-PyObject *table_swap(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "expected swap(key, value)");
-        return NULL;
-    }
-    PyObject *before = NULL;
-    bool fast_path;
-    int done = native_mapping_put(self, args[0], args[1], false, &before, &fast_path);
-    if (!fast_path) {
-        return native_fallback(ORIGINAL(table_swap), self, args[0], args[1]);
-    }
-    if (done == PUT_FAILED) {
-        Py_XDECREF(before);
-        return NULL;
-    }
-    return before == NULL ? Py_NewRef(Py_None) : before;
 }
 
 PyObject *table___delitem__(PyObject *self, PyObject *key) {

@@ -335,7 +335,7 @@ int native_begin_value(ValueWriter *writer, const Entry *entry) {
     if (PyByteArray_CheckExact(value)) {
         return begin_string(writer, PyByteArray_AS_STRING(value), PyByteArray_GET_SIZE(value));
     }
-    if (IS(value, hash)) {
+    if (IS(value, hash) && FIELD(value, hash, expiries) == Py_None) {
         PyObject *fields = FIELD(value, hash, fields);
         return !native_iter_mapping(&writer->elements, fields, true) ? -1
             : has_encoding(FIELD(value, hash, encoding), "listpack")

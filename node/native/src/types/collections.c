@@ -19,29 +19,33 @@ static bool at_most(PyObject *limit, Py_ssize_t value) {
     return value <= bound;
 }
 
-/* Whether a hash of `size` fields keeps its encoding when one is added. */
-static bool keeps_encoding(PyObject *self, Py_ssize_t size, PyObject *const *args) {
-    if (has_encoding(FIELD(self, hash, encoding), "hashtable")) {
-        return true;
+/* Store a list of keys (`width` 1) or of alternating keys and values (2), and return how many were new. */
+static PyObject *update(PyObject *original, PyObject *self, PyObject *const *args, Py_ssize_t count, PyObject *encoding,
+                        int width) {
+    PyObject *mapping = native_collection_mapping(self);
+    Py_ssize_t size = native_mapping_size(mapping), added = 0;
+    bool fast_path = count == 2 && PyList_CheckExact(args[0]) && size >= 0 && has_encoding(encoding, "hashtable")
+        && (IS(mapping, table) || size + Py_SIZE(args[0]) / width <= constants.DICT_MAX_ENTRIES);
+    if (!fast_path) {
+        return native_fallback_args(original, self, args, count);
     }
-    return at_most(args[2], size + 1) && at_most(args[3], PyBytes_GET_SIZE(args[0]))
-        && at_most(args[3], PyBytes_GET_SIZE(args[1]));
+    for (Py_ssize_t i = 0; i + width <= Py_SIZE(args[0]); i += width) {
+        PyObject *const *item = &PyList_GET_ITEM(args[0], i);
+        int done = native_mapping_put(mapping, item[0], width == 2 ? item[1] : Py_None, false, NULL, &fast_path);
+        if (done == PUT_FAILED || !fast_path) {
+            return fast_path ? NULL : PyErr_Format(PyExc_TypeError, "expected a list of bytes");
+        }
+        added += done == PUT_ADDED;
+    }
+    return PyLong_FromSsize_t(added);
 }
 
-PyObject *hash_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 4) {
-        PyErr_SetString(PyExc_TypeError, "expected set(field, value, entries_max, value_max_bytes)");
-        return NULL;
-    }
-    PyObject *fields = FIELD(self, hash, fields);
-    Py_ssize_t size = native_mapping_size(fields);
-    bool fast_path = size >= 0 && native_mapping_has_capacity(fields) && PyBytes_CheckExact(args[0])
-        && PyBytes_CheckExact(args[1]) && keeps_encoding(self, size, args);
-    int done = fast_path ? native_mapping_put(fields, args[0], args[1], false, NULL, &fast_path) : PUT_FAILED;
-    if (!fast_path) {
-        return native_fallback_args(ORIGINAL(hash_set), self, args, count);
-    }
-    return done == PUT_FAILED ? NULL : PyBool_FromLong(done == PUT_ADDED);
+PyObject *hash_update(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    return update(ORIGINAL(hash_update), self, args, count, FIELD(self, hash, encoding), 2);
+}
+
+PyObject *set_update(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    return update(ORIGINAL(set_update), self, args, count, FIELD(self, set, encoding), 1);
 }
 
 /* Push an element with the deque method `name`. Python takes over when the list must check its size limits. */
@@ -81,32 +85,4 @@ PyObject *list_append(PyObject *self, PyObject *const *args, Py_ssize_t count) {
 
 PyObject *list_appendleft(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     return push(ORIGINAL(list_appendleft), self, args, count, name_appendleft);
-}
-
-PyObject *set_add(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "expected add(member, limits)");
-        return NULL;
-    }
-    PyObject *entries = FIELD(self, set, entries);
-    bool fast_path = native_mapping_size(entries) >= 0 && native_mapping_has_capacity(entries)
-        && has_encoding(FIELD(self, set, encoding), "hashtable");
-    int done = fast_path ? native_mapping_put(entries, args[0], Py_None, false, NULL, &fast_path) : PUT_FAILED;
-    if (!fast_path) {
-        return native_fallback_args(ORIGINAL(set_add), self, args, count);
-    }
-    return done == PUT_FAILED ? NULL : PyBool_FromLong(done == PUT_ADDED);
-}
-
-PyObject *set_pop(PyObject *self, PyObject *rng) {
-    PyObject *entries = FIELD(self, set, entries);
-    bool fast_path;
-    PyObject *member = native_random_key(entries, rng, &fast_path);
-    if (!fast_path) {
-        return native_fallback(ORIGINAL(set_pop), self, rng, NULL);
-    }
-    if (member != NULL && native_delete(entries, member) < 0) {
-        Py_CLEAR(member);
-    }
-    return member;
 }

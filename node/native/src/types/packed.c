@@ -7,7 +7,11 @@
 
 #define ADDED_MAX_ELEMENTS 64 /* each one needs a linear scan */
 #define HEAD_BYTES 4 /* the format byte, and a msgpack header for up to 65,535 elements */
-#define INDEXED_MAX_MEMBERS 256 /* as in node/values/packed.py */
+#define ENTRIES_MAX 4096 /* PACKED_MAX_ELEMENTS */
+#define STAMP_BYTES 6
+#define NEVER_STAMP ((1LL << 8 * STAMP_BYTES) - 1)
+#define NO_TTL -1
+#define NO_FIELD -2
 #define PUSHED_MAX_ELEMENTS 64 /* a longer list is probably a queue, which is faster as a deque */
 #define SCORE_BYTES 9
 #define SCORE_MARK 0xCB
@@ -17,6 +21,7 @@
 static struct {
     Output out;
     size_t count; /* members, field-value pairs or list elements */
+    unsigned char stamps[ENTRIES_MAX + ADDED_MAX_ELEMENTS][STAMP_BYTES]; /* of a hash's fields */
 } edited;
 
 static unsigned char *first_element(void) {
@@ -35,6 +40,7 @@ typedef struct {
 static bool begin(const Shape *shape, const Entry *value) {
     ElementIter strings = {0};
     edited.out.size = 0;
+    edited.out.failed = false;
     edited.count = 0;
     native_put(&edited.out, "form", HEAD_BYTES);
     if (value != NULL) {
@@ -88,17 +94,30 @@ static void put_score(unsigned char *at, double score) {
     }
 }
 
+/* native_next_packed, with short strings inlined. */
+static inline bool next_string(PackedIter *packed, Slice *string) {
+    const unsigned char *at = packed->at;
+    if (packed->left == 0 || at >= packed->end || *at >> 5 != 5 || (*at & 31) >= packed->end - at) {
+        return native_next_packed(packed, string);
+    }
+    *string = (Slice){(const char *)at + 1, *at & 31};
+    packed->at += 1 + string->size;
+    packed->left--;
+    return true;
+}
+
 /* Advance to just after `key`. Returns false if it is absent. */
 static bool find(PackedIter *packed, const Shape *shape, Slice key) {
     Slice string, value;
     double score;
     bool is_valid = true;
-    while (is_valid && native_next_packed(packed, &string)) {
-        if (string.size == key.size && memcmp(string.data, key.data, (size_t)key.size) == 0) {
+    while (is_valid && next_string(packed, &string)) {
+        if (string.size == key.size && (key.size == 0 || string.data[key.size - 1] == key.data[key.size - 1])
+            && memcmp(string.data, key.data, (size_t)key.size) == 0) {
             return true;
         }
-        is_valid = shape->is_scored ? native_next_score(packed, &score)
-                                    : shape->strings == 1 || native_next_packed(packed, &value);
+        is_valid =
+            shape->is_scored ? native_next_score(packed, &score) : shape->strings == 1 || next_string(packed, &value);
     }
     return false;
 }
@@ -113,36 +132,13 @@ typedef struct {
 } Changes;
 
 /* Append a key, and return where its value of `value_bytes` goes. NULL if out of memory. */
-static unsigned char *append(Slice key, size_t value_bytes, Changes *changes) {
+static unsigned char *append(Slice key, size_t value_bytes) {
     unsigned char *data = splice(edited.out.size, 0, data_bytes(key) + value_bytes);
     if (data == NULL) {
         return NULL;
     }
     edited.count++;
-    changes->added++;
     return put_string(data, key);
-}
-
-static bool put_field(const Shape *shape, Slice key, Slice value, Changes *changes) {
-    PackedIter packed = iter_edited(shape);
-    unsigned char *at;
-    Slice before;
-    if (!find(&packed, shape, key)) {
-        at = append(key, data_bytes(value), changes);
-    } else {
-        size_t place = (size_t)(packed.at - (unsigned char *)edited.out.data);
-        at = native_next_packed(&packed, &before) ? splice(place, data_bytes(before), data_bytes(value)) : NULL;
-        changes->changed++;
-    }
-    if (at != NULL) {
-        put_string(at, value);
-    }
-    return at != NULL;
-}
-
-static bool add_member(const Shape *shape, Slice member, Changes *changes) {
-    PackedIter packed = iter_edited(shape);
-    return find(&packed, shape, member) || append(member, 0, changes) != NULL;
 }
 
 /* Set a member's score, and keep the entries in order. */
@@ -176,7 +172,7 @@ static bool put_scored(const Shape *shape, Scored new, Changes *changes) {
 /* -- Hashes, sets and sorted sets */
 
 static Py_ssize_t limit(PyObject *argument) {
-    return PyLong_CheckExact(argument) ? PyLong_AsSsize_t(argument) : -1;
+    return PyLong_CheckExact(argument) ? PyNumber_AsSsize_t(argument, NULL) : -1;
 }
 
 /* Start editing the key's value to add up to `more` entries. Returns false if the fast path does not apply. */
@@ -205,63 +201,6 @@ static bool are_short(PyObject *const *strings, Py_ssize_t count, Py_ssize_t val
     return true;
 }
 
-PyObject *packed_values_put_fields(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    const Shape shape = {count == 5 && args[4] == Py_True ? constants.PACKED_EXPIRING_HASH : constants.PACKED_HASH, 2,
-                         false};
-    if (count < 4 || !PyList_CheckExact(args[1]) || !PyBytes_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError, "expected put_fields(key, pairs, entries_max, value_max_bytes)");
-    }
-    PyObject *const *strings = &PyList_GET_ITEM(args[1], 0);
-    Py_ssize_t pairs = PyList_GET_SIZE(args[1]) / 2;
-    Changes changes = {0};
-    bool fast_path = PyList_GET_SIZE(args[1]) % 2 == 0 && are_short(strings, 2 * pairs, limit(args[3]))
-        && begin_value(self, args[0], &shape, pairs, limit(args[2]));
-    for (Py_ssize_t i = 0; fast_path && i < pairs; i++) {
-        fast_path = put_field(&shape, slice_of(strings[2 * i]), slice_of(strings[2 * i + 1]), &changes);
-    }
-    return !fast_path ? Py_NewRef(Py_None)
-                      : finish(self, args[0], end(&shape, true, edited.count), (size_t)pairs, changes.added);
-}
-
-static bool are_integers(PyObject *const *strings, Py_ssize_t count) {
-    long long number;
-    for (Py_ssize_t i = 0; i < count; i++) {
-        if (!native_int64(PyBytes_AS_STRING(strings[i]), PyBytes_GET_SIZE(strings[i]), &number)) {
-            return false;
-        }
-    }
-    return true;
-}
-
-/* Use an intset if all existing and new members are integers. */
-static Shape shape_of_set(PyObject *database, PyObject *key, PyObject *const *members, Py_ssize_t count) {
-    Entry entry;
-    bool fast_path, is_present = native_lookup(database, key, &entry, &fast_path);
-    bool takes_integers =
-        !is_present || (entry.kind == KIND_PACKED && (unsigned char)entry.string.data[0] == constants.PACKED_INTSET);
-    return (Shape){takes_integers && are_integers(members, count) ? constants.PACKED_INTSET : constants.PACKED_SET, 1,
-                   false};
-}
-
-PyObject *packed_values_add_members(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 5 || !PyList_CheckExact(args[1]) || !PyBytes_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError,
-                            "expected add_members(key, members, intset_max, entries_max, value_max_bytes)");
-    }
-    PyObject *const *members = &PyList_GET_ITEM(args[1], 0);
-    Py_ssize_t given = PyList_GET_SIZE(args[1]);
-    Changes changes = {0};
-    bool fast_path = given <= ADDED_MAX_ELEMENTS && are_short(members, given, limit(args[4]));
-    Shape shape = fast_path ? shape_of_set(self, args[0], members, given) : (Shape){0};
-    fast_path = fast_path
-        && begin_value(self, args[0], &shape, given, limit(shape.form == constants.PACKED_INTSET ? args[2] : args[3]));
-    for (Py_ssize_t i = 0; fast_path && i < given; i++) {
-        fast_path = add_member(&shape, slice_of(members[i]), &changes);
-    }
-    return !fast_path ? Py_NewRef(Py_None)
-                      : finish(self, args[0], end(&shape, false, edited.count), changes.added, changes.added);
-}
-
 PyObject *packed_values_put_scores(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     const Shape shape = {constants.PACKED_SORTED_SET, 2, true};
     if (count != 5 || !PyList_CheckExact(args[1]) || !PyList_CheckExact(args[2]) || !PyBytes_CheckExact(args[0])) {
@@ -280,47 +219,6 @@ PyObject *packed_values_put_scores(PyObject *self, PyObject *const *args, Py_ssi
     return !fast_path
         ? Py_NewRef(Py_None)
         : finish(self, args[0], end(&shape, true, edited.count), changes.added + changes.changed, changes.added);
-}
-
-/* Remove an entry if it is present, and return whether it was. */
-static bool remove_entry(const Shape *shape, Slice key) {
-    PackedIter packed = iter_edited(shape);
-    Slice value;
-    double score;
-    if (!find(&packed, shape, key)) {
-        return false;
-    }
-    size_t start = (size_t)(packed.at - (unsigned char *)edited.out.data) - data_bytes(key);
-    if (shape->strings == 2
-        && !(shape->is_scored ? native_next_score(&packed, &score) : native_next_packed(&packed, &value))) {
-        return false;
-    }
-    splice(start, (size_t)(packed.at - (unsigned char *)edited.out.data) - start, 0);
-    edited.count--;
-    return true;
-}
-
-PyObject *packed_values_remove_entries(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 2 || !PyList_CheckExact(args[1]) || !PyBytes_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError, "expected remove_entries(key, names)");
-    }
-    PyObject *const *names = &PyList_GET_ITEM(args[1], 0);
-    Py_ssize_t given = PyList_GET_SIZE(args[1]);
-    Entry entry;
-    bool fast_path, is_packed = native_lookup(self, args[0], &entry, &fast_path) && entry.kind == KIND_PACKED;
-    Py_ssize_t form = is_packed ? (unsigned char)entry.string.data[0] : 0;
-    bool is_scored = form == constants.PACKED_SORTED_SET, is_map = is_scored || form == constants.PACKED_HASH;
-    const Shape shape = {form, is_map ? 2 : 1, is_scored};
-    if (!fast_path || !(is_map || form == constants.PACKED_SET || form == constants.PACKED_INTSET)
-        || given > ADDED_MAX_ELEMENTS || !are_short(names, given, PY_SSIZE_T_MAX) || !begin(&shape, &entry)) {
-        Py_RETURN_NONE;
-    }
-    size_t removed = 0;
-    for (Py_ssize_t i = 0; i < given; i++) {
-        removed += remove_entry(&shape, slice_of(names[i]));
-    }
-    return edited.count == 0 ? Py_NewRef(Py_None)
-                             : finish(self, args[0], end(&shape, is_map, edited.count), removed, removed);
 }
 
 /* Skip `count` members of a sorted set, and return the address of the next one. */
@@ -456,36 +354,96 @@ PyObject *packed_values_trim(PyObject *self, PyObject *const *args, Py_ssize_t c
 
 /* -- Reading */
 
-static PyObject *packed_find(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    Entry value = {0};
-    if (count != 2 || !PyBytes_CheckExact(args[1])) {
-        return PyErr_Format(PyExc_TypeError, "expected packed_find(packed, key)");
-    }
-    native_describe(args[0], &value);
-    ElementIter strings;
-    Py_ssize_t form = value.kind == KIND_PACKED && value.string.size > 0 ? (unsigned char)value.string.data[0] : 0;
-    bool is_scored = form == constants.PACKED_SORTED_SET;
-    bool is_hash = form == constants.PACKED_HASH || form == constants.PACKED_EXPIRING_HASH;
-    const Shape shape = {form, is_scored || is_hash ? 2 : 1, is_scored};
-    if (form == 0 || !native_iter_packed(&strings, value.string)) {
-        return PyErr_Format(PyExc_TypeError, "expected packed_find(packed, key)");
-    }
-    Slice string;
-    double score;
-    if (!find(&strings.packed, &shape, slice_of(args[1]))) {
-        Py_RETURN_NONE;
-    }
-    if (is_scored && native_next_score(&strings.packed, &score)) {
-        return PyFloat_FromDouble(score);
-    }
-    return is_hash && native_next_packed(&strings.packed, &string) ? PyBytes_FromStringAndSize(string.data, string.size)
-                                                                   : Py_NewRef(Py_True);
-}
-
 static bool iter_packed_object(PyObject *object, ElementIter *strings) {
     Entry value = {0};
     native_describe(object, &value);
     return value.kind == KIND_PACKED && value.string.size > 0 && native_iter_packed(strings, value.string);
+}
+
+/* A packed argument. `stamps` is NULL unless it is a hash with field TTLs. */
+typedef struct {
+    Shape shape;
+    PackedIter packed;
+    size_t count;
+    const unsigned char *stamps;
+} View;
+
+static bool open_view(PyObject *object, View *view) {
+    ElementIter strings;
+    if (!iter_packed_object(object, &strings)) {
+        return false;
+    }
+    Py_ssize_t form = PyUnicode_1BYTE_DATA(object)[0];
+    bool is_scored = form == constants.PACKED_SORTED_SET, has_stamps = form == constants.PACKED_EXPIRING_HASH;
+    bool is_map = is_scored || has_stamps || form == constants.PACKED_HASH;
+    *view = (View){{has_stamps ? constants.PACKED_HASH : form, 1 + is_map, is_scored},
+                   strings.packed,
+                   strings.packed.left >> is_map};
+    if (has_stamps && view->count * STAMP_BYTES <= (size_t)(view->packed.end - view->packed.at)) {
+        view->stamps = view->packed.end -= view->count * STAMP_BYTES;
+    }
+    return true;
+}
+
+/* Return the position of the field that `find` has just passed, in a hash of `count` fields. */
+static size_t position_of(const PackedIter *packed, size_t count) {
+    return count - 1 - packed->left / 2;
+}
+
+/* Return the earliest of the stamps in [start, stop), or NO_TTL. */
+static long long first_stamp(const unsigned char *stamps, size_t start, size_t stop) {
+    long long first = NEVER_STAMP;
+    for (size_t at = start; stamps != NULL && at < stop; at++) {
+        uint32_t low;
+        uint16_t high;
+        memcpy(&low, stamps + at * STAMP_BYTES, sizeof low);
+        memcpy(&high, stamps + at * STAMP_BYTES + sizeof low, sizeof high);
+        first = Py_MIN(first, (long long)high << 32 | low);
+    }
+    return first == NEVER_STAMP ? NO_TTL : first;
+}
+
+static PyObject *packed_length(PyObject *module, PyObject *value) {
+    View view;
+    if (!open_view(value, &view)) {
+        return PyErr_Format(PyExc_TypeError, "expected length_of(packed)");
+    }
+    return PyLong_FromSize_t(
+        view.count - (view.shape.form == constants.PACKED_LIST || view.shape.form == constants.PACKED_QUICKLIST));
+}
+
+static PyObject *packed_find(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    Slice string;
+    double score;
+    if (count != 2 || !PyBytes_CheckExact(args[1]) || !open_view(args[0], &view)) {
+        return PyErr_Format(PyExc_TypeError, "expected packed_find(packed, key)");
+    }
+    if (!find(&view.packed, &view.shape, slice_of(args[1]))) {
+        Py_RETURN_NONE;
+    }
+    if (view.shape.is_scored && native_next_score(&view.packed, &score)) {
+        return PyFloat_FromDouble(score);
+    }
+    return view.shape.strings == 2 && next_string(&view.packed, &string)
+        ? PyBytes_FromStringAndSize(string.data, string.size)
+        : Py_NewRef(Py_True);
+}
+
+static PyObject *packed_expiry(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count != 2 || !PyBytes_CheckExact(args[1]) || !open_view(args[0], &view)) {
+        return PyErr_Format(PyExc_TypeError, "expected expiry_in(packed, field)");
+    }
+    bool exists = find(&view.packed, &view.shape, slice_of(args[1]));
+    size_t at = position_of(&view.packed, view.count);
+    return PyLong_FromLongLong(exists ? first_stamp(view.stamps, at, at + 1) : NO_FIELD);
+}
+
+static PyObject *packed_first_expiry(PyObject *module, PyObject *value) {
+    View view;
+    return open_view(value, &view) ? PyLong_FromLongLong(first_stamp(view.stamps, 0, view.count))
+                                   : PyErr_Format(PyExc_TypeError, "expected first_expiry_in(packed)");
 }
 
 static PyObject *packed_strings(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -497,7 +455,7 @@ static PyObject *packed_strings(PyObject *module, PyObject *const *args, Py_ssiz
     PyObject *found = PyList_New(stop - start);
     for (Py_ssize_t at = 0; found != NULL && at < stop; at++) {
         Slice string;
-        if (!native_next_packed(&strings.packed, &string)) {
+        if (!next_string(&strings.packed, &string)) {
             Py_SETREF(found, PyErr_Format(PyExc_TypeError, "element %zd is not a string", at));
         } else if (at >= start
                    && (PyList_GET_ITEM(found, at - start) = PyBytes_FromStringAndSize(string.data, string.size))
@@ -509,29 +467,32 @@ static PyObject *packed_strings(PyObject *module, PyObject *const *args, Py_ssiz
 }
 
 /* Return the cell of an open-addressing table that holds a string, or the empty one where it belongs. */
-static Slice *cell_for(Slice *table, Slice string) {
+static Slice *cell_for(Slice *table, size_t mask, Slice string) {
     for (size_t at = (size_t)native_hash(string);; at++) {
-        Slice *cell = &table[at % (2 * INDEXED_MAX_MEMBERS)];
+        Slice *cell = &table[at & mask];
         if (cell->data == NULL || (cell->size == string.size && !memcmp(cell->data, string.data, (size_t)cell->size))) {
             return cell;
         }
     }
 }
 
-static PyObject *packed_common(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    ElementIter first, second;
-    if (count != 2 || !iter_packed_object(args[0], &first) || !iter_packed_object(args[1], &second)
-        || second.packed.left > INDEXED_MAX_MEMBERS) {
-        return PyErr_Format(PyExc_TypeError, "expected packed_common(first, second) on small sets");
-    }
-    Slice table[2 * INDEXED_MAX_MEMBERS] = {0}, member;
-    while (native_next_packed(&second.packed, &member)) {
-        *cell_for(table, member) = member;
+static PyObject *packed_filter(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    static Slice table[4 * ENTRIES_MAX];
+    View view;
+    if (count != 3 || !PyList_CheckExact(args[0]) || !open_view(args[1], &view) || view.packed.left > ENTRIES_MAX
+        || !are_short(PySequence_Fast_ITEMS(args[0]), Py_SIZE(args[0]), PY_SSIZE_T_MAX)) {
+        return PyErr_Format(PyExc_TypeError, "expected filter_members(members, packed, is_member)");
     }
     PyObject *found = PyList_New(0);
-    while (found != NULL && native_next_packed(&first.packed, &member)) {
-        if (cell_for(table, member)->data != NULL
-            && native_append_item(found, PyBytes_FromStringAndSize(member.data, member.size)) < 0) {
+    size_t mask = UINT_MAX >> __builtin_clz(2 * (unsigned)view.packed.left + 1);
+    memset(table, 0, (mask + 1) * sizeof *table);
+    for (Slice member; next_string(&view.packed, &member);) {
+        *cell_for(table, mask, member) = member;
+    }
+    for (Py_ssize_t i = 0; found != NULL && i < Py_SIZE(args[0]); i++) {
+        PyObject *member = PyList_GET_ITEM(args[0], i);
+        if ((cell_for(table, mask, slice_of(member))->data != NULL) == (args[2] == Py_True)
+            && PyList_Append(found, member) < 0) {
             Py_CLEAR(found);
         }
     }
@@ -576,9 +537,139 @@ static PyObject *packed_ranked(PyObject *module, PyObject *const *args, Py_ssize
     return Py_BuildValue("(NN)", members, scores);
 }
 
+/* -- Edited copies. Each function takes a packed value and a list of strings, and returns None if it does not apply. */
+
+/* Copy the value into the edit buffer. */
+static bool begin_copy(PyObject *const *args, Py_ssize_t string_max, View *view) {
+    if (!open_view(args[0], view) || view->count > ENTRIES_MAX || !PyList_CheckExact(args[1])
+        || Py_SIZE(args[1]) > ADDED_MAX_ELEMENTS * view->shape.strings
+        || !are_short(PySequence_Fast_ITEMS(args[1]), Py_SIZE(args[1]), string_max) || !begin(&view->shape, NULL)) {
+        return false;
+    }
+    edited.count = view->count;
+    native_put(&edited.out, view->packed.at, (size_t)(view->packed.end - view->packed.at));
+    if (view->shape.form == constants.PACKED_HASH) {
+        memset(edited.stamps, NO_TTL, (view->count + (size_t)Py_SIZE(args[1]) / 2) * STAMP_BYTES);
+    }
+    if (view->stamps != NULL) {
+        memcpy(edited.stamps, view->stamps, view->count * STAMP_BYTES);
+    }
+    return !edited.out.failed;
+}
+
+/* Return the edit buffer as a packed value, or "" if it has no entries. */
+static PyObject *end_copy(Shape shape, bool may_have_ttls) {
+    if (may_have_ttls && first_stamp((unsigned char *)edited.stamps, 0, edited.count) != NO_TTL) {
+        shape.form = constants.PACKED_EXPIRING_HASH;
+        native_put(&edited.out, edited.stamps, edited.count * STAMP_BYTES);
+    }
+    Slice value = end(&shape, shape.strings == 2, edited.count);
+    return edited.out.failed ? PyErr_NoMemory()
+                             : PyUnicode_DecodeLatin1(value.data, edited.count ? value.size : 0, NULL);
+}
+
+/* Return (copy, count). Steals `copy`. */
+static PyObject *with_count(PyObject *copy, size_t count) {
+    PyObject *number = copy == NULL ? NULL : PyLong_FromSize_t(count);
+    PyObject *pair = number == NULL ? NULL : PyTuple_Pack(2, copy, number);
+    Py_XDECREF(copy);
+    Py_XDECREF(number);
+    return pair;
+}
+
+/* Set a field, and its expiry time unless that is NULL. Returns false if out of memory. */
+static bool put_field(const Shape *shape, Slice key, Slice value, const Py_ssize_t *when_ms) {
+    PackedIter packed = iter_edited(shape);
+    size_t position = edited.count;
+    unsigned char *at;
+    Slice before;
+    if (!find(&packed, shape, key)) {
+        at = append(key, data_bytes(value));
+    } else {
+        size_t place = (size_t)(packed.at - (unsigned char *)edited.out.data);
+        position = position_of(&packed, edited.count);
+        at = next_string(&packed, &before) ? splice(place, data_bytes(before), data_bytes(value)) : NULL;
+    }
+    if (when_ms != NULL) {
+        memcpy(edited.stamps[position], when_ms, STAMP_BYTES);
+    }
+    return at != NULL && put_string(at, value);
+}
+
+static bool add_member(const Shape *shape, Slice member) {
+    PackedIter packed = iter_edited(shape);
+    long long number;
+    return (shape->form != constants.PACKED_INTSET || native_int64(member.data, member.size, &number))
+        && (find(&packed, shape, member) || append(member, 0) != NULL);
+}
+
+static PyObject *packed_with_entries(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count != 5 || !begin_copy(args, limit(args[3]), &view)) {
+        Py_RETURN_NONE;
+    }
+    Py_ssize_t entries_max = Py_MIN(limit(args[2]), ENTRIES_MAX), when_ms = limit(args[4]), width = view.shape.strings;
+    bool fits = Py_SIZE(args[1]) <= entries_max * width;
+    for (Py_ssize_t i = 0; fits && i + width <= Py_SIZE(args[1]); i += width) {
+        PyObject *const *entry = &PyList_GET_ITEM(args[1], i);
+        fits = width == 1
+            ? add_member(&view.shape, slice_of(entry[0]))
+            : put_field(&view.shape, slice_of(entry[0]), slice_of(entry[1]), args[4] == Py_None ? NULL : &when_ms);
+    }
+    if (!fits || (Py_ssize_t)edited.count > entries_max) {
+        Py_RETURN_NONE;
+    }
+    return with_count(end_copy(view.shape, view.stamps != NULL || when_ms != NO_TTL), edited.count - view.count);
+}
+
+static PyObject *packed_without_entries(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count != 2 || !begin_copy(args, PY_SSIZE_T_MAX, &view)) {
+        Py_RETURN_NONE;
+    }
+    for (Py_ssize_t i = 0; i < Py_SIZE(args[1]); i++) {
+        PackedIter packed = iter_edited(&view.shape);
+        Slice key = slice_of(PyList_GET_ITEM(args[1], i)), value;
+        double score;
+        if (!find(&packed, &view.shape, key)) {
+            continue;
+        }
+        const unsigned char *start = packed.at - data_bytes(key);
+        size_t at = position_of(&packed, edited.count--);
+        if (view.stamps != NULL) {
+            memmove(edited.stamps + at, edited.stamps + at + 1, (edited.count - at) * STAMP_BYTES);
+        }
+        if (view.shape.strings == 2) {
+            view.shape.is_scored ? native_next_score(&packed, &score) : next_string(&packed, &value);
+        }
+        splice((size_t)(start - (unsigned char *)edited.out.data), (size_t)(packed.at - start), 0);
+    }
+    return with_count(end_copy(view.shape, view.stamps != NULL), view.count - edited.count);
+}
+
+static PyObject *packed_with_expiry(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count != 3 || !begin_copy(args, PY_SSIZE_T_MAX, &view)) {
+        Py_RETURN_NONE;
+    }
+    for (Py_ssize_t i = 0, when_ms = limit(args[2]); i < Py_SIZE(args[1]); i++) {
+        PackedIter packed = view.packed;
+        if (find(&packed, &view.shape, slice_of(PyList_GET_ITEM(args[1], i)))) {
+            memcpy(edited.stamps[position_of(&packed, view.count)], &when_ms, STAMP_BYTES);
+        }
+    }
+    return end_copy(view.shape, true);
+}
+
 PyMethodDef native_packed_functions[] = {
     {"packed_strings", (PyCFunction)packed_strings, METH_FASTCALL},
-    {"packed_common", (PyCFunction)packed_common, METH_FASTCALL},
+    {"packed_filter", (PyCFunction)packed_filter, METH_FASTCALL},
+    {"packed_expiry", (PyCFunction)packed_expiry, METH_FASTCALL},
+    {"packed_with_entries", (PyCFunction)packed_with_entries, METH_FASTCALL},
+    {"packed_without_entries", (PyCFunction)packed_without_entries, METH_FASTCALL},
+    {"packed_with_expiry", (PyCFunction)packed_with_expiry, METH_FASTCALL},
+    {"packed_first_expiry", packed_first_expiry, METH_O},
+    {"packed_length", packed_length, METH_O},
     {"packed_count_before", (PyCFunction)packed_count_before, METH_FASTCALL},
     {"packed_ranked", (PyCFunction)packed_ranked, METH_FASTCALL},
     {"packed_find", (PyCFunction)packed_find, METH_FASTCALL},

@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 from pyredis_cluster.node.keyspace.expiry_rule import ExpiryPolicy
-from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.packed import Packed, unpacked
+from pyredis_cluster.node.values.packed import Packed
 
 if TYPE_CHECKING:
     from tests.support.node import Node
@@ -151,17 +150,13 @@ def test_hset_clears_field_ttl_and_increments_keep_it(node: Node) -> None:
 
 
 def test_hash_without_field_ttls_is_an_ordinary_hash(node: Node) -> None:
-    def value(key: bytes) -> object:
-        return unpacked(node.client.db.get_raw(key))
-
     node.ask("HSET", "h", "a", 1, "b", 2)
-    assert type(value(b"h")) is Hash
     for end in (("HPERSIST", "h", "FIELDS", 1, "a"), ("HSET", "h", "a", 2), ("HDEL", "h", "a")):
         node.ask("HEXPIRE", "h", FAR, "FIELDS", 1, "a")
-        assert (type(value(b"h")), node.ask("OBJECT", "ENCODING", "h")) == (ExpiringHash, b"listpackex")
+        assert node.ask("OBJECT", "ENCODING", "h") == b"listpackex"
         assert b"subexpiry=1" in node.ask("INFO", "keyspace")
         node.ask(*end)
-        assert (type(value(b"h")), node.ask("OBJECT", "ENCODING", "h")) == (Hash, b"listpack")
+        assert node.ask("OBJECT", "ENCODING", "h") == b"listpack"
         assert b"subexpiry=0" in node.ask("INFO", "keyspace")
 
 

@@ -21,7 +21,6 @@ from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
-from pyredis_cluster.node.values.expiring_hash import ExpiringHash
 from pyredis_cluster.node.values.hash import Hash
 from pyredis_cluster.node.values.list.list import List
 from pyredis_cluster.node.values.packed import unpacked
@@ -62,15 +61,15 @@ def expiring_hash(fields: dict[bytes, tuple[bytes, int | None]]) -> Hash:
     """Build a hash from a mapping of field to (value, expiry time or None)."""
     entries = {field: text for field, (text, _) in fields.items()}
     expiries = {field: when_ms for field, (_, when_ms) in fields.items() if when_ms is not None}
-    return ExpiringHash.with_ttls(entries, expiries, 512, 64)
+    return Hash.of(entries.items(), 512, 64, expiries.items())
 
 
 def plain(value: Any) -> Any:
     """Return a value's contents and encoding in a comparable form."""
     value = unpacked(value)
-    if type(value) is ExpiringHash:
-        expiries = {field: value.fields.expiries.get(field) for field in value.fields.expiries}
-        return "hash", value.encoding, value.fields.entries, expiries
+    if type(value) is Hash and value.expiries:
+        expiries = {field: value.expiries.get(field) for field in value.expiries}
+        return "hash", value.encoding, value.fields, expiries
     if isinstance(value, Hash):
         return "hash", value.encoding, dict(value.fields.items())
     if isinstance(value, List):

@@ -1,0 +1,319 @@
+"""Operations on hashes.
+
+A command that takes several steps calls `lookup_read` or `lookup_write` once, and passes the result to each step. That
+result is valid until the hash is changed. A missing key is an empty hash.
+
+Fields expire as keys do. A primary deletes an expired field when a command reads it, and propagates HDEL. A replica
+hides it until that HDEL arrives. Replicated commands and loading ignore TTLs. As in Redis, an expired field counts for
+HLEN, HSET and HDEL until it is deleted. A key is in `Database.subexpires` while its hash has field TTLs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from itertools import chain
+from typing import Final
+
+from ..keyspace.database import Database, Value
+from ..keyspace.expiry_rule import ExpiryPolicy
+from ..values.hash import NO_FIELD, NO_TTL, Hash
+from ..values.packed import (
+    EMPTY_HASH,
+    HASH_FORMATS,
+    SCANNED_MAX_BYTES,
+    Packed,
+    entries_at,
+    expiry_in,
+    find_in,
+    first_expiry_in,
+    has_field_ttls,
+    kind_of,
+    length_of,
+    strings_of,
+    with_entries,
+    with_expiry,
+    without_entries,
+)
+from ..values.table import SAMPLE_ALL_FACTOR, random_keys, random_positions, scan_entries
+
+Found = Hash | Packed
+"""The result of a lookup. If it is packed, none of its fields has expired."""
+
+KEEP_TTL: Final = None
+
+DELETED_MAX_FIELDS = 1024
+"""The most expired fields that are deleted before random fields are chosen."""
+
+DRAWS_MAX = 64
+"""The limit on retries after drawing expired fields. If most fields just expired, a sample may be too small."""
+
+# Lookups
+
+
+def lookup_read(db: Database, key: bytes) -> Found:
+    """Look up a hash for a read command."""
+    return _readable(db, key, db.lookup_read(key))
+
+
+def lookup_write(db: Database, key: bytes) -> Found:
+    """Look up a hash for a write command."""
+    return _readable(db, key, db.lookup_write(key))
+
+
+def _readable(db: Database, key: bytes, value: Value | None) -> Found:
+    if type(value) is Hash:
+        return value
+    if (
+        type(value) is Packed
+        and value[0] in HASH_FORMATS
+        and len(value) <= SCANNED_MAX_BYTES
+        and not 0 <= first_expiry_in(value) <= db.keyspace.clock.unix_ms
+    ):
+        return value
+    return EMPTY_HASH if value is None else db.unpack_for_write(key, value, Hash)
+
+
+# Reading
+
+
+def length(value: Found) -> int:
+    """Return the number of fields."""
+    return length_of(value) if isinstance(value, Packed) else len(value.fields)
+
+
+def get(db: Database, key: bytes, field: bytes, found: Found | None = None) -> bytes | None:
+    """Return a field's value, or None."""
+    value = _readable(db, key, db.lookup_read(key)) if found is None else found
+    if isinstance(value, Hash):
+        is_expired = value.expiries is not None and _expire_lazily(db, key, value, [field])
+        return None if is_expired else value.fields.get(field)
+    string: bytes | None = find_in(value, field)
+    return string
+
+
+def get_if_hash(db: Database, key: bytes, field: bytes) -> bytes | None:
+    """Like `get`, but return None for a key of another type."""
+    value = db.lookup_read(key)
+    return get(db, key, field, _readable(db, key, value)) if kind_of(value) is Hash else None
+
+
+def get_many(db: Database, key: bytes, fields: list[bytes], value: Found) -> list[bytes | None]:
+    """Return each field's value, or None."""
+    if isinstance(value, Packed):
+        return [find_in(value, field) for field in fields]
+    expired = _expire_lazily(db, key, value, fields)
+    return [None if field in expired else value.fields.get(field) for field in fields]
+
+
+def get_all(db: Database, key: bytes) -> list[bytes]:
+    """Return alternating fields and values."""
+    value = _readable(db, key, db.lookup_read(key))
+    if isinstance(value, Packed):
+        return strings_of(value, 0, 2 * length_of(value))
+    items: Iterable[tuple[bytes, bytes]] = value.fields.items()
+    if expired := _expired(db, value, value.fields):
+        items = (item for item in items if item[0] not in expired)
+    return [*chain.from_iterable(items)]
+
+
+def scan(db: Database, value: Found, cursor: int, count: int) -> tuple[int, list[bytes], list[bytes]]:
+    """Return the next cursor (0 at the end), some fields and their values. See `table.scan_keys`."""
+    if isinstance(value, Packed):
+        pairs = strings_of(value, 0, 2 * length_of(value))
+        return 0, pairs[::2], pairs[1::2]
+    cursor, fields, strings = scan_entries(value.fields, cursor, count)
+    if expired := _expired(db, value, fields):
+        fields = [field for field in fields if field not in expired]
+        strings = [value.fields[field] for field in fields]
+    return cursor, fields, strings
+
+
+def sample(db: Database, key: bytes, count: int, value: Found) -> list[bytes]:
+    """Return random fields, each followed by its value. See `table.random_positions` for `count`."""
+    rng = db.keyspace.rng
+    if isinstance(value, Packed):
+        positions = random_positions(length_of(value), count, rng)
+        return entries_at(value, positions, 2)
+    fields = (
+        random_keys(value.fields, count, rng) if value.expiries is None else _sample_unexpired(db, key, count, value)
+    )
+    return [string for field in fields for string in (field, value.fields[field])]
+
+
+def _sample_unexpired(db: Database, key: bytes, count: int, value: Hash) -> list[bytes]:
+    keyspace, fields = db.keyspace, value.fields
+    assert value.expiries is not None
+    due = value.expiries.due(keyspace.clock.unix_ms, DELETED_MAX_FIELDS)
+    if due and keyspace.expiry_policy is ExpiryPolicy.DELETE:
+        _expire(db, key, value, due)
+    if type(fields) is dict or abs(count) * SAMPLE_ALL_FACTOR > len(fields):
+        expired = _expired(db, value, fields)
+        return random_keys({field: None for field in fields if field not in expired}, count, keyspace.rng)
+    chosen: list[bytes] = []
+    for _ in range(DRAWS_MAX):
+        chosen += [field for field in random_keys(fields, count, keyspace.rng) if not _expired(db, value, [field])]
+        chosen = [*dict.fromkeys(chosen)] if count > 0 else chosen
+        if len(chosen) >= abs(count):
+            break
+    return chosen[: abs(count)]
+
+
+# Writing
+
+
+def put(db: Database, key: bytes, pairs: list[bytes], when_ms: int | None = NO_TTL, found: Found | None = None) -> int:
+    """Set alternating fields and values, and return the number of new fields.
+
+    Args:
+        when_ms: Their expiry time, `NO_TTL` or `KEEP_TTL`.
+    """
+    value = db.lookup_write(key) if found is None else found
+    if value is None:
+        value = EMPTY_HASH
+    config = db.config
+    if (
+        type(value) is Packed
+        and value[0] in HASH_FORMATS
+        and (
+            edit := with_entries(
+                value, pairs, config.hash_max_listpack_entries, config.hash_max_listpack_value, when_ms
+            )
+        )
+    ):
+        value, added = edit
+        db.put(key, value)
+    else:
+        if type(value) is not Hash:
+            value = Hash() if value is EMPTY_HASH else db.unpack_for_write(key, value, Hash)
+        added = value.update(pairs, config)
+        if when_ms is not None and (when_ms != NO_TTL or value.expiries is not None):
+            _set_expiries(db, key, value, pairs[::2], when_ms)
+        if added and added == len(value.fields):
+            db.put(key, value)
+        else:
+            db.mark_modified(key)
+    if when_ms is not None and when_ms != NO_TTL:
+        db.schedule_field_expiry(key, when_ms)
+    if len(pairs) > 2:
+        db.keyspace.dirty += len(pairs) // 2 - 1
+    return added
+
+
+def delete(db: Database, key: bytes, fields: list[bytes], found: Found | None = None) -> int:
+    """Delete fields, and the key if none remain. Return how many existed."""
+    value = db.lookup_write(key) if found is None else found
+    if value is None or value is EMPTY_HASH:
+        return 0
+    if type(value) is Packed and value[0] in HASH_FORMATS and (edit := without_entries(value, fields)):
+        value, deleted = edit
+    else:
+        value = value if type(value) is Hash else db.unpack_for_write(key, value, Hash)
+        deleted = _remove(db, key, value, fields)
+    if deleted:
+        db.mark_shrunk(key, value, b"hdel")
+        db.keyspace.dirty += deleted - 1
+    return deleted
+
+
+def _remove(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> int:
+    if value.expiries is not None:
+        _set_expiries(db, key, value, fields, NO_TTL)
+    removed = 0
+    for field in fields:
+        removed += value.fields.pop(field, None) is not None
+    return removed
+
+
+# Field TTLs
+
+
+def has_ttls(value: Found) -> bool:
+    """Return whether any field has a TTL."""
+    return has_field_ttls(value)
+
+
+def expiry_times(db: Database, key: bytes, fields: list[bytes], value: Found) -> list[int]:
+    """Return each field's expiry time in Unix milliseconds, `NO_TTL` or `NO_FIELD`."""
+    if isinstance(value, Packed):
+        return [expiry_in(value, field) for field in fields]
+    expired = _expire_lazily(db, key, value, fields)
+    return [NO_FIELD if field in expired else value.expiry_ms(field) for field in fields]
+
+
+def set_expiry(db: Database, key: bytes, fields: list[bytes], when_ms: int, value: Found) -> None:
+    """Set the expiry time of existing fields, or remove it with `NO_TTL`. This counts as one change."""
+    event = b"hpersist" if when_ms == NO_TTL else b"hexpire"
+    if isinstance(value, Packed) and (edited := with_expiry(value, fields, when_ms)):
+        db.put(key, edited, event)
+    else:
+        value = value if type(value) is Hash else db.unpack_for_write(key, value, Hash)
+        _set_expiries(db, key, value, fields, when_ms)
+        db.mark_modified(key, event)
+    if when_ms != NO_TTL:
+        db.schedule_field_expiry(key, when_ms)
+
+
+def _set_expiries(db: Database, key: bytes, value: Hash, fields: list[bytes], when_ms: int) -> None:
+    for field in fields:
+        value.set_expiry(field, when_ms)
+    if value.expiries is None:
+        db.subexpires.discard(key)
+
+
+def _expired(db: Database, value: Hash, fields: Iterable[bytes]) -> Collection[bytes]:
+    """Return those of the fields that have expired, each once and in order."""
+    if value.expiries is None:
+        return ()
+    now_ms = 0 if db.keyspace.expiry_policy is ExpiryPolicy.IGNORE else db.keyspace.clock.unix_ms
+    expiry_of = value.expiries.get
+    return {field: None for field in fields if (when_ms := expiry_of(field)) is not None and when_ms <= now_ms}
+
+
+def _expire_lazily(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> Collection[bytes]:
+    """Like `_expired`, but a primary also deletes them, with one event for all."""
+    expired = _expired(db, value, fields)
+    if expired and db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
+        for index, field in enumerate(expired):
+            _expire(db, key, value, [field], b"" if index else b"hexpired")
+    return expired
+
+
+def _expire(db: Database, key: bytes, value: Hash, fields: list[bytes], event: bytes = b"hexpired") -> None:
+    """Delete expired fields, and the key if none remain. Count and propagate the deletion."""
+    keyspace = db.keyspace
+    keyspace.expired_subkeys += _remove(db, key, value, fields)
+    dirty = keyspace.dirty
+    db.reclaim(key, 0, event, shrunk=value)
+    keyspace.dirty = dirty  # the deletion is propagated separately from the current command
+    keyspace.on_expired(db, key, fields)
+
+
+def _unpack_stored(db: Database, key: bytes) -> Hash:
+    value = db.get_raw(key)
+    return value if type(value) is Hash else db.unpack_for_write(key, value, Hash)
+
+
+def expire_due(db: Database, limit: int) -> bool:
+    """Delete up to `limit` expired fields of one hash. Return whether there may be more."""
+    now_ms = db.keyspace.clock.unix_ms
+    keys = db.subexpires.due(now_ms, 1)
+    for key in keys or ():
+        value = _unpack_stored(db, key)
+        assert value.expiries is not None
+        fields = value.expiries.due(now_ms, limit)
+        if fields:
+            _expire(db, key, value, fields)
+        elif fields is None:
+            db.subexpires.set(key, max(value.expiries.first_ms(), now_ms + 1))
+    return keys is not None
+
+
+def shift_expiry_times(db: Database, shift_ms: int) -> None:
+    """Add `shift_ms` to the expiry time of every key and field. O(n)."""
+    for key in [*db.expires]:
+        db.expires.set(key, max(1, (db.expires.get(key) or 0) + shift_ms))
+    for key in [*db.subexpires]:
+        value = _unpack_stored(db, key)
+        for field in [*(value.expiries or ())]:
+            value.set_expiry(field, max(1, value.expiry_ms(field) + shift_ms))
+        db.index_field_ttls(key, value)

@@ -1,0 +1,198 @@
+"""Operations on sets. A missing key is an empty set.
+
+A command that takes several steps calls `lookup_read` or `lookup_write` once, and passes the result to each step. That
+result is valid until the set is changed.
+"""
+
+from __future__ import annotations
+
+from itertools import chain, filterfalse, islice
+
+from ..keyspace.database import Database, Value
+from ..keyspace.observer import Event
+from ..values.packed import (
+    EMPTY_INTSET,
+    EMPTY_SET,
+    INTSET_FORMAT,
+    SCANNED_MAX_BYTES,
+    SET_FORMATS,
+    Packed,
+    entries_at,
+    filter_members,
+    find_in,
+    length_of,
+    packed,
+    strings_of,
+    with_entries,
+    without_entries,
+)
+from ..values.set import Set, is_integer
+from ..values.table import random_key, random_keys, random_positions
+
+Found = Set | Packed
+"""The result of a lookup."""
+
+# Lookups
+
+
+def lookup_read(db: Database, key: bytes) -> Found:
+    """Look up a set for a read command."""
+    return _readable(db, key, db.lookup_read(key))
+
+
+def lookup_write(db: Database, key: bytes) -> Found:
+    """Look up a set for a write command."""
+    return _readable(db, key, db.lookup_write(key))
+
+
+def _readable(db: Database, key: bytes, value: Value | None) -> Found:
+    if type(value) is Set or (type(value) is Packed and value[0] in SET_FORMATS and len(value) <= SCANNED_MAX_BYTES):
+        return value
+    return EMPTY_SET if value is None else db.unpack_for_write(key, value, Set)
+
+
+# Reading
+
+
+def length(value: Found) -> int:
+    """Return the number of members."""
+    return length_of(value) if isinstance(value, Packed) else len(value.entries)
+
+
+def contains(value: Found, member: bytes) -> bool:
+    """Return whether the set has a member."""
+    return find_in(value, member) is not None if isinstance(value, Packed) else member in value.entries
+
+
+def members_of(value: Found) -> list[bytes]:
+    """Return all members. Those of an intset are in numerical order."""
+    if not isinstance(value, Packed):
+        return [*value]
+    members = strings_of(value, 0, length_of(value))
+    return sorted(members, key=int) if value[0] == INTSET_FORMAT else members
+
+
+def scan(value: Found, cursor: int, count: int) -> tuple[int, list[bytes]]:
+    """Return the next cursor (0 at the end) and some members. See `table.scan_keys`."""
+    return (0, members_of(value)) if isinstance(value, Packed) else value.scan(cursor, count)
+
+
+def sample(db: Database, value: Found, count: int) -> list[bytes]:
+    """Return random members. See `table.random_positions` for `count`."""
+    size = length(value)
+    if count >= size:
+        return members_of(value)
+    if isinstance(value, Packed):
+        return entries_at(value, random_positions(size, count, db.keyspace.rng), 1)
+    return random_keys(value.entries, count, db.keyspace.rng)
+
+
+# Writing
+
+
+def add(db: Database, key: bytes, members: list[bytes], event: Event = None, found: Found | None = None) -> int:
+    """Add members and return how many were new."""
+    value = db.lookup_write(key) if found is None else found
+    config = db.config
+    is_new = value is None or value is EMPTY_SET
+    if is_new:
+        value = EMPTY_INTSET if all(map(is_integer, members)) else EMPTY_SET
+    if type(value) is Packed and value[0] in SET_FORMATS:
+        entries_max = config.set_max_intset_entries if value[0] == INTSET_FORMAT else config.set_max_listpack_entries
+        if edit := with_entries(value, members, entries_max, config.set_max_listpack_value, None):
+            value, added = edit
+            if added:
+                db.put(key, value, event)
+                db.keyspace.dirty += added - 1
+            return added
+    if type(value) is not Set:
+        value = Set.for_adding(members[0], len(members), config) if is_new else db.unpack_for_write(key, value, Set)
+    added = value.update(members, config)
+    if is_new:
+        db.put(key, value, event)
+    elif added:
+        db.mark_modified(key, event)
+    if added > 1:
+        db.keyspace.dirty += added - 1
+    return added
+
+
+def remove(db: Database, key: bytes, members: list[bytes], event: Event = None, found: Found | None = None) -> int:
+    """Remove members, and the key if none remain. Return how many existed."""
+    value = db.lookup_write(key) if found is None else found
+    if value is None or value is EMPTY_SET:
+        return 0
+    if type(value) is Packed and value[0] in SET_FORMATS and (edit := without_entries(value, members)):
+        value, removed = edit
+    else:
+        value = value if type(value) is Set else db.unpack_for_write(key, value, Set)
+        removed = value.remove(members)
+    if removed:
+        db.mark_shrunk(key, value, event)
+        db.keyspace.dirty += removed - 1
+    return removed
+
+
+def pop(db: Database, key: bytes) -> bytes | None:
+    """Remove and return a random member, or None."""
+    value = _readable(db, key, db.lookup_write(key))
+    if type(value) is Set:
+        member = random_key(value.entries, db.keyspace.rng)
+        del value.entries[member]
+        db.mark_shrunk(key, value)
+        return member
+    members = sample(db, value, 1)
+    return members[0] if remove(db, key, members, None, value) else None
+
+
+def store(db: Database, key: bytes, members: list[bytes]) -> int:
+    """Overwrite a key with distinct members, or delete it if there are none. Return their number."""
+    if members:
+        db.store(key, packed(Set.of(members, db.config)))
+    elif db.get_raw(key) is not None:
+        db.drop(key)
+    return len(members)
+
+
+# Several sets
+
+
+def _filter(members: list[bytes], value: Found, is_member: bool) -> list[bytes]:
+    """Return the members that are in the set, or those that are not."""
+    if isinstance(value, Packed):
+        return filter_members(members, value, is_member)
+    entries = value.entries
+    return [member for member in members if (member in entries) is is_member]
+
+
+def intersection(db: Database, keys: list[bytes], limit: int = 0) -> list[bytes]:
+    """Return the common members in the order of the smallest set. O(N*M) for M sets, the smallest of size N.
+
+    A positive `limit` ends the search at that many members.
+    """
+    smallest, *others = sorted([_readable(db, key, db.lookup_read(key)) for key in keys], key=length)
+    if limit and type(smallest) is Set:
+        common = (member for member in smallest.entries if all(contains(other, member) for other in others))
+        return [*islice(common, limit)]
+    members = members_of(smallest)
+    for other in others:
+        members = _filter(members, other, True)
+    return members[:limit] if limit else members
+
+
+def union(db: Database, keys: list[bytes]) -> list[bytes]:
+    """Return the members of any of the sets."""
+    return [*dict.fromkeys(chain.from_iterable(map(members_of, [lookup_read(db, key) for key in keys])))]
+
+
+def difference(db: Database, keys: list[bytes]) -> list[bytes]:
+    """Return the members that only the first set has. O(N) in the total number of members."""
+    first, *others = [lookup_read(db, key) for key in keys]
+    members = members_of(first)
+    excluded: set[bytes] = set()
+    for other in others:
+        if length(other) < len(members):
+            excluded.update(members_of(other))
+        else:
+            members = _filter(members, other, False)
+    return [*filterfalse(excluded.__contains__, members)] if excluded else members

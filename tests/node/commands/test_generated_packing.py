@@ -1,0 +1,62 @@
+"""Random hash and set commands have the same effects whether their values are kept packed or unpacked."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+from pyredis_cluster.node.keyspace.expiry_rule import ExpiryPolicy
+from pyredis_cluster.node.values.packed import Packed, kind_of
+
+from tests.support.node import Node
+
+TEMPLATES = """
+HSET h f v; HSET h f v f v f v; HSETNX h f v; HINCRBY h f 1; HINCRBYFLOAT h f 0.5; HDEL h f f; HGET h f; HMGET h f f f
+HGETALL h; HKEYS h; HLEN h; HSCAN h 0; HRANDFIELD h 99 WITHVALUES; HGETDEL h FIELDS 2 f f; HPERSIST h FIELDS 3 f f f
+HPEXPIRE h t FIELDS 2 f f; HPEXPIRE h t c FIELDS 3 f f f; HPTTL h FIELDS 2 f f; HGETEX h PX t FIELDS 2 f f
+HGETEX h PERSIST FIELDS 2 f f; HSETEX h PX t FIELDS 2 f v f v; HSETEX h KEEPTTL FIELDS 1 f v; HSETEX h e FIELDS 1 f v
+SADD s f; SADD s f f v; SREM s f f; SMOVE s s f; SMISMEMBER s f f; SMEMBERS s; SCARD s; SSCAN s 0; SINTER s s; SPOP s 99
+SDIFF s s; SUNION s s; SINTERCARD 2 s s LIMIT 2; SUNIONSTORE s s s; SDIFFSTORE s s s; SINTERSTORE s s s
+COPY h h REPLACE; RENAME h h; DEL h; HSET s f v; SADD h f; DEL s; DUMP h; DUMP s; OBJECT ENCODING h; OBJECT ENCODING s
+"""
+CHOICES = {
+    "h": ["h1", "h2"],
+    "s": ["s1", "s2", "s3"],
+    "f": ["1", "2", "3", "10", "-4", "", "f" * 32],
+    "v": ["1", "22", "", "v" * 31, "v" * 64] * 9 + ["v" * 65],
+    "t": ["0", "5", "30", "9000"],
+    "c": ["NX", "XX", "GT", "LT"],
+    "e": ["FNX", "FXX"],
+}
+STEPS = 1500
+
+
+def effects(seed: int, *, pack: bool) -> Iterator[object]:
+    node = Node(hash_max_listpack_entries="6", set_max_listpack_entries="5", set_max_intset_entries="4")
+    db, rng, events = node.client.db, Random(seed), []
+    keyspace = db.keyspace
+    keyspace.observe(SimpleNamespace(on_key_changed=lambda _, *change: events.append(change)), wanted=seed % 2 == 0)
+    if seed % 3 == 2:
+        keyspace.expiry_policy = ExpiryPolicy.HIDE
+    for template in rng.choices(TEMPLATES.strip().replace("\n", ";").split(";"), k=STEPS):
+        args = [rng.choice(CHOICES.get(word, [word])).encode() for word in template.split()]
+        for key in map(str.encode, CHOICES["h"] + CHOICES["s"]):
+            if pack:
+                db.pack(key)
+            elif type(value := db.get_raw(key)) is Packed:
+                db.unpack_for_write(key, value, kind_of(value))
+        node.advance(1)
+        reply = node.run(*args)
+        # Fields that expire together may be deleted in any order.
+        journal = [sorted(entry) if entry[0] == b"HDEL" else entry for entry in node.propagated()]
+        yield args, reply, journal, [*events], keyspace.dirty, sorted(db.subexpires)
+        events.clear()
+    db._check()
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12))])
+def test_effects_do_not_depend_on_packing(seed: int) -> None:
+    for packed, unpacked in zip([*effects(seed, pack=True)], effects(seed, pack=False), strict=True):
+        assert packed == unpacked
