@@ -8,6 +8,7 @@ import sys
 
 import trio
 
+from .commands.table import discover, discover_for_sentinel
 from .config.config import Config, ConfigFileError
 from .encodings.errors import LoadError
 from .lifecycle.signals import watch_signals
@@ -33,6 +34,12 @@ Examples:
        pyredis-node
        pyredis-node redis.conf --port 7777
        pyredis-node --port 7000 --cluster-enabled yes --save ''"""
+
+
+def create_server(config: Config) -> Server:
+    """Build a node with its commands."""
+    has_debug = config.enable_debug_command != "no"
+    return Server(config, discover_for_sentinel(with_debug=has_debug) if config.is_sentinel else discover())
 
 
 def _configure_process(server: Server, supervision: Supervision) -> None:
@@ -98,7 +105,7 @@ def main(argv: list[str] | None = None) -> None:
     supervision.started()
     try:
         watch_open_files(config)
-        server = Server(config)
+        server = create_server(config)
         _configure_process(server, supervision)
         status = trio.run(_serve, server, supervision, strict_exception_groups=True)
     except (ConfigFileError, ListenError, LoadError, OpenFilesError) as error:

@@ -11,6 +11,7 @@ import os
 import secrets
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import count
 from random import Random
 from time import perf_counter_ns
@@ -21,7 +22,6 @@ from pyredis_cluster.client.transport.tls_socket import TlsSocket
 from .clock import Clock
 from .cluster.cluster import Cluster
 from .config.config import Config, ConfigFileError
-from .dispatch.blocking import Blocking
 from .dispatch.client import (
     CLIENT_BLOCKED,
     CLIENT_CLOSING,
@@ -32,9 +32,8 @@ from .dispatch.client import (
     CLIENT_REPLICA,
     Client,
 )
-from .dispatch.command import CommandTable, discover, discover_for_sentinel
-from .dispatch.connection import Connection, Service, close_unanswered
-from .dispatch.cross_protocol import HttpRequests
+from .dispatch.command import CommandTable
+from .dispatch.connection import Connection, ConnectionHooks, TlsConnection, close_unanswered
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.faults import Faults
 from .dispatch.output_limits import OutputLimits
@@ -44,22 +43,24 @@ from .gateway.gateway import Gateway
 from .gateway.relay import Relay
 from .journal.journal import Journal
 from .keyspace.database import Database
-from .keyspace.expiry_rule import ExpiryRule
 from .keyspace.keyspace import Keyspace
 from .lifecycle.shutdown import Shutdown, ShutdownOptions
 from .memory.client_eviction import ClientEviction
+from .memory.defrag import Defragmenter
 from .memory.eviction import Eviction
 from .memory.heap import Heap
+from .memory.lazy_free import LazyFree
 from .memory.reclaiming import Reclaimer, seconds_to_tick
 from .migration.migrations import Migrations
 from .modules.listeners import KeyspaceListeners
 from .modules.loader import Modules
 from .native.binding import bind, describe_extension
-from .networking.handshakes import Handshakes, TlsConnection
+from .networking.handshakes import Handshakes
 from .networking.listeners import Listeners
 from .networking.migrate_links import MigrateLinks
 from .networking.outgoing import Connector
 from .networking.reactor import Reactor
+from .networking.tls import Tls
 from .networking.traffic import Stats
 from .observability.info.info import Info
 from .observability.metrics.server import MetricsServer
@@ -71,6 +72,7 @@ from .platform import POLLER_NAME
 from .process.allocated import Allocated
 from .process.garbage import GarbageCollector
 from .process.internal_errors import restart_on_error, run_logging_errors
+from .process.latency import LatencyMonitor
 from .process.oom_score import PRIMARY, OomScore
 from .process.title import ProcessTitle
 from .pubsub.channels import PubSub
@@ -83,9 +85,9 @@ from .scripting.running import ScriptRunner
 from .scripting.scripting import Scripting
 from .security.auth import reset_to_default_user
 from .security.certificate_login import certificate_names, log_in_by_certificate
-from .security.tls import Tls
 from .security.users import Users
 from .sentinel.service import SentinelService
+from .state import NodeState
 
 log = logging.getLogger("pyredis")
 
@@ -100,18 +102,14 @@ bind()
 
 
 class Server:
-    """A node. Build it from a `Config`, then await `run`."""
+    """A node. Build it with `main.create_server`, then await `run`."""
 
-    cron_paused = False
-    """Set by DEBUG PAUSE-CRON."""
-    stopping = False
-    """Whether `stop` has been called."""
     exit_status = 0
     _cluster: Cluster | None = None
     gateway: Gateway | Relay | None = None
     sentinel: SentinelService | None = None
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, table: CommandTable) -> None:
         """Create the components in dependency order. One that takes `self` may at first use only those above it."""
         self.config = config
         self.clock = Clock()
@@ -119,7 +117,9 @@ class Server:
         self._clients_checked_ms = self.clock.monotonic_ms
         self.run_id = secrets.token_hex(RUN_ID_BYTES)
         self.rng = Random(secrets.randbits(128))
-        self.stats = Stats()
+        self.state = state = NodeState()
+        self.stats = stats = Stats()
+        self.latency = latency = LatencyMonitor(config, self.clock)
         self._serving, self._timer_moved = trio.CancelScope(), trio.Event()
         self._load_failure: LoadError | None = None
 
@@ -128,56 +128,50 @@ class Server:
         unsharded = config.cluster_unsharded_databases if config.cluster_enabled else ()
         self.keyspace = Keyspace(config, databases, self.clock, self.rng, unsharded)
         self.keyspace.on_expired = self._propagate_expiry
-        self.expiry_rule = ExpiryRule(config, self.keyspace, lambda: self.is_replica)
         self.journal = Journal()
         self.allocated = Allocated()
 
         # Connections
-        self.reactor = Reactor(self.clock)
-        self.clients: dict[int, Client] = {}
+        self.reactor = reactor = Reactor(self.clock)
+        self.clients = clients = dict[int, Client]()
         """The connected clients by ID, oldest first."""
         self.client_ids = count(1)
         self.tls = Tls(config, self.clock)
-        self.handshakes = Handshakes(self.reactor, self.tls, self.stats, self.create_client)
-        self.listeners = Listeners(self)
+        self.handshakes = Handshakes(self.reactor, self.tls, self.stats)
         self.output_limits = OutputLimits(config, self.reactor, self.clients, self.allocated, self.stats)
-        self.http_requests = HttpRequests(self.clock)
         self.connector = Connector(config, self.reactor, lambda: self.tls.connecting)
         self.migrate_links = MigrateLinks(self.connector)
         config.on_change("proto-max-bulk-len", self._limit_requests)
 
         # Command execution
-        has_debug = config.enable_debug_command != "no"
-        table = discover_for_sentinel(with_debug=has_debug) if config.is_sentinel else discover()
         self.modules = Modules(config, table)
         if not config.is_sentinel:
             self.modules.load_configured()
         _rename_commands(config, table)
-        self.dispatcher = Dispatcher(self, table)
-        self.blocking = Blocking(self.dispatcher, self.reactor, self.expiry_rule)
+        self.users = users = Users(config, self.clock, table, clients)
+        self.listeners = Listeners(config, reactor, stats, self.handshakes, clients, users.allows_host, self._serve)
+        dispatcher = Dispatcher(config, state, self.keyspace, self.journal, reactor, table, users.check_permissions)
+        self.dispatcher, self.blocking, self.expiry_rule = dispatcher, dispatcher.blocking, dispatcher.expiry_rule
         self.blocking.on_deadline = self._move_timer
         self.faults = Faults(self.dispatcher, self.blocking, self.connector)
 
         # Services
         self.info = Info(self)
-        self.observation = Observation(config, self.clock, self.dispatcher)
+        self.observation = Observation(dispatcher, latency)
         self.metrics_server = MetricsServer(self)
-        self.users = Users(config, self.clock, self.dispatcher.table, self.clients)
         self.oom_score = OomScore(config)
         self.oom_score.set_role(PRIMARY)
         self.title = ProcessTitle(config)
         self.heap = Heap(config, self.clock, self.keyspace, self.dispatcher)
-        self.scripting = Scripting(ScriptRunner(self, "SCRIPT KILL"), ScriptRunner(self, "FUNCTION KILL"))
+        self.scripting = Scripting(self._create_runner("SCRIPT KILL"), self._create_runner("FUNCTION KILL"))
         self.scripting.functions.on_change = self._update_import
         self.pubsub = PubSub()
-        self.tracking = Tracking(config, self.dispatcher, self.reactor, self.clients, lambda: self.is_replica)
-        self.dispatcher.tracking = self.tracking
+        self.tracking = Tracking(dispatcher, reactor, clients)
         self.keyspace_events = KeyspaceEvents(config, self.keyspace, self.dispatcher, self.pubsub)
-        self.keyspace_listeners = KeyspaceListeners(self)
+        self.keyspace_listeners = KeyspaceListeners(dispatcher, self.modules, users.superuser)
 
         # Replication, persistence and memory
         self.replication = Replication(self)
-        self.output_limits.replica_unsent_bytes = self.replication.primary.unsent_bytes
         if config.replicaof is not None:
             self.replication.follow(*config.replicaof, connect=False)
         self.append_only = AppendOnlyFile(self)
@@ -185,11 +179,30 @@ class Server:
         self.loader = Loader(self)
         self.shutdown = Shutdown(self)
         self.migrations = Migrations(self)
-        self.reclaimer = Reclaimer(self)
-        self.eviction = Eviction(self)
-        self.client_eviction = ClientEviction(config, self.reactor, self.clients, self.allocated, self.output_limits)
+        self.lazy_free = LazyFree()
+        self.defragmenter = Defragmenter(
+            config, self.keyspace, self.allocated, lambda: state.shares_memory or state.is_loading
+        )
+        self.client_eviction = ClientEviction(config, reactor, clients, self.allocated, self.output_limits)
+        self.eviction = Eviction(
+            dispatcher,
+            reactor,
+            clients,
+            self.allocated,
+            stats,
+            latency,
+            self.lazy_free,
+            self.defragmenter,
+            self.client_eviction,
+            self._not_counted_bytes,
+            self.migrations.reject_imports,
+        )
+        self.reclaimer = Reclaimer(
+            dispatcher, reactor, stats, latency, self.lazy_free, self.defragmenter, self.eviction, self.heap
+        )
         self.garbage_collector = GarbageCollector()
 
+        self._connect_callbacks()
         self._connect_info()
         self._connect_hooks()
         self._connect_modules()
@@ -200,9 +213,40 @@ class Server:
         elif config.gateway_nodes:
             self.gateway = Relay(self.connector)
             self.tasks.append(self.gateway.run)
+        if self.gateway is not None:
+            self.listeners.serve_gateway = partial(self._serve, gateway=self.gateway)
+        table.bind(vars(self) | {"server": self})
+
+    def _create_runner(self, kill_command: str) -> ScriptRunner:
+        return ScriptRunner(
+            self.dispatcher,
+            self.reactor,
+            self.users.default,
+            kill_command,
+            on_busy=lambda: self.shutdown.poll_during_script(),
+            must_replicate=lambda: self.modules.has_custom_in_place_commands,
+        )
+
+    def _connect_callbacks(self) -> None:
+        """Connect the calls that go from a lower layer to a higher one."""
+        self.keyspace.free_later = self.lazy_free.add
+        self.keyspace.publish_event = self.keyspace_events.publish
+        self.dispatcher.tracking = self.tracking
+        self.dispatcher.admit_growth = self.eviction.admit
+        self.dispatcher.on_slow_command = self.observation.log_slow_command
+        self.dispatcher.on_exec_rejected = self.observation.monitors.show
+        self.dispatcher.on_replica_reply = self.replication.primary.on_unexpected_reply
+        self.output_limits.replica_unsent_bytes = self.replication.primary.unsent_bytes
+        self._connection_hooks = ConnectionHooks(
+            self._on_large_request,
+            self._check_output,
+            self.replication.on_drained,
+            self.handshakes.log_failure,
+            self.forget,
+        )
 
     def _connect_info(self) -> None:
-        contribute, defragmenter = self.info.contribute, self.reclaimer.defragmenter
+        contribute, defragmenter = self.info.contribute, self.defragmenter
         contribute("clients", self.tracking.clients_fields)
         contribute("memory", lambda: {"active_defrag_running": defragmenter.cpu_percent})
         contribute("stats", self.observation.stats_fields)
@@ -220,7 +264,7 @@ class Server:
         self.reactor.on_barrier_fault = lambda: close_unanswered(self.clients, "internal error")
         self.before_serving: list[Callable[[], None]] = [
             self.loader.prepare,
-            self.reclaimer.defragmenter.warn_if_unsupported,
+            self.defragmenter.warn_if_unsupported,
             self.metrics_server.listen,
         ]
         """Called in order before the ports are opened."""
@@ -270,7 +314,17 @@ class Server:
 
     def _enable_cluster(self) -> None:
         self._cluster = Cluster(self)
-        self.gateway = Gateway(self)
+        self.gateway = Gateway(
+            self.dispatcher,
+            self._cluster,
+            self.connector,
+            self.reactor,
+            self.clients,
+            self.users,
+            self.tracking,
+            self.eviction,
+            self.modules,
+        )
         self.pubsub.peers = peers = Peers(self.pubsub, self._cluster, self.connector, self.blocking, self.run_id)
         self.info.contribute("stats", lambda: {"pubsub_messages_lost": peers.lost_messages})
         self.info.contribute("cluster", lambda: {"cluster_import_in_progress": int(self.expiry_rule.is_importing)})
@@ -295,27 +349,42 @@ class Server:
 
     # Clients
 
+    def create_client(self) -> Client:
+        return Client(self.dispatcher, self.users.default, next(self.client_ids))
+
+    def create_replay_client(self) -> Client:
+        """Return a client for the commands of a primary or an AOF."""
+        client = self.create_client()
+        client.user, client.flags = self.users.superuser, CLIENT_PRIMARY
+        return client
+
+    def create_connection(self, sock: socket.socket | TlsSocket) -> Connection:
+        kind = TlsConnection if isinstance(sock, TlsSocket) else Connection
+        return kind(self.create_client(), sock, self.reactor, self.stats, self._connection_hooks)
+
     def accept(self, connection: Connection, peer: bytes) -> None:
         """Register a new connection as a client and start reading from it."""
         client = connection.client
         client.peer = peer
         client.created_ns = perf_counter_ns()
-        reset_to_default_user(client)
+        reset_to_default_user(self.users, client)
         self.clients[client.id] = client
         self.reactor.add(connection.fd, connection)
 
-    def create_client(self, sock: socket.socket | TlsSocket, peer: bytes, service: Service | None) -> None:
+    def _serve(self, sock: socket.socket | TlsSocket, peer: bytes, gateway: Gateway | Relay | None = None) -> None:
         """Start serving a socket that has been accepted and, with TLS, has completed its handshake."""
-        connection = (TlsConnection if isinstance(sock, TlsSocket) else Connection)(self, sock, next(self.client_ids))
+        connection = self.create_connection(sock)
         try:
             self.accept(connection, peer)
         except OSError as error:  # the poller is full
             connection.close(f"cannot register with {POLLER_NAME}: {error.strerror}")
             return
         if isinstance(sock, TlsSocket):
-            log_in_by_certificate(connection.client, certificate_names(self.config.tls_auth_clients_user, sock.session))
-        if service is not None:
-            service.attach(connection)
+            log_in_by_certificate(
+                self.users, connection.client, certificate_names(self.config.tls_auth_clients_user, sock.session)
+            )
+        if gateway is not None:
+            gateway.attach(connection)
         if isinstance(sock, TlsSocket) and sock.has_unread:
             connection.on_readable()
 
@@ -331,6 +400,23 @@ class Server:
         self.observation.remove_client(client)
         if self.gateway is not None:
             self.gateway.forget(client)
+
+    def _on_large_request(self, client: Client, commands: list[list[bytes]]) -> None:
+        if commands:
+            self.observation.on_large_request(client, commands[0])
+        self.eviction.on_large_request(commands)
+        self.client_eviction.on_large_request(client, commands)
+
+    def _check_output(self, connection: Connection, coming_bytes: int) -> None:
+        self.output_limits.check(connection, coming_bytes)
+        self.client_eviction.check_limit()
+
+    def _not_counted_bytes(self) -> int:
+        return (
+            self.replication.primary.buffered_bytes
+            + self.migrations.buffered_bytes
+            + self.observation.recorder.used_bytes
+        )
 
     def _check_clients(self) -> None:
         for client in [*self.clients.values()]:
@@ -349,19 +435,14 @@ class Server:
             if idle and client.connection is not None and not self.migrations.slots_imported_by(client):
                 client.connection.close("idle timeout")
 
-    @property
-    def loading(self) -> bool:
-        """Whether a dataset is being loaded."""
-        return self.loader.loading is not None
-
     def reset_stats(self) -> None:
         """Reset the components' counters (CONFIG RESETSTAT)."""
         self.stats.reset()
         self.observation.reset_latencies()
         self.observation.slot_stats.reset()
-        self.reclaimer.defragmenter.reset_stats()
+        self.defragmenter.reset_stats()
         self.eviction.reset_stats()
-        self.reclaimer.lazy_free.freed = self.scripting.scripts.evicted = self.client_eviction.evicted = 0
+        self.lazy_free.freed = self.scripting.scripts.evicted = self.client_eviction.evicted = 0
 
     def _limit_requests(self) -> None:
         for client in self.clients.values():
@@ -383,7 +464,7 @@ class Server:
 
     def stop(self, status: int = 0) -> None:
         """Make `run` send the pending replies and return `status`. Clients' remaining commands do not run."""
-        self.stopping, self.exit_status = True, status
+        self.state.is_stopping, self.exit_status = True, status
         for client in self.clients.values():
             if not client.flags & (CLIENT_PRIMARY | CLIENT_REPLICA):  # Their offsets must match what was applied.
                 client.flags |= CLIENT_CLOSING
@@ -401,11 +482,11 @@ class Server:
         while True:
             await trio.sleep(seconds_to_tick(CRON_INTERVAL_SECONDS))
             self.clock.update()
-            if self.cron_paused or self.loading:
+            if self.state.is_cron_paused or self.state.is_loading:
                 continue
             started_ns = perf_counter_ns()
             for hook in self.cron:
-                if self.stopping:
+                if self.state.is_stopping:
                     return
                 self.clock.update_if_stale()
                 run_logging_errors("cron hook", hook)
@@ -477,11 +558,6 @@ class Server:
         if self._cluster is None:
             raise CommandError("This instance has cluster support disabled")
         return self._cluster
-
-    @property
-    def is_replica(self) -> bool:
-        """Whether this node follows a primary."""
-        return self.replication.is_replica
 
 
 def _rename_commands(config: Config, table: CommandTable) -> None:

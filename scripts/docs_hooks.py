@@ -12,11 +12,11 @@ import pyredis_cluster
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from pyredis_cluster import modules, recipes, testing
+from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import DIRECTIVES
 from pyredis_cluster.node.dispatch.categories import acl_categories
-from pyredis_cluster.node.dispatch.command import discover
 from pyredis_cluster.node.modules.loader import Modules
 
 ROOT = Path(__file__).resolve().parents[1]

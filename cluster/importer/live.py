@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
-from pyredis_cluster.node.dispatch.command import discover
+from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
 
 from ..admin.connections import in_parallel

@@ -133,7 +133,7 @@ def _import_node() -> str:
         import encodings.idna  # noqa: F401  # otherwise imported by a node's first hostname lookup
 
         from ..node import main  # noqa: F401
-        from ..node.dispatch.command import prebuild_table
+        from ..node.commands.table import prebuild_table
         from ..node.modules.importing import BUILT_IN, import_module
 
         for source in BUILT_IN:

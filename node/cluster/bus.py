@@ -172,7 +172,9 @@ class Bus(LocalReplication):
         return self.server.journal.epoch.position(self.offset())
 
     def loading(self) -> bool:
-        return not self._has_loaded or self.server.loading  # The first datagrams are sent before loading starts.
+        return (
+            not self._has_loaded or self.server.state.is_loading
+        )  # The first datagrams are sent before loading starts.
 
     def in_sync(self) -> bool:
         return self.server.replication.link_up
@@ -505,7 +507,7 @@ class Bus(LocalReplication):
         self.server.migrations.on_slot_map_changed()
 
     def _replicate_open_slots(self) -> None:
-        is_primary = self.core.myself.is_primary and not self.server.is_replica
+        is_primary = self.core.myself.is_primary and not self.server.state.is_replica
         if self._has_loaded and is_primary and not self.core.leadership.is_recovering:
             for entry in self.server.journal.open_slots.update(self.core.slot_map.open_slots()):
                 self.server.journal.append_control(entry)
@@ -609,7 +611,7 @@ class Bus(LocalReplication):
         core.on_data_loaded(self.now_ms(), is_from_journal=server.config.appendonly)
         self.durability.set_aside_if_misplaced()
         if core.myself.is_primary:
-            if server.is_replica:
+            if server.state.is_replica:
                 self._become_primary()
             else:
                 self.durability.end_epoch()

@@ -85,7 +85,7 @@ class Durability:
         server, core = self._server, self._core
         if core.durability.mode_epoch:
             server.config.cluster_durability = "sync" if self.is_sync else "async"
-        was_synchronous = server.replication.is_synchronous
+        was_synchronous = server.state.is_synchronous
         server.replication.set_synchronous(self.is_sync, core.durability.incarnation)
         halt_reason = core.leadership.halt_reason
         holds_output = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason

@@ -15,9 +15,9 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRUSTED, Client, Transaction
 from ..dispatch.command import CHECK_KEYS, Command
+from ..dispatch.database_rules import databases_used
 from ..errors import SLOT_UNRELEASED, RedirectError
 from ..keyspace.database import Database
-from ..security.database_rules import databases_used
 
 if TYPE_CHECKING:
     from pyredis_cluster.gossip.core import ClusterCore

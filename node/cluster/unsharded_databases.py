@@ -15,9 +15,9 @@ from ..config.kinds import ConfigError
 from ..dispatch.admission import Admission
 from ..dispatch.client import Client
 from ..dispatch.command import CHECK_WRITE, Command
+from ..dispatch.database_rules import databases_used
 from ..errors import CommandError, as_text
 from ..resp.reply import OK
-from ..security.database_rules import databases_used
 
 if TYPE_CHECKING:
     from ..server import Server

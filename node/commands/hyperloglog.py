@@ -126,7 +126,7 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
         except hll.CorruptedError:
             raise _corruption_error() from None
         # The cache is part of the string, so a replica that filled it by itself would differ from its primary.
-        if client.flags & CLIENT_PRIMARY or not client.server.replication.is_replica:
+        if client.flags & CLIENT_PRIMARY or not client.dispatcher.state.is_replica:
             updated = bytearray(value)
             hll.cache_count(updated, count)
             client.db.put(args[1], updated, b"")
@@ -237,7 +237,7 @@ def pfselftest(client: Client, args: list[bytes]) -> bytes:
     blocks other clients.
     Complexity: N/A
     """
-    rng = client.server.keyspace.rng
+    rng = client.db.keyspace.rng
     numbers = bytes(rng.choices(range(64), k=hll.REGISTERS))
     dense = bytearray(hll.dense(hll.EMPTY))
     dense[hll.HEADER_BYTES :] = hll.packed_registers(numbers)

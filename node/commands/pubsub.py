@@ -8,7 +8,7 @@ from ..dispatch.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
 from ..dispatch.command import command, keys
 from ..dispatch.docs import container_help
 from ..errors import CommandError, as_text, subcommand_error
-from ..pubsub.channels import Topic
+from ..pubsub.channels import PubSub, Topic
 from ..resp.reply import ZERO, array, bulk, bulk_array, integer
 
 SUBSCRIBER = "pubsub noscript loading stale"
@@ -18,115 +18,110 @@ GROUP = "pubsub"
 CHANNELS = keys("not_key")
 
 
-def _subscribe(client: Client, args: list[bytes], topic: Topic) -> bytes:
+def _subscribe(pubsub: PubSub, client: Client, args: list[bytes], topic: Topic) -> bytes:
     # For backward compatibility, Redis allows SUBSCRIBE and PSUBSCRIBE inside MULTI, but not SSUBSCRIBE.
-    if client.flags & CLIENT_SCRIPT or (
-        client.transaction is not None and topic is client.server.pubsub.shard_channels
-    ):
+    if client.flags & CLIENT_SCRIPT or (client.transaction is not None and topic is pubsub.shard_channels):
         raise CommandError(f"{as_text(args[0]).upper()} isn't allowed for a DENY BLOCKING client")
-    pubsub = client.server.pubsub
     if pubsub.peers is not None and client.frontend is None and client.backend is None:
         return pubsub.peers.subscribe(client, args, topic)
     return pubsub.subscribe(client, topic, args[1:])
 
 
-def _unsubscribe(client: Client, args: list[bytes], topic: Topic) -> bytes:
-    return client.server.pubsub.unsubscribe(client, topic, args[1:] or None)
+def _unsubscribe(pubsub: PubSub, client: Client, args: list[bytes], topic: Topic) -> bytes:
+    return pubsub.unsubscribe(client, topic, args[1:] or None)
 
 
 @command("subscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", since="2.0.0", group=GROUP)
-def subscribe(client: Client, args: list[bytes]) -> bytes:
+def subscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """SUBSCRIBE channel [channel ...] -> a confirmation for each channel
 
     Listens for messages published to channels.
     Complexity: O(N) where N is the number of channels to subscribe to.
     """
-    return _subscribe(client, args, client.server.pubsub.channels)
+    return _subscribe(pubsub, client, args, pubsub.channels)
 
 
 @command("unsubscribe", arity=-1, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
-def unsubscribe(client: Client, args: list[bytes]) -> bytes:
+def unsubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """UNSUBSCRIBE [channel [channel ...]] -> a confirmation for each channel
 
     Stops listening to messages posted to channels.
     Complexity: O(N) where N is the number of channels to unsubscribe.
     """
-    return _unsubscribe(client, args, client.server.pubsub.channels)
+    return _unsubscribe(pubsub, client, args, pubsub.channels)
 
 
 @command("psubscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", since="2.0.0", group=GROUP)
-def psubscribe(client: Client, args: list[bytes]) -> bytes:
+def psubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PSUBSCRIBE pattern [pattern ...] -> a confirmation for each pattern
 
     Listens for messages published to channels that match one or more patterns.
     Complexity: O(N) where N is the number of patterns to subscribe to.
     """
-    return _subscribe(client, args, client.server.pubsub.patterns)
+    return _subscribe(pubsub, client, args, pubsub.patterns)
 
 
 @command("punsubscribe", arity=-1, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
-def punsubscribe(client: Client, args: list[bytes]) -> bytes:
+def punsubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUNSUBSCRIBE [pattern [pattern ...]] -> a confirmation for each pattern
 
     Stops listening to messages published to channels that match one or more patterns.
     Complexity: O(N) where N is the number of patterns to unsubscribe.
     """
-    return _unsubscribe(client, args, client.server.pubsub.patterns)
+    return _unsubscribe(pubsub, client, args, pubsub.patterns)
 
 
 @command("ssubscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", keys=CHANNELS, since="7.0.0", group=GROUP)
-def ssubscribe(client: Client, args: list[bytes]) -> bytes:
+def ssubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """SSUBSCRIBE shardchannel [shardchannel ...] -> a confirmation for each channel
 
     Listens for messages published to shard channels.
     Complexity: O(N) where N is the number of shard channels to subscribe to.
     """
-    return _subscribe(client, args, client.server.pubsub.shard_channels)
+    return _subscribe(pubsub, client, args, pubsub.shard_channels)
 
 
 @command("sunsubscribe", arity=-1, flags=SUBSCRIBER, keys=CHANNELS, since="7.0.0", group=GROUP)
-def sunsubscribe(client: Client, args: list[bytes]) -> bytes:
+def sunsubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """SUNSUBSCRIBE [shardchannel [shardchannel ...]] -> a confirmation for each channel
 
     Stops listening to messages posted to shard channels.
     Complexity: O(N) where N is the number of shard channels to unsubscribe.
     """
-    return _unsubscribe(client, args, client.server.pubsub.shard_channels)
+    return _unsubscribe(pubsub, client, args, pubsub.shard_channels)
 
 
-def _forward(client: Client, args: list[bytes], *, in_shard: bool) -> None:
+def _forward(pubsub: PubSub, client: Client, args: list[bytes], *, in_shard: bool) -> None:
     """Forward a message to other cluster nodes or, outside a cluster, to replicas through the journal."""
-    peers = client.server.pubsub.peers
+    peers = pubsub.peers
     if peers is not None:
         peers.publish(args[1], args[2], in_shard=in_shard)
     elif not client.flags & CLIENT_PRIMARY:  # the primary's stream is forwarded as it is
-        client.server.journal.append(client.db.index, args)
+        client.dispatcher.journal.append(client.db.index, args)
 
 
 @command("publish", arity=3, flags=PUBLISHER, since="2.0.0", group=GROUP)
-def publish(client: Client, args: list[bytes]) -> bytes:
+def publish(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBLISH channel message -> number of clients on this node that received it
 
     Posts a message to a channel.
     Complexity: O(N+M) where N is the number of subscribers and M the number of patterns subscribed to by any client.
     """
-    server = client.server
-    count = server.pubsub.publish(args[1], args[2])
-    if server.journal.active or server.pubsub.peers is not None:
-        _forward(client, args, in_shard=False)
+    count = pubsub.publish(args[1], args[2])
+    if client.dispatcher.journal.active or pubsub.peers is not None:
+        _forward(pubsub, client, args, in_shard=False)
     return integer(count) if count else ZERO
 
 
 @command("spublish", arity=3, flags=PUBLISHER, keys=keys("not_key", 1, 1), since="7.0.0", group=GROUP)
-def spublish(client: Client, args: list[bytes]) -> bytes:
+def spublish(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """SPUBLISH shardchannel message -> number of clients on this node that received it
 
     Posts a message to a shard channel.
     Complexity: O(N) where N is the number of subscribers.
     """
-    server = client.server
-    count = server.pubsub.publish_in_shard(args[1], args[2])
-    _forward(client, args, in_shard=True)
+    count = pubsub.publish_in_shard(args[1], args[2])
+    _forward(pubsub, client, args, in_shard=True)
     return integer(count)
 
 
@@ -142,53 +137,53 @@ def _subscriber_counts(args: list[bytes], topic: Topic) -> bytes:
 
 
 @command("pubsub|channels", arity=-2, flags=QUERY, since="2.8.0", group=GROUP)
-def pubsub_channels(client: Client, args: list[bytes]) -> bytes:
+def pubsub_channels(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB CHANNELS [pattern] -> array of channels
 
     Returns the active channels.
     Complexity: O(N) where N is the number of active channels.
     """
-    return _active_channels(args, client.server.pubsub.channels)
+    return _active_channels(args, pubsub.channels)
 
 
 @command("pubsub|numsub", arity=-2, flags=QUERY, since="2.8.0", group=GROUP)
-def pubsub_numsub(client: Client, args: list[bytes]) -> bytes:
+def pubsub_numsub(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB NUMSUB [channel [channel ...]] -> array of channels and counts
 
     Returns a count of subscribers to channels; patterns don't count.
     Complexity: O(N) for the NUMSUB subcommand, where N is the number of requested channels
     """
-    return _subscriber_counts(args, client.server.pubsub.channels)
+    return _subscriber_counts(args, pubsub.channels)
 
 
 @command("pubsub|numpat", arity=2, flags=QUERY, since="2.8.0", group=GROUP)
-def pubsub_numpat(client: Client, args: list[bytes]) -> bytes:
+def pubsub_numpat(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB NUMPAT -> integer
 
     Returns a count of unique pattern subscriptions.
     Complexity: O(1)
     """
-    return integer(len(client.server.pubsub.patterns))
+    return integer(len(pubsub.patterns))
 
 
 @command("pubsub|shardchannels", arity=-2, flags=QUERY, since="7.0.0", group=GROUP)
-def pubsub_shardchannels(client: Client, args: list[bytes]) -> bytes:
+def pubsub_shardchannels(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB SHARDCHANNELS [pattern] -> array of channels
 
     Returns the active shard channels.
     Complexity: O(N) where N is the number of active shard channels.
     """
-    return _active_channels(args, client.server.pubsub.shard_channels)
+    return _active_channels(args, pubsub.shard_channels)
 
 
 @command("pubsub|shardnumsub", arity=-2, flags=QUERY, since="7.0.0", group=GROUP)
-def pubsub_shardnumsub(client: Client, args: list[bytes]) -> bytes:
+def pubsub_shardnumsub(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]] -> array of channels and counts
 
     Returns the count of subscribers of shard channels.
     Complexity: O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels
     """
-    return _subscriber_counts(args, client.server.pubsub.shard_channels)
+    return _subscriber_counts(args, pubsub.shard_channels)
 
 
 @command("pubsub|help", arity=2, flags="loading stale", since="6.2.0", group=GROUP)
@@ -202,13 +197,13 @@ def pubsub_help(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("cluster|syncchannels", arity=6, flags="admin noscript loading stale", since="7.2.0", group="cluster")
-def cluster_syncchannels(client: Client, args: list[bytes]) -> bytes:
+def cluster_syncchannels(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SYNCCHANNELS node-id run-id slots received -> 0
 
     An internal command that subscribes another node to the messages of all channels in the given slots.
     Complexity: O(N) where N is the number of slots
     """
-    peers = client.server.pubsub.peers
+    peers = pubsub.peers
     if peers is None:
         raise CommandError("This instance has cluster support disabled")
     peers.listen(client, as_text(args[2]), as_text(args[3]), args[4], parse_integer(args[5]))

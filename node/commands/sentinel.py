@@ -15,7 +15,7 @@ from ..arguments.numbers import parse_integer_between
 from ..cluster.resolver import look_up
 from ..config.kinds import LONG_MAX, ConfigError
 from ..dispatch.client import Client
-from ..dispatch.command import SENTINEL_GROUP, command
+from ..dispatch.command import command
 from ..dispatch.docs import container_help
 from ..errors import CommandError, NotIntegerError, as_text
 from ..replication.restart_guard import HELLO_CHANNEL
@@ -28,6 +28,7 @@ from ..sentinel.core.settings import Options, Settings
 from ..sentinel.scripts import SCRIPT_OPTIONS, Job, find_script_problem
 from ..sentinel.service import CRASH_POINTS, SentinelService
 from ..sentinel.status import describe, report_age_ms
+from .table import SENTINEL_GROUP
 
 Handler = Callable[[Client, SentinelService, list[str]], bytes]
 """Takes the arguments after the name of the command or subcommand, as text."""
@@ -42,12 +43,10 @@ def _command(
         first = 2 if "|" in names[0] else 1
 
         @wraps(handler)
-        def run(client: Client, args: list[bytes]) -> bytes:
-            service = client.server.sentinel
-            assert service is not None
-            service.advance()
-            reply = handler(client, service, [*map(as_text, args[first:])])
-            service.apply_effects()
+        def run(sentinel: SentinelService, client: Client, args: list[bytes]) -> bytes:
+            sentinel.advance()
+            reply = handler(client, sentinel, [*map(as_text, args[first:])])
+            sentinel.apply_effects()
             return reply
 
         for name in names:

@@ -223,7 +223,7 @@ def srandmember(client: Client, args: list[bytes]) -> bytes:
     count = parse_integer_between(args[2], -INT64_MAX, INT64_MAX)
     value = sets.lookup_read(db, args[1])
     if count < 0 and sets.length(value):
-        client.server.output_limits.admit_repeats(client, -count)
+        client.admit_repeats(-count)
     return bulk_array(sets.sample(db, value, count))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ..dispatch.client import CLIENT_ASKING, Client, Transaction
 from ..dispatch.command import command, keys
 from ..errors import READONLY, CommandError
+from ..persistence.aof.manager import AppendOnlyFile
 from ..resp.reply import OK, array
 
 _NOT_DURABLE = CommandError("The append-only file is not ready after the promotion. Repeat the write later.")
@@ -36,9 +37,9 @@ def discard(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-def _run_queued(client: Client, transaction: Transaction) -> list[bytes]:
+def _run_queued(append_only: AppendOnlyFile, client: Client, transaction: Transaction) -> list[bytes]:
     """Run the queued commands, and journal them as one transaction in place of EXEC."""
-    dispatcher, replies = client.server.dispatcher, []
+    dispatcher, replies = client.dispatcher, []
     before = dispatcher.keyspace.dirty
     router, was_replica = None, dispatcher.journal.frozen
     if transaction.selections:
@@ -55,7 +56,7 @@ def _run_queued(client: Client, transaction: Transaction) -> list[bytes]:
             if denial is None and dispatcher.journal.frozen and not was_replica:
                 denial = READONLY if queued.may_write else None  # After REPLICAOF, no write would be propagated.
             elif was_replica and denial is None and queued.may_write and not dispatcher.journal.frozen:
-                denial = _NOT_DURABLE if client.server.append_only.is_failing_to_sync else None
+                denial = _NOT_DURABLE if append_only.is_failing_to_sync else None
             if denial is None:
                 replies.append(dispatcher.call(client, queued, args))
                 if queued.group == "cluster" and "admin" in queued.flags:
@@ -71,7 +72,7 @@ def _run_queued(client: Client, transaction: Transaction) -> list[bytes]:
 
 
 @command("exec", arity=1, flags="noscript loading stale skip_slowlog", since="1.2.0", group="transactions")
-def exec_(client: Client, args: list[bytes]) -> bytes:
+def exec_(append_only: AppendOnlyFile, client: Client, args: list[bytes]) -> bytes:
     """EXEC -> array of replies | null
 
     Executes all commands in a transaction.
@@ -87,7 +88,7 @@ def exec_(client: Client, args: list[bytes]) -> bytes:
             raise CommandError("Transaction discarded because of previous errors.", "EXECABORT")
         if failed:
             return client.resp.null_array
-        return array(_run_queued(client, transaction))
+        return array(_run_queued(append_only, client, transaction))
     finally:
         client.end_transaction()
         client.flags &= ~CLIENT_ASKING

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from itertools import count
 from time import perf_counter_ns
+from typing import TYPE_CHECKING
 
 from sortedcontainers import SortedList
 
@@ -22,8 +23,10 @@ from ..values.packed import kind_of
 from .admission import Admission
 from .client import CLIENT_ASKING, CLIENT_BLOCKED, CLIENT_REPLICA, CLIENT_TRUSTED, BlockedState, Client
 from .command import CHECK_ANY, Command
-from .dispatcher import Dispatcher
 from .pausing import PausePurpose, Pauses
+
+if TYPE_CHECKING:
+    from .dispatcher import Dispatcher
 
 UNBLOCKED = CommandError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED")
 Condition = Callable[[], bytes | None]

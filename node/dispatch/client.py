@@ -7,21 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
+from ..errors import CommandError, RedirectError
 from ..keyspace.database import Database
 from ..keyspace.watch import Watch
-from ..resp.reply import NO_REPLY, QUEUED, RESP2, Resp2
+from ..resp.reply import EMPTY_BULK, NO_REPLY, QUEUED, RESP2, Resp2
 
 if TYPE_CHECKING:
-    from ..gateway.backend import Backend
-    from ..gateway.frontend import Frontend
-    from ..pubsub.channels import Topic
-    from ..pubsub.tracking import TrackingState
-    from ..security.user import User
-    from ..server import Server
     from .command import Command
     from .connection import Connection
+    from .dispatcher import Dispatcher
+    from .user import User
 
 CLIENT_AUTH = 1
 CLIENT_MULTI = 2
@@ -64,6 +61,9 @@ CLIENT_FORWARDING: A gateway client that is waiting for another node. Its socket
 CLIENT_SCOPED: A gateway has restricted the current batch to certain slots, so keyless commands are routed too.
 CLIENT_RECEIVES_PUSHES: May get messages between its replies, which must stay in order.
 """
+
+REPEATS_MAX = 16 << 20
+"""The largest count accepted by HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. Larger replies could exhaust memory."""
 
 
 class Transaction:
@@ -118,6 +118,74 @@ class BlockedState:
     """The entry in `Blocking`'s timers, for the deadline or an earlier retry."""
 
 
+class TrackingState:
+    """One client's CLIENT TRACKING options."""
+
+    __slots__ = ("as_tuple", "client", "is_broadcast", "no_loop", "opt_in", "opt_out", "prefixes",
+                 "redirect_broken", "redirect_id")  # fmt: skip
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self.redirect_id = 0
+        """The ID of the client that receives the invalidations, or 0 for this client."""
+        self.redirect_broken = False
+        self.is_broadcast = self.opt_in = self.opt_out = self.no_loop = False
+        self.prefixes: dict[bytes, None] = {}
+        self.as_tuple = (self,)
+        """A tuple shared by all keys that only this client tracks, to save memory."""
+
+    @property
+    def caching(self) -> bool:
+        """Whether CLIENT CACHING overrides the OPTIN or OPTOUT default for the current command."""
+        return bool(self.client.flags & CLIENT_CACHING)
+
+    @property
+    def flags(self) -> list[bytes]:
+        """The flags for CLIENT TRACKINGINFO."""
+        marks = (
+            (b"on", True),
+            (b"bcast", self.is_broadcast),
+            (b"optin", self.opt_in),
+            (b"caching-yes", self.opt_in and self.caching),
+            (b"optout", self.opt_out),
+            (b"caching-no", self.opt_out and self.caching),
+            (b"noloop", self.no_loop),
+            (b"broken_redirect", self.redirect_broken),
+        )
+        return [mark for mark, holds in marks if holds]
+
+
+class RunningScript(Protocol):
+    """The script whose calls a client makes."""
+
+    caller: Client | None
+    args: list[bytes]
+    allows_oom: bool
+
+
+class GatewayFrontend(Protocol):
+    """The session of a gateway's client. See `gateway.frontend`."""
+
+    @property
+    def is_broadcasting(self) -> bool: ...
+    def push(self, message: bytes) -> None: ...
+    def on_unblocked(self, reply: bytes) -> None: ...
+    def on_login(self, password: bytes) -> None: ...
+
+
+class GatewayBackend(Protocol):
+    """This node's end of a gateway's connection. See `gateway.backend`."""
+
+    covered_slots: int | None
+
+    def push(self, message: bytes) -> None: ...
+    def invalidate(self, keys: bytes | None) -> None: ...
+    def check_scope(self, command: Command) -> RedirectError | None: ...
+    def hand_back(self, error: CommandError) -> bool: ...
+    def reroute_blocked(self, blocked: BlockedState) -> None: ...
+    def on_slots_lost(self, slots: int) -> None: ...
+
+
 class Client:
     """A client session. While `flags` is 0, its commands may take the fast path."""
 
@@ -134,6 +202,7 @@ class Client:
         "connection",
         "created_ns",
         "db",
+        "dispatcher",
         "flags",
         "frontend",
         "id",
@@ -152,7 +221,7 @@ class Client:
         "reply_mode",
         "resp",
         "running",
-        "server",
+        "script",
         "silent",
         "subscriptions",
         "tracking",
@@ -162,25 +231,25 @@ class Client:
         "watch",
     )
 
-    def __init__(self, server: Server, identifier: int, connection: Connection | None = None) -> None:
-        self.server = server
-        self.config = server.config
-        self.clock = server.clock
-        self.blocking = server.blocking
+    def __init__(self, dispatcher: Dispatcher, user: User, identifier: int = 0) -> None:
+        self.dispatcher = dispatcher
+        self.config = dispatcher.config
+        self.clock = dispatcher.clock
+        self.blocking = dispatcher.blocking
         self.id = identifier
-        self.connection = connection
-        self.db: Database = server.keyspace.databases[0]
+        self.connection: Connection | None = None
+        self.db: Database = dispatcher.keyspace.databases[0]
         self.resp: Resp2 = RESP2
         self.out = bytearray()
         self.flags = 0
         self.authenticated = True
-        self.user = server.users.default
+        self.user = user
         self.name = b""
         self.lib_name = b""
         self.lib_version = b""
         self.no_evict = False
         self.created_ns = 0
-        self.last_interaction_ms = server.clock.monotonic_ms
+        self.last_interaction_ms = dispatcher.clock.monotonic_ms
         self.command: Command | None = None
         """The running command."""
         self.last_command: Command | None = None
@@ -200,16 +269,17 @@ class Client:
         self.waiting_offset = 0
         """The journal offset after the client's last write, which WAIT waits for."""
         self.close_reason = ""
-        self.subscriptions: dict[Topic, dict[bytes, None]] = {}
-        """The subscribed names of each kind. Kinds without any are left out."""
+        self.subscriptions: dict[bytes, dict[bytes, None]] = {}
+        """The subscribed names by `Topic.word`. Kinds without any are left out."""
         self.tracking: TrackingState | None = None
         """The tracking options, or None if tracking is off."""
         self.pushed: list[bytes] = []
         """Messages that wait for the reply to the running command."""
-        self.frontend: Frontend | None = None
+        self.frontend: GatewayFrontend | None = None
         """Set for a client of this node's gateway."""
-        self.backend: Backend | None = None
+        self.backend: GatewayBackend | None = None
         """Set for a gateway's connection to this node."""
+        self.script: RunningScript | None = None
         self.called_from: tuple[Client, list[bytes]] | None = None
         """For a call that a module makes: the client that is running the module's command, and its request."""
         self.module_calls = 0
@@ -259,10 +329,8 @@ class Client:
     @property
     def enclosing_call(self) -> tuple[Client, list[bytes]] | None:
         """Inside a script or a module's command, the client that is running it and its request."""
-        if self.called_from is not None or not self.flags & CLIENT_SCRIPT:
-            return self.called_from
-        running = self.server.scripting.running
-        return None if running is None or running.caller is None else (running.caller, running.args)
+        script = self.script
+        return self.called_from if script is None or script.caller is None else (script.caller, script.args)
 
     @property
     def origin(self) -> Client:
@@ -275,6 +343,16 @@ class Client:
         """Whether a command may block: not in EXEC, a script or a replicated stream."""
         return self.transaction is None and not self.flags & (CLIENT_TRUSTED | CLIENT_SCRIPT)
 
+    def admit_repeats(self, count: int) -> None:
+        """Raise `CommandError` if a reply of `count` random elements would be too large to build.
+
+        As in Redis, a client is disconnected if that reply would exceed its hard limit.
+        """
+        if count > REPEATS_MAX:
+            if self.connection is not None:
+                self.connection.hooks.check_output(self.connection, count * len(EMPTY_BULK))
+            raise CommandError("value is out of range")
+
     def propagate_as(self, *commands: list[bytes]) -> None:
         """Journal `commands` in place of the running command, or nothing if there are none.
 
@@ -284,7 +362,7 @@ class Client:
 
     def select(self, index: int) -> None:
         """Switch to a database. The caller must have checked the index."""
-        self.db = self.server.keyspace.databases[index]
+        self.db = self.dispatcher.keyspace.databases[index]
 
     def begin_transaction(self) -> None:
         self.transaction = Transaction(self.db)

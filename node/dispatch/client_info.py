@@ -84,7 +84,7 @@ def age_seconds(client: Client) -> int:
 
 
 def idle_seconds(client: Client) -> int:
-    return (client.server.clock.monotonic_ms - client.last_interaction_ms) // 1000
+    return (client.clock.monotonic_ms - client.last_interaction_ms) // 1000
 
 
 def query_bytes(client: Client) -> int:
@@ -154,7 +154,6 @@ def info_line(client: Client, running: list[bytes] | None = None) -> bytes:
     # In Redis, the running command is still in the query buffer, and clients rely on that.
     received_bytes = request_bytes(running) if running else 0
     queue = client.transaction.commands if client.transaction is not None else None
-    pubsub = client.server.pubsub
     unsent_bytes = connection.unsent_bytes if connection is not None else 0
     events = "" if connection is None else "rw" if connection.writing else "r"
     fields: dict[str, object] = {
@@ -167,9 +166,9 @@ def info_line(client: Client, running: list[bytes] | None = None) -> bytes:
         "idle": idle_seconds(client),
         "flags": flag_letters(client),
         "db": client.db.index,
-        "sub": len(pubsub.channels.names_of(client)),
-        "psub": len(pubsub.patterns.names_of(client)),
-        "ssub": len(pubsub.shard_channels.names_of(client)),
+        "sub": len(client.subscriptions.get(b"", ())),
+        "psub": len(client.subscriptions.get(b"p", ())),
+        "ssub": len(client.subscriptions.get(b"s", ())),
         "multi": -1 if queue is None else len(queue),
         "watch": 0 if client.watch is None else len(client.watch.keys),
         "qbuf": query_bytes(client) + received_bytes,

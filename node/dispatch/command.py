@@ -6,13 +6,12 @@ documentation are all derived from that definition.
 
 from __future__ import annotations
 
-import importlib
-import pkgutil
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields
-from functools import cache, wraps
+from functools import wraps
 from operator import attrgetter
-from typing import TYPE_CHECKING
+from types import MethodType
+from typing import TYPE_CHECKING, TypeVar
 
 from ..arguments.numbers import integer_or_none
 from ..errors import CommandError, SyntaxError_
@@ -192,6 +191,8 @@ class Command:
     """The arguments for COMMAND DOCS, or None to derive them from the syntax line."""
     calls_commands: bool = False
     """Whether it is a module's command that can call others, and so use keys besides its arguments."""
+    components: tuple[str, ...] = ()
+    """The names of the handler's parameters before `client`. See `CommandTable.bind`."""
 
     check_mask: int = 0
     is_write: bool = False
@@ -365,7 +366,9 @@ class Command:
         return CommandError(f"wrong number of arguments for '{self.name}' command")
 
 
-_registered: list[Command] = []
+_Handler = TypeVar("_Handler", bound=Callable[..., bytes])
+
+registered: list[Command] = []
 
 
 def command(
@@ -380,12 +383,13 @@ def command(
     event: str | None = None,
     tips: tuple[str, ...] = (),
     find_keys: KeyFinder | None = None,
-    effective_flags: EffectiveFlags | None = None,
-) -> Callable[[Function], Function]:
+    effective_flags: Callable[..., Command] | None = None,
+) -> Callable[[_Handler], _Handler]:
     """Register the decorated function as a command.
 
     The function's docstring is the source of COMMAND DOCS: the syntax and reply on its first line, then a summary and
-    a `Complexity:` line.
+    a `Complexity:` line. A handler that needs more than `(client, args)` names components of the server in leading
+    parameters, as in `publish(pubsub, client, args)`. Its `effective_flags` function takes the same ones.
 
     Args:
         name: The lower-case name, or "container|subcommand".
@@ -401,8 +405,8 @@ def command(
         effective_flags: Determines the flags of a particular call, as for EVAL.
     """
 
-    def register(function: Function) -> Function:
-        _registered.append(
+    def register(function: _Handler) -> _Handler:
+        registered.append(
             Command(
                 name=name,
                 function=function,
@@ -416,6 +420,7 @@ def command(
                 tips=tips,
                 find_keys=find_keys,
                 effective_flags=effective_flags,
+                components=function.__code__.co_varnames[: function.__code__.co_argcount - 2],
             )
         )
         return function
@@ -442,7 +447,24 @@ class CommandTable:
         """All commands and subcommands by their original names, unaffected by `rename`."""
         self._by_original_name: dict[bytes, Command] = {}
         self.renamed: set[Command] = set()
+        self.custom_modules: set[str] = set()
         self.add(definitions)
+
+    def bind(self, components: Mapping[str, object]) -> None:
+        """Give the handlers the components that they name, so that each takes only `(client, args)`."""
+        for each in self.original.values():
+            for name in each.components:
+                each.function = MethodType(each.function, components[name])
+                if each.effective_flags is not None:
+                    each.effective_flags = MethodType(each.effective_flags, components[name])
+            top = each.parent or each
+            if top in self.renamed and each.may_write:
+                each.function = _under_original_name(each.function, top.name.upper().encode())
+
+    def is_custom(self, name: str) -> bool:
+        """Return whether a command belongs to a module that is not built in."""
+        found = self.original.get(name.encode())
+        return found is not None and found.module in self.custom_modules
 
     def add(self, definitions: Iterable[Command]) -> None:
         """Add copies of commands whose names are unused."""
@@ -520,7 +542,7 @@ class CommandTable:
             yield from subcommands_of(found)
 
     def rename(self, name: bytes, new_name: bytes) -> None:
-        """Rename a command, or remove it if `new_name` is empty (rename-command).
+        """Rename a command, or remove it if `new_name` is empty (rename-command). Call this before `bind`.
 
         Raises:
             KeyError: If there is no such command.
@@ -532,10 +554,6 @@ class CommandTable:
         del self.by_name[name.lower()], self.by_name[name.upper()]
         if new_name:
             self.by_name[new_name.lower()] = self.by_name[new_name.upper()] = found
-            if found not in self.renamed:
-                for each in (found, *subcommands_of(found)):
-                    if each.may_write:
-                        each.function = _under_original_name(each.function, found.name.upper().encode())
         self.renamed.add(found)
 
     def resolve(self, args: list[bytes], *, for_replay: bool = False) -> Command:
@@ -567,7 +585,7 @@ def _under_original_name(function: Function, name: bytes) -> Function:
 
     @wraps(function)
     def run(client: Client, args: list[bytes]) -> bytes:
-        keyspace, args = client.server.keyspace, [name, *args[1:]]
+        keyspace, args = client.db.keyspace, [name, *args[1:]]
         dirty = keyspace.dirty
         reply = function(client, args)
         if keyspace.dirty != dirty and client.propagated is None:
@@ -603,45 +621,3 @@ def _container(name: str, sub: Command) -> Command:
         group=sub.group,
         module=sub.module,
     )
-
-
-SENTINEL_GROUP = "sentinel"
-"""The group of the commands that only a Sentinel has."""
-_SHARED_WITH_SENTINEL = frozenset(
-    {"acl", "auth", "client", "command", "hello", "info", "ping", "quit", "shutdown"}
-    | {"subscribe", "unsubscribe", "psubscribe", "punsubscribe"}
-)
-_KEYSPACE_SUBCOMMANDS = ("client|no-touch", "client|no-listeners")
-
-_prebuilt: list[CommandTable] = []
-
-
-def prebuild_table() -> None:
-    """Build the table for the next `discover` call now, before the process forks nodes."""
-    _prebuilt.append(discover())
-
-
-def discover() -> CommandTable:
-    """Import all modules under node/commands/ and return a new table of the commands of a data node."""
-    if _prebuilt:
-        return _prebuilt.pop()
-    _import_commands()
-    return CommandTable(each for each in _registered if each.group != SENTINEL_GROUP)
-
-
-def discover_for_sentinel(*, with_debug: bool) -> CommandTable:
-    """Return a new table of the commands of a Sentinel. Tests need DEBUG to inject faults."""
-    shared = _SHARED_WITH_SENTINEL | ({"debug"} if with_debug else set())
-
-    def is_shared(name: str) -> bool:
-        return name.partition("|")[0] in shared and name not in _KEYSPACE_SUBCOMMANDS
-
-    _import_commands()
-    return CommandTable(each for each in _registered if each.group == SENTINEL_GROUP or is_shared(each.name))
-
-
-@cache
-def _import_commands() -> None:
-    package = importlib.import_module("..commands", __package__)
-    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
-        importlib.import_module(module.name)

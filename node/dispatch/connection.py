@@ -10,13 +10,15 @@ import logging
 import os
 import socket
 from collections import deque
+from collections.abc import Callable
 from time import perf_counter_ns
-from typing import TYPE_CHECKING, Protocol
+from typing import NamedTuple, Protocol
 
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..native.binding import overridden_in_c
-from ..networking.reactor import READABLE, WRITABLE
+from ..networking.reactor import READABLE, WRITABLE, Reactor
+from ..networking.traffic import Stats
 from ..platform import NO_EVENTS, PEER_CLOSED
 from ..resp.parser import RequestParser
 from .client import (
@@ -28,9 +30,6 @@ from .client import (
     CLIENT_TRUSTED,
     Client,
 )
-
-if TYPE_CHECKING:
-    from ..server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -72,11 +71,16 @@ class CommandRunner(Protocol):
         """Run commands until the client blocks or closes, and return how many ran."""
 
 
-class Service(Protocol):
-    """What a port other than the data port offers: the gateway or its relay."""
+class ConnectionHooks(NamedTuple):
+    """What connections report to the layers above."""
 
-    def attach(self, connection: Connection) -> None:
-        """Take over a connection that has just been accepted."""
+    on_large_request: Callable[[Client, list[list[bytes]]], None]
+    """More of a large request has arrived. If it is complete, it is the first of the commands."""
+    check_output: Callable[[Connection, int], None]
+    """Applies the memory limits to output that the client has not read, plus a number of bytes to come."""
+    on_replica_drained: Callable[[Client], None]
+    on_tls_failure: Callable[[str, str, bytes], None]
+    on_close: Callable[[Client], None]
 
 
 class Connection:
@@ -92,6 +96,7 @@ class Connection:
         "dispatcher",
         "fd",
         "held_bytes",
+        "hooks",
         "is_throttled",
         "kind",
         "messages",
@@ -101,7 +106,6 @@ class Connection:
         "queued",
         "queued_bytes",
         "reactor",
-        "server",
         "sock",
         "stats",
         "watching",
@@ -109,16 +113,19 @@ class Connection:
     )  # fmt: skip
     is_tls = False
 
-    def __init__(self, server: Server, sock: socket.socket | TlsSocket, identifier: int) -> None:
-        self.server = server
-        self.reactor = server.reactor
-        self.dispatcher: CommandRunner = server.dispatcher
-        self.clock = server.clock
-        self.stats = server.stats
+    def __init__(
+        self, client: Client, sock: socket.socket | TlsSocket, reactor: Reactor, stats: Stats, hooks: ConnectionHooks
+    ) -> None:
+        self.hooks = hooks
+        self.reactor = reactor
+        self.dispatcher: CommandRunner = client.dispatcher
+        self.clock = client.clock
+        self.stats = stats
         self.sock = sock
         self.fd = sock.fileno()
-        self.parser = RequestParser(server.config.proto_max_bulk_len)
-        self.client = Client(server, identifier, self)
+        self.parser = RequestParser(client.config.proto_max_bulk_len)
+        self.client = client
+        client.connection = self
         self.closed = False
         self.close_after_reply = False
         self.writing = False
@@ -170,12 +177,7 @@ class Connection:
         self._on_received(commands, len(data))
 
     def _on_large_request(self, commands: list[list[bytes]]) -> None:
-        """Check the memory limits after receiving more of a large request, which is `commands[0]` if it is complete."""
-        server = self.server
-        if commands:
-            server.observation.on_large_request(self.client, commands[0])
-        server.eviction.on_large_request(commands)
-        server.client_eviction.on_large_request(self.client, commands)
+        self.hooks.on_large_request(self.client, commands)
 
     def _on_received(self, commands: list[list[bytes]], size_bytes: int) -> None:
         """Run or queue the commands that `size_bytes` of input have completed."""
@@ -191,7 +193,7 @@ class Connection:
                 self._queue_unrun(commands[done:])
         if parser.error is not None:
             self._on_protocol_error()
-        elif self._held_input_bytes() > self.server.config.client_query_buffer_limit:
+        elif self._held_input_bytes() > client.config.client_query_buffer_limit:
             stats.query_limit_disconnections += 1
             log.warning("Closing client id=%d that reached max query buffer length.", client.id)
             self.close("query buffer limit")
@@ -266,7 +268,7 @@ class Connection:
                 self.resume(commands)
                 return
             message = str(self.parser.error).encode("utf-8", "surrogateescape")
-            client.out += self.server.dispatcher.filter_reply(client, [], b"-ERR Protocol error: %b\r\n" % message)
+            client.out += client.dispatcher.filter_reply(client, [], b"-ERR Protocol error: %b\r\n" % message)
             self._close_after_reply()
         self._watch()
 
@@ -365,7 +367,7 @@ class Connection:
             self._watch()
 
     def on_writable(self) -> None:
-        self.client.last_interaction_ms = self.server.clock.monotonic_ms
+        self.client.last_interaction_ms = self.clock.monotonic_ms
         self.reactor.schedule(self)
 
     @overridden_in_c("connection_flush")
@@ -399,13 +401,13 @@ class Connection:
             if self.close_after_reply:
                 self.close(self.client.close_reason or "closed after reply")
             elif self.client.replica is not None:
-                self.server.replication.on_drained(self.client)
+                self.hooks.on_replica_drained(self.client)
             return
         del out[:sent]
         if not self.writing:
             self.writing = True
             self._watch()
-        self._on_backpressure()
+        self.hooks.check_output(self, 0)
 
     def _send_messages(self) -> bool:
         """Send queued messages for at most one time slice. Return whether all were sent."""
@@ -423,13 +425,8 @@ class Connection:
                 break
         if messages:
             self.send_later()
-            self._on_backpressure()
+            self.hooks.check_output(self, 0)
         return not messages
-
-    def _on_backpressure(self) -> None:
-        """Apply the memory limits to a client that is not reading its output."""
-        self.server.output_limits.check(self)
-        self.server.client_eviction.check_limit()
 
     def _watch(self) -> None:
         """Update the events that the reactor watches for."""
@@ -461,7 +458,7 @@ class Connection:
         elif self.writing or self.held_bytes > limit_bytes:
             self.writing, self.is_throttled = False, self.held_bytes > limit_bytes
             self._watch()
-            self._on_backpressure()
+            self.hooks.check_output(self, 0)
         return size
 
     def release(self, size: int) -> bool:
@@ -524,8 +521,20 @@ class Connection:
         self.reactor.unschedule(self)
         self.reactor.remove(self.fd)
         self.sock.close()
-        self.server.forget(self.client)
+        self.hooks.on_close(self.client)
         self.client.connection = None  # break the reference cycle
+
+
+class TlsConnection(Connection):
+    """A client connection whose socket is a `TlsSocket`."""
+
+    __slots__ = ()
+    is_tls = True
+
+    def _on_read_failed(self, number: int | None) -> None:
+        if isinstance(self.sock, TlsSocket) and self.sock.failure:
+            self.hooks.on_tls_failure("Closing a client connection", self.sock.failure, self.client.peer)
+        super()._on_read_failed(number)
 
 
 def close_unanswered(clients: dict[int, Client], reason: str) -> None:

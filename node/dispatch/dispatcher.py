@@ -9,16 +9,24 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from time import perf_counter_ns
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.numbers import integer_or_none
+from ..config.config import Config
 from ..errors import SLOT_UNRELEASED, CommandError, InternalError, RedirectError
+from ..journal.journal import Journal
+from ..keyspace.database import Database
+from ..keyspace.expiry_rule import ExpiryRule
+from ..keyspace.keyspace import Keyspace
 from ..native.binding import overridden_in_c
+from ..networking.reactor import Reactor
 from ..process.internal_errors import report
 from ..resp.reply import NO_REPLY, RESP2
+from ..state import NodeState
 from .admission import Admission
+from .blocking import Blocking
 from .client import (
     CLIENT_ASKING,
     CLIENT_AUTH,
@@ -40,13 +48,8 @@ from .client import (
     Transaction,
 )
 from .command import CHECK_CHANNELS, CHECK_KEYS, CHECK_WRITE, NO_MULTI, Command, CommandTable
-from .cross_protocol import HTTP_WORDS
+from .cross_protocol import HTTP_WORDS, HttpRequests
 from .partial_writes import journal_written_keys
-
-if TYPE_CHECKING:
-    from ..keyspace.database import Database
-    from ..pubsub.tracking import Tracking
-    from ..server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -56,6 +59,13 @@ AdmissionCheck = Callable[[Client, Command, list[bytes]], CommandError | None]
 class Router(Protocol):
     """Decides whether a command may run on this node of a cluster."""
 
+    @property
+    def served_slots(self) -> int:
+        """The bitmap of the slots whose keys are all here and may be used now."""
+
+    def update_replicated_slots(self) -> None:
+        """Handle a CLUSTER SETSLOT entry that has been replayed."""
+
     def served_in(self, database: Database) -> bytearray:
         """Return a live array with a 1 for each slot in which single-key commands may run without `redirect`."""
 
@@ -64,6 +74,11 @@ class Router(Protocol):
 
         For EXEC, this covers the keys of all queued commands.
         """
+
+
+class ReadTracker(Protocol):
+    def remember(self, client: Client, command: Command, args: list[bytes]) -> None:
+        """Track the keys that a command has read."""
 
 
 class Observer(Protocol):
@@ -104,26 +119,51 @@ class Dispatcher:
     """Runs commands. `check_mask` combines the masks of all admission checks, and is normally 0."""
 
     __slots__ = (
+        "_check_acl",
         "_checks",
+        "_http_requests",
+        "admit_growth",
+        "blocking",
         "by_name",
         "caller",
         "check_mask",
+        "clock",
+        "config",
         "errors",
+        "expiry_rule",
         "journal",
         "keyspace",
         "observers",
+        "on_exec_rejected",
+        "on_replica_reply",
+        "on_slow_command",
         "reply_max_bytes",
         "router",
-        "server",
         "slow_ns",
+        "state",
         "table",
         "tracking",
     )
 
-    def __init__(self, server: Server, table: CommandTable) -> None:
-        self.server = server
-        self.keyspace = server.keyspace
-        self.journal = server.journal
+    def __init__(
+        self,
+        config: Config,
+        state: NodeState,
+        keyspace: Keyspace,
+        journal: Journal,
+        reactor: Reactor,
+        table: CommandTable,
+        check_acl: Callable[[Client, Command, list[bytes], bool], CommandError | None],
+    ) -> None:
+        self.config = config
+        self.state = state
+        self.clock = keyspace.clock
+        self.keyspace = keyspace
+        self.journal = journal
+        self.expiry_rule = ExpiryRule(config, keyspace, state)
+        self.blocking = Blocking(self, reactor, self.expiry_rule)
+        self._check_acl = check_acl
+        self._http_requests = HttpRequests(self.clock)
         self.table = table
         self.by_name = table.by_name
         self.check_mask = 0
@@ -132,13 +172,20 @@ class Dispatcher:
         """The client whose command is running."""
         self.errors: dict[str, int] = {}
         """The number of error replies by code, for INFO errorstats."""
-        self.tracking: Tracking | None = None
+        self.tracking: ReadTracker | None = None
         """Remembers the keys that clients with `CLIENT_TRACKING` read."""
         self._checks: dict[Admission, tuple[int, AdmissionCheck]] = {}
         self.slow_ns = self.reply_max_bytes = UNLIMITED
         """Latency and reply-size thresholds for the command logs."""
         self.observers: tuple[Observer, ...] = ()
         """Observers of all commands. Setting them also requires an admission check, to force the slow path."""
+
+        # The layers above provide these.
+        self.admit_growth: Callable[[Client, int, int], None] = lambda client, size_bytes, more_bytes: None
+        """Raises OOM unless a value may grow by `more_bytes` to `size_bytes`."""
+        self.on_slow_command: Callable[[Client, Command, list[bytes], int, int], None] = lambda *_: None
+        self.on_exec_rejected: Callable[[Client, Command, list[bytes]], None] = lambda *_: None
+        self.on_replica_reply: Callable[[Client, list[bytes], bytes], None] = lambda *_: None
 
     def route(self, router: Router) -> None:
         """Check all further commands with `router`."""
@@ -253,13 +300,12 @@ class Dispatcher:
     ) -> None:
         """Log a command that was slow or had a large reply, unless it was rejected or is still blocked."""
         if command is not None and (reply or client.blocked is None):
-            self.server.observation.log_slow_command(client, command, args, took_ns, len(reply))
+            self.on_slow_command(client, command, args, took_ns, len(reply))
 
     @overridden_in_c("dispatcher__changed")
     def _changed(self, client: Client, args: list[bytes]) -> None:
         """Journal a command that changed data, and serve the clients that are blocked on its keys."""
-        server = self.server
-        journal = server.journal
+        journal = self.journal
         propagated = client.propagated
         if journal.active:
             if propagated is None:
@@ -275,13 +321,13 @@ class Dispatcher:
                 journal.commit()
             client.waiting_offset = journal.offset
         client.propagated = None
-        if server.keyspace.ready and journal.held is None:
-            server.blocking.serve_ready()
+        if self.keyspace.ready and journal.held is None:
+            self.blocking.serve_ready()
 
     def _serve_ready(self, client: Client) -> None:
         """Serve the keys that expired or were evicted during a command that itself changed nothing."""
-        if client.blocked is None and self.journal.held is None and self.server.scripting.running is None:
-            self.server.blocking.serve_ready()
+        if client.blocked is None and self.journal.held is None:
+            self.blocking.serve_ready()
 
     # The slow path
 
@@ -293,7 +339,7 @@ class Dispatcher:
             return NO_REPLY
         asking = client.flags & CLIENT_ASKING
         if client.flags & CLIENT_NO_TOUCH and args[0].lower() != b"touch":
-            with self.server.eviction.without_touching():
+            with self.keyspace.without_touching():
                 reply = self._process(client, args)
         else:
             reply = self._process(client, args)
@@ -318,7 +364,7 @@ class Dispatcher:
         except CommandError as unknown:
             return self.reject_unknown(client, args, unknown)
         rejection = self.check_admission(client, command, args) if command.takes(len(args)) else command.arity_error()
-        blocking = self.server.blocking
+        blocking = self.blocking
         if blocking.may_postpone and rejection in (None, SLOT_UNRELEASED) and blocking.postpone(client, command, args):
             return NO_REPLY
         if rejection is not None:
@@ -384,12 +430,12 @@ class Dispatcher:
             return None
         if user.commands_in(client.db.index).get(args[0]) is command and user.may_use_keys(command, args):
             return None
-        return self.server.users.check_permissions(client, command, args, queued=queued)
+        return self._check_acl(client, command, args, queued)
 
     def reject_unknown(self, client: Client, args: list[bytes], error: CommandError) -> bytes:
         """Return the reply to an unknown command, or disconnect a client that speaks HTTP."""
         if args[0].lower() in HTTP_WORDS:
-            self.server.http_requests.abort(client)
+            self._http_requests.abort(client)
             return NO_REPLY
         return self.reject(client, None, error)
 
@@ -402,7 +448,7 @@ class Dispatcher:
         if command is not None and command.name == "exec":
             if client.transaction is not None:
                 # Monitors have already seen the MULTI (Redis: execCommandAbort).
-                self.server.observation.monitors.after_command(client, command, [b"EXEC"], 0, NO_REPLY)
+                self.on_exec_rejected(client, command, [b"EXEC"])
             client.end_transaction()
             if not isinstance(error, RedirectError):
                 reason = error.message if error.code == CommandError.code else str(error)
@@ -415,7 +461,7 @@ class Dispatcher:
     def filter_reply(self, client: Client, args: list[bytes], reply: bytes) -> bytes:
         """Return what to send of a reply, given CLIENT REPLY. Replicas get no replies."""
         if client.flags & CLIENT_REPLICA and reply:
-            self.server.replication.primary.on_unexpected_reply(client, args, reply)
+            self.on_replica_reply(client, args, reply)
             return NO_REPLY
         if client.flags & CLIENT_REPLY and client.blocked is None and client.reply_mode != b"on":
             is_message = client.command is not None and client.command.name in SUBSCRIPTION_COMMANDS
@@ -462,12 +508,12 @@ class Dispatcher:
     @overridden_in_c("dispatcher_call")
     def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """Run, count and journal an admitted command from EXEC's queue, a script or a blocked client."""
-        before = self.server.keyspace.dirty
+        before = self.keyspace.dirty
         started_ns = perf_counter_ns()
         outer, outer_caller = client.command, self.caller
         client.command, self.caller = command, client
         reply = self.execute(client, command, args)
-        if self.server.keyspace.dirty != before:
+        if self.keyspace.dirty != before:
             if client.silent:
                 client.propagated = []
             self._changed(client, args)
@@ -483,7 +529,7 @@ class Dispatcher:
         """Count a blocked command that ends without being retried."""
         blocked.command.count(1, 0)
         if self.slow_ns <= 0:
-            self.server.observation.log_slow_command(client, blocked.command, blocked.args, 0, 0)
+            self.on_slow_command(client, blocked.command, blocked.args, 0, 0)
 
     # Errors
 

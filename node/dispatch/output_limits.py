@@ -11,20 +11,15 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ..config.config import Config
-from ..errors import CommandError
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
 from ..process.allocated import Allocated
-from ..resp.reply import EMPTY_BULK
 from .client import CLIENT_MONITOR, CLIENT_REPLICA, Client
 
 if TYPE_CHECKING:
     from .connection import Connection
 
 log = logging.getLogger("pyredis")
-
-REPEATS_MAX = 16 << 20
-"""The largest count accepted by HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. Larger replies could exhaust memory."""
 
 
 class OutputLimits:
@@ -64,16 +59,6 @@ class OutputLimits:
                     self.check(client.connection)
             self._next_bytes = allocated.latest() + hard_bytes
         self._next_bytes = min(self._next_bytes, allocated.latest() + hard_bytes)
-
-    def admit_repeats(self, client: Client, count: int) -> None:
-        """Raise `CommandError` if a reply of `count` random elements would be too large to build.
-
-        As in Redis, a client is disconnected if that reply would exceed its hard limit.
-        """
-        if count > REPEATS_MAX:
-            if client.connection is not None:
-                self.check(client.connection, count * len(EMPTY_BULK))
-            raise CommandError("value is out of range")
 
     def check(self, connection: Connection, coming_bytes: int = 0) -> None:
         """Close the connection if its output, plus `coming_bytes`, violates the hard or the soft limit."""

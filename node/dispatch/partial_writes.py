@@ -31,7 +31,7 @@ def journal_written_keys(client: Client, command: Command, args: list[bytes]) ->
     If that fails too, or the write changes whole databases, the process exits, as Redis does after any such error. The
     replicas and the AOF still have the data from before the command.
     """
-    keyspace, journal = client.server.keyspace, client.server.journal
+    keyspace, journal = client.db.keyspace, client.dispatcher.journal
     if journal.active and command.name in _WHOLE_DATABASE_WRITES:
         panic(f"the command '{command.name}' may have been applied in part")
     accesses = command.key_accesses(args)
@@ -46,12 +46,12 @@ def journal_written_keys(client: Client, command: Command, args: list[bytes]) ->
 
 def journal_keys(client: Client, command_name: str, databases: list[Database], names: Collection[bytes]) -> None:
     """Like `journal_written_keys`, for keys that need not be arguments of the command."""
-    keyspace, journal = client.server.keyspace, client.server.journal
+    keyspace, journal = client.db.keyspace, client.dispatcher.journal
     journal.begin()
     try:
         for database in databases:
             for name in names:
-                entry = _capture_key(database, name, client.server.config)
+                entry = _capture_key(database, name, client.config)
                 if not client.silent:
                     journal.append(database.index, entry)
     except Exception:

@@ -8,29 +8,22 @@ Any replica stops at an internal error, or if a custom module's command fails: i
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from time import perf_counter_ns
-from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..datatypes.payload import load_value
 from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
-from ..errors import CommandError, is_internal_error
+from ..errors import CommandError
 from ..journal.epoch import EPOCH
 from ..journal.open_slots import is_setslot
 from ..journal.optional import unwrap_optional
 from ..native.binding import overridden_in_c
 from ..process.logging import user_data
-
-if TYPE_CHECKING:
-    from ..server import Server
-    from .client import Client
-    from .command import Command
-
-log = logging.getLogger("pyredis")
+from .client import Client
+from .command import Command
 
 TRANSACTION_MAX_BYTES = 1 << 32
 """The size limit of a transaction, which is buffered until its EXEC arrives."""
@@ -46,8 +39,6 @@ _CHECKED = (b"RESTORE", b"RESTORE-ASKING", b"SELECT", b"MOVE", b"COPY", b"SWAPDB
 
 _MODULE_PAYLOAD = bytes([rdb.TYPE_MODULE_2])
 
-_PANICS = ("panic", "panic-on-replicas")
-
 
 class ReplayError(Exception):
     """The stream cannot be replayed any further."""
@@ -61,7 +52,7 @@ class Replayer:
     """Replays commands. `ack_wanted` is set when the primary asks for an acknowledgement.
 
     Args:
-        on_error: Called with the reply and the name of a failed command, or UNKNOWN. By default the error is logged.
+        on_error: Called with the reply and the name of a failed command, or UNKNOWN. It may raise ReplayError.
     """
 
     __slots__ = (
@@ -69,17 +60,15 @@ class Replayer:
         "_dispatcher",
         "_on_error",
         "_open",
-        "_server",
         "_special",
         "ack_wanted",
         "held_bytes",
         "records",
     )
 
-    def __init__(self, server: Server, client: Client, on_error: Callable[[bytes, str], None] | None = None) -> None:
+    def __init__(self, client: Client, on_error: Callable[[bytes, str], None]) -> None:
         self._on_error = on_error
-        self._server = server
-        self._dispatcher = server.dispatcher
+        self._dispatcher = client.dispatcher
         self._client = client
         self._open: list[list[bytes]] | None = None
         """The commands since MULTI."""
@@ -88,7 +77,7 @@ class Replayer:
         self.ack_wanted = False
         self.records: list[bytes] = []
         """The member records that have arrived, for the caller to take."""
-        table = server.dispatcher.table
+        table = self._dispatcher.table
         self._special = frozenset((*map(table.get, _SPECIAL + _CHECKED), *table.renamed))
 
     def discard_open_transaction(self) -> None:
@@ -104,11 +93,11 @@ class Replayer:
             self._apply_in_order(commands)
         finally:
             dispatcher.caller = outer
-        if self._server.keyspace.ready:
-            self._server.blocking.serve_ready()
+        if self._dispatcher.keyspace.ready:
+            self._dispatcher.blocking.serve_ready()
 
     def _apply_in_order(self, commands: list[list[bytes]]) -> None:
-        with self._server.expiry_rule.applying():
+        with self._dispatcher.expiry_rule.applying():
             done, count = 0, len(commands)
             while (done := self._run_ordinary(commands, done)) < count:
                 self._apply_special(commands[done])
@@ -168,7 +157,7 @@ class Replayer:
 
     def _check_requirements(self, commands: list[list[bytes]]) -> None:
         """Raise ReplayError if a command needs a module or a database that this node lacks."""
-        may_skip = self._server.loading and self._server.config.aof_skip_failed_commands
+        may_skip = self._dispatcher.state.is_loading and self._dispatcher.config.aof_skip_failed_commands
         for args in commands:
             command = self._dispatcher.table.find_for_replay(args)
             if b"." in args[0] and (command is None or (command.module and not (may_skip or command.takes(len(args))))):
@@ -178,26 +167,25 @@ class Replayer:
                 continue
             if command.name in ("restore", "restore-asking") and args[3].startswith(_MODULE_PAYLOAD):
                 try:
-                    load_value(args[3], self._server.config, verify_checksum=False)
+                    load_value(args[3], self._dispatcher.config, verify_checksum=False)
                 except RdbFormatError as error:
                     raise ReplayError(error.reason) from None
-            if any(index >= len(self._server.keyspace.databases) for index, _ in command.named_databases(args)):
+            if any(index >= len(self._dispatcher.keyspace.databases) for index, _ in command.named_databases(args)):
                 raise ReplayError(
                     "a replicated command selects a database that this node lacks: configure more databases"
                 )
 
     def _apply_one(self, args: list[bytes]) -> None:
-        server = self._server
         if args[0] == b"REPLCONF" or args[0] == b"PING":
             if len(args) > 1 and args[1].upper() == b"GETACK":
                 self._on_getack(args[2:])
             return
         if is_setslot(args):
-            server.journal.open_slots.apply(args)
-            if server.config.cluster_enabled:
-                server.cluster.router.update_replicated_slots()
+            self._dispatcher.journal.open_slots.apply(args)
+            if self._dispatcher.router is not None:
+                self._dispatcher.router.update_replicated_slots()
             return
-        table, unwrapped = server.dispatcher.table, unwrap_optional(args)
+        table, unwrapped = self._dispatcher.table, unwrap_optional(args)
         if unwrapped is not args and table.find_for_replay(unwrapped) is None:
             return  # An optional command of a later version.
         args = unwrapped
@@ -212,12 +200,11 @@ class Replayer:
 
     def _on_getack(self, args: list[bytes]) -> None:
         """Handle REPLCONF GETACK, whose extra arguments carry an epoch or a member record."""
-        server = self._server
         self.ack_wanted = True
         match args:
             case [_, kind, value] if kind == EPOCH:
-                server.journal.epoch.apply(value)
-            case [_, kind, value] if kind == RECORD and not server.loading:
+                self._dispatcher.journal.epoch.apply(value)
+            case [_, kind, value] if kind == RECORD and not self._dispatcher.state.is_loading:
                 self.records.append(value)
 
     def _run(self, command: Command, args: list[bytes]) -> None:
@@ -236,27 +223,4 @@ class Replayer:
     def _on_error_reply(self, reply: bytes, name: str) -> None:
         if name == "select":  # Keys would end up in another database.
             raise ReplayError(f"a replicated SELECT failed: {reply[1:-2].decode(errors='replace')}")
-        if self._on_error is not None:
-            self._on_error(reply, name)
-        else:
-            self._report_divergence(reply, name)
-
-    def _report_divergence(self, reply: bytes, name: str) -> None:
-        """Report a command that succeeded on the primary but failed here (Redis: afterErrorReply)."""
-        log.critical(
-            "== CRITICAL == This replica is sending an error to its master: '%s' after processing the command '%s'",
-            user_data(reply[1:-2].decode(errors="replace")), name,
-        )  # fmt: skip
-        config = self._server.config
-        if config.propagation_error_behavior in _PANICS and config.replica_read_only:
-            log.critical("This replica panicked sending an error to its master after processing the command '%s'", name)
-            self._server.stop(1)
-            return
-        if is_internal_error(reply):
-            raise PartialTransactionError(f"the replicated command '{name}' failed with an internal error")
-        if self._server.modules.is_custom_command(name):  # It may have changed a value before it failed.
-            raise PartialTransactionError(f"the replicated command '{name}' failed: load the primary's module version")
-        is_read_only = config.replica_read_only or self._server.replication.is_synchronous
-        if config.cluster_enabled and is_read_only and config.replica_ignore_maxmemory:
-            # Otherwise this replica would count as an exact copy, and a failover to it would lose the write.
-            raise ReplayError(f"the replicated command '{name}' failed, so a full sync is needed")
+        self._on_error(reply, name)

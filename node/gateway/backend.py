@@ -15,6 +15,7 @@ import msgpack
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import Dropped
 
+from ..cluster.cluster import Cluster
 from ..dispatch.client import (
     CLIENT_ASKING,
     CLIENT_BLOCKED,
@@ -34,8 +35,10 @@ from ..dispatch.dispatcher import SUBSCRIPTION_COMMANDS
 from ..dispatch.pausing import PausePurpose
 from ..errors import TEMPORARY_CODES, CommandError, RedirectError, SyntaxError_
 from ..keyspace.watch import Watch
+from ..pubsub.channels import PubSub
 from ..resp.reply import NO_REPLY, OK, RESP2, RESP3
 from ..security.auth import login_delay_ms
+from ..security.users import Users
 from . import identity
 from .protocol import BOUNDARY_BYTES, CONTROL, Args, Frame, Rejection, control, encode_frame
 from .routes import can_use_undeclared_keys
@@ -54,13 +57,16 @@ _RULES_DIFFER: Final = RedirectError("The user's permissions differ between node
 class Backend:
     """Runs the batches of one upstream connection. `is_trusted` means that the gateway logged in as a node."""
 
-    def __init__(self, connection: Connection, *, is_trusted: bool) -> None:
+    def __init__(
+        self, connection: Connection, cluster: Cluster, users: Users, pubsub: PubSub, *, is_trusted: bool
+    ) -> None:
         self.boundary = secrets.token_bytes(BOUNDARY_BYTES)
         self._connection = connection
         self._client = connection.client
-        self._server = connection.server
-        self._dispatcher = connection.server.dispatcher
-        self._cluster = connection.server.cluster
+        self._dispatcher = connection.client.dispatcher
+        self._cluster = cluster
+        self._users = users
+        self._pubsub = pubsub
         self._is_trusted = is_trusted
         self._done = encode_frame(self.boundary, Frame.DONE)
         self._lost_slots = slot_set.mask_of(self._cluster.core.slot_map.migrating)
@@ -90,7 +96,7 @@ class Backend:
                     self._send(Frame.CLOSING)  # END may not have been read yet, and now never will be.
                 elif client.blocked is not None:
                     # The short pauses of migrations and failovers do not count as blocking.
-                    if client.blocked.kind != "pause" or self._server.blocking.pauses.has(PausePurpose.CLIENT):
+                    if client.blocked.kind != "pause" or self._dispatcher.blocking.pauses.has(PausePurpose.CLIENT):
                         self._send(Frame.BLOCKED)
                     break
         return done
@@ -218,10 +224,12 @@ class Backend:
 
     def _log_in(self, name: bytes, password: bytes, digest: bytes) -> None:
         client = self._client
-        if identity.needs_password(client, name, digest, is_trusted=self._is_trusted) and login_delay_ms(client, name):
+        if identity.needs_password(self._users, client, name, digest, is_trusted=self._is_trusted) and login_delay_ms(
+            self._users, client, name
+        ):
             raise CommandError("Too many failed logins, try again later")
         client.command = self._dispatcher.table.original[b"auth"]
-        identity.log_in(client, name, password, digest, is_trusted=self._is_trusted)
+        identity.log_in(self._users, client, name, password, digest, is_trusted=self._is_trusted)
 
     # Routing
 
@@ -237,7 +245,7 @@ class Backend:
         if not required and not client.flags & CLIENT_SCOPED:
             return None
         served = self._cluster.router.served_slots
-        if self._server.is_replica or required & ~served or self._written_slots & self._lost_slots:
+        if self._dispatcher.state.is_replica or required & ~served or self._written_slots & self._lost_slots:
             return _NOT_SERVED
         self.covered_slots = self._wanted_slots & served
         return None
@@ -252,14 +260,14 @@ class Backend:
             return False
         client, blocked = self._client, self._client.blocked
         resume_args = (
-            _resume_args(blocked, self._server.clock.monotonic_ms) if blocked is not None and blocked.keys else None
+            _resume_args(blocked, self._dispatcher.clock.monotonic_ms) if blocked is not None and blocked.keys else None
         )
         self._rejection = Rejection(1, error.code, error.message, self._redirect_for(error), resume_args)
         self._skipped = 1
         if blocked is None:
             client.flags |= CLIENT_BLOCKED  # Stops the dispatcher. `_run_commands` clears it.
         else:
-            self._server.blocking.complete(client, NO_REPLY)
+            self._dispatcher.blocking.complete(client, NO_REPLY)
         return True
 
     def _redirect_for(self, error: CommandError) -> str:
@@ -288,14 +296,14 @@ class Backend:
 
     def push(self, message: bytes) -> None:
         """Forward a message if it originates here. The gateway listens to every node and must get each one once."""
-        peers = self._server.pubsub.peers
+        peers = self._pubsub.peers
         if not (peers is not None and peers.is_delivering) and not self._is_copying_data():
             self._send(Frame.PUSH, message)
 
     def _is_copying_data(self) -> bool:
         """Return whether the current change only repeats one that was made on another node."""
-        server, caller = self._server, self._dispatcher.caller
-        if caller is None or (server.keyspace.is_reclaiming and not server.is_replica):
+        caller = self._dispatcher.caller
+        if caller is None or (self._dispatcher.keyspace.is_reclaiming and not self._dispatcher.state.is_replica):
             return False
         is_migrating = caller.command is not None and caller.command.name in ("migrate", "restore-asking")
         return is_migrating or bool(caller.flags & CLIENT_TRUSTED)

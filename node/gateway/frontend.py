@@ -38,10 +38,9 @@ class Frontend:
     def __init__(self, gateway: Gateway, connection: Connection) -> None:
         self._gateway = gateway
         self._topology = gateway.topology
-        self._server = connection.server
         self._connection = connection
         self._client = connection.client
-        self.session = Session(self._client, self, gateway.topology, gateway.routes)
+        self.session = Session(self._client, self, gateway.topology, gateway.routes, gateway.eviction)
         self._operation = self.session.run()
         self._effect = next(self._operation)
         """What the session is waiting for."""
@@ -53,6 +52,10 @@ class Frontend:
         self._password = b""
         self._held_pushes: list[bytes] | None = None
         self._held_bytes = 0
+
+    @property
+    def is_broadcasting(self) -> bool:
+        return self.session.is_broadcasting
 
     # Running the session
 
@@ -75,7 +78,7 @@ class Frontend:
             return
         self._unblocked_reply = reply
         self._client.flags |= CLIENT_FORWARDING
-        self._server.reactor.continue_later(self)
+        self._gateway.reactor.continue_later(self)
 
     def _advance(self, result: bytes | None = None) -> None:
         client, connection = self._client, self._connection
@@ -97,7 +100,7 @@ class Frontend:
             elif effect is Wait.RETRY:
                 client.flags |= CLIENT_FORWARDING
                 self._gateway.retry_soon(self)
-                self._server.reactor.schedule(connection)
+                self._gateway.reactor.schedule(connection)
             else:
                 connection.resume()
             return
@@ -123,7 +126,7 @@ class Frontend:
     def release(self) -> None:
         """Break the reference cycles of a closed session, so that it is freed without the garbage collector."""
         self._operation.close()
-        self._connection.dispatcher = self._server.dispatcher
+        self._connection.dispatcher = self._client.dispatcher
         self._client.frontend = None
         del self.session
 
@@ -135,7 +138,7 @@ class Frontend:
     def reply(self, data: bytes) -> None:
         client = self._client
         client.out += data
-        client.last_interaction_ms = self._server.clock.monotonic_ms
+        client.last_interaction_ms = self._client.clock.monotonic_ms
         if self._held_pushes is not None:
             for message in self._held_pushes:
                 # The reply may be that of a HELLO which has changed the protocol.
@@ -143,7 +146,7 @@ class Frontend:
                 client.out += (b"*" if client.resp is RESP2 else b">") + message[1:] if is_aggregate else message
             self._held_pushes, self._held_bytes = None, 0
         if len(client.out) > TIME_SLICE_OUTPUT_BYTES:
-            self._server.reactor.schedule(self._connection)
+            self._gateway.reactor.schedule(self._connection)
 
     def hold_pushes(self) -> None:
         if self._held_pushes is None:
@@ -161,20 +164,22 @@ class Frontend:
 
     def _invalidate(self, keys: bytes | None) -> None:
         if self._client.tracking is not None:
-            self._server.tracking.invalidate(self._client.tracking, keys)
+            self._gateway.tracking.invalidate(self._client.tracking, keys)
 
     # Upstream connections
 
     def _connect(self, node: str) -> Upstream | None:
-        client, server = self._client, self._server
+        client = self._client
         if not self._topology.is_reachable(node) or not client.authenticated or client.flags & CLIENT_CLOSING:
             return None
-        name, password = node_credentials(server.config)
-        node_user = server.users.get(name)
+        name, password = node_credentials(self._client.config)
+        node_user = self._gateway.users.get(name)
         # An outdated masterauth would count as password guessing.
         node_login = (name, password) if password and node_user is not None and node_user.accepts(password) else None
         command = [self._gateway.routes.name("cluster"), b"GATEWAY", b"UPSTREAM", client.peer, *self._credentials()]
-        upstream = Upstream(server.connector, self, node, self._topology.address(node), Handshake(node_login, command))
+        upstream = Upstream(
+            self._gateway.connector, self, node, self._topology.address(node), Handshake(node_login, command)
+        )
         self._upstreams[node] = upstream
         upstream.connect()
         return self._upstreams.get(node)
@@ -199,13 +204,13 @@ class Frontend:
         return [*self._upstreams]
 
     def find_blocked(self, client_id: int) -> dict[str, int]:
-        other = self._server.clients.get(client_id)
-        upstreams = other.frontend._upstreams.values() if other is not None and other.frontend is not None else ()
+        other = self._gateway.clients.get(client_id)
+        upstreams = other.frontend._upstreams.values() if other and isinstance(other.frontend, Frontend) else ()
         return {each.node: each.remote_id for each in upstreams if each.batch and each.is_ready}
 
     def check_upstreams(self) -> None:
         """Give up on unreachable nodes, and keep a client that relies on pushes connected to all others."""
-        topology, oldest_ms = self._topology, self._server.clock.monotonic_ms - CONNECT_TIMEOUT_MS
+        topology, oldest_ms = self._topology, self._client.clock.monotonic_ms - CONNECT_TIMEOUT_MS
         for node, upstream in [*self._upstreams.items()]:
             is_dead = not topology.is_reachable(node) or (not upstream.is_ready and upstream.created_ms < oldest_ms)
             if is_dead and self._upstreams.get(node) is upstream:

@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 from pyredis_cluster.gossip.core import ClusterCore
 
+from ..cluster.cluster import Cluster
 from ..cluster.routing import ClusterRouter
 from ..config.config import Config
 from ..dispatch.client import Client
 from ..dispatch.connection import Connection
-from ..networking.outgoing import Address
+from ..dispatch.dispatcher import Dispatcher
+from ..memory.eviction import Eviction
+from ..modules.loader import Modules
+from ..networking.outgoing import Address, Connector
+from ..networking.reactor import Reactor
+from ..pubsub.tracking import Tracking
+from ..security.users import Users
 from .frontend import Frontend
 from .routes import Routes
-
-if TYPE_CHECKING:
-    from ..server import Server
 
 RETRY_INTERVAL_SECONDS: Final = 0.005
 
@@ -67,21 +72,31 @@ class ClusterTopology:
         return "{}:{}".format(*self.address(node)) if node in self._core.nodes else node
 
 
+@dataclass(eq=False)
 class Gateway:
     """A node's gateway sessions, and the timers and topology events that they share.
 
     Sessions are only ever advanced from the reactor, never from inside the command or bus message that woke them.
     """
 
-    def __init__(self, server: Server) -> None:
-        self.topology = ClusterTopology(server.cluster.core, server.config)
-        self._server = server
+    dispatcher: Dispatcher
+    cluster: Cluster
+    connector: Connector
+    reactor: Reactor
+    clients: dict[int, Client]
+    users: Users
+    tracking: Tracking
+    eviction: Eviction
+    modules: Modules
+
+    def __post_init__(self) -> None:
+        self.topology = ClusterTopology(self.cluster.core, self.dispatcher.config)
         self._frontends: dict[Client, Frontend] = {}
         self._closed: list[Frontend] = []
         self._retrying: list[Frontend] = []
         self._has_retries = trio.Event()
-        server.cluster.router.on_refresh.append(self._schedule_check)
-        server.cluster.router.on_slots_lost.append(self._on_slots_lost)
+        self.cluster.router.on_refresh.append(self._schedule_check)
+        self.cluster.router.on_slots_lost.append(self._on_slots_lost)
 
     def cron(self) -> None:
         self._schedule_check()
@@ -90,9 +105,9 @@ class Gateway:
     @cached_property
     def routes(self) -> Routes:
         """The routing tables, built for the first client."""
-        table = self._server.dispatcher.table
+        table = self.dispatcher.table
         routes = Routes(table)
-        self._server.modules.on_change.append(lambda: routes.update(table))
+        self.modules.on_change.append(lambda: routes.update(table))
         return routes
 
     def attach(self, connection: Connection) -> None:
@@ -107,7 +122,7 @@ class Gateway:
             frontend.close()
             self._closed.append(frontend)  # Its session may be on the call stack.
         elif client.backend is not None and client.connection is not None:
-            client.backend, client.connection.dispatcher = None, self._server.dispatcher
+            client.backend, client.connection.dispatcher = None, self.dispatcher
 
     def retry_soon(self, frontend: Frontend) -> None:
         """Continue a session after a short delay."""
@@ -120,30 +135,30 @@ class Gateway:
             await trio.sleep(RETRY_INTERVAL_SECONDS)
             due, self._retrying, self._has_retries = self._retrying, [], trio.Event()
             for frontend in due:
-                self._server.reactor.continue_later(frontend)
+                self.reactor.continue_later(frontend)
 
     def _on_slots_lost(self, slots: int) -> None:
-        for client in self._server.clients.values():
+        for client in self.clients.values():
             if client.backend is not None:
                 client.backend.on_slots_lost(slots)
 
     def _reroute_blocked(self) -> None:
         """Follow keys that have left a migrating slot while a command was blocked on them."""
-        if self._server.cluster.core.slot_map.migrating:
-            for client in self._server.blocking:
+        if self.cluster.core.slot_map.migrating:
+            for client in self.dispatcher.blocking:
                 if client.backend is not None and client.blocked is not None:
                     client.backend.reroute_blocked(client.blocked)
 
     def _schedule_check(self) -> None:
         if self._frontends or self._closed:
-            self._server.reactor.continue_later(self)
+            self.reactor.continue_later(self)
 
     def on_time_slice(self) -> None:
         for frontend in [*self._frontends.values()]:
             try:
                 frontend.check_upstreams()
             except Exception as error:
-                self._server.reactor.fault(frontend, error)
+                self.reactor.fault(frontend, error)
         while self._closed:
             self._closed.pop().release()
 

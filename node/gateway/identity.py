@@ -13,10 +13,10 @@ from hashlib import sha256
 from ..config.config import Config
 from ..dispatch.client import Client
 from ..dispatch.client_info import is_valid_attribute
+from ..dispatch.user import User
 from ..errors import CommandError
 from ..security.auth import authenticate
-from ..security.user import User
-from ..security.users import DEFAULT_USER, set_authenticated
+from ..security.users import DEFAULT_USER, Users, set_authenticated
 
 
 def node_credentials(config: Config) -> tuple[bytes, bytes]:
@@ -39,30 +39,30 @@ def can_vouch(client: Client) -> bool:
     """Return whether the client is `masteruser`, or could give itself any permission anyway."""
     if not client.authenticated:
         return False
-    server, user = client.server, client.user
-    if server.config.masteruser and user.name == node_credentials(server.config)[0]:
+    user = client.user
+    if client.config.masteruser and user.name == node_credentials(client.config)[0]:
         return True
-    setuser = server.dispatcher.table.original[b"acl|setuser"]
+    setuser = client.dispatcher.table.original[b"acl|setuser"]
     return user.denial(setuser, [b"ACL", b"SETUSER", user.name], client.db.index) is None
 
 
-def needs_password(client: Client, name: bytes, digest: bytes, *, is_trusted: bool) -> bool:
+def needs_password(users: Users, client: Client, name: bytes, digest: bytes, *, is_trusted: bool) -> bool:
     """Return whether `log_in` will check the password, so that the limit on failed logins applies."""
-    user = client.server.users.get(name)
+    user = users.get(name)
     if user is None:
         return True
     return user.needs_password and not (is_trusted and hmac.compare_digest(digest, credentials_digest(user)))
 
 
-def log_in(client: Client, name: bytes, password: bytes, digest: bytes, *, is_trusted: bool) -> None:
+def log_in(users: Users, client: Client, name: bytes, password: bytes, digest: bytes, *, is_trusted: bool) -> None:
     """Switch a gateway's connection to the user `name`.
 
     Raises:
         CommandError: WRONGPASS, if the password is wrong and the gateway cannot vouch for the client.
     """
-    user = client.server.users.get(name)
-    if user is None or needs_password(client, name, digest, is_trusted=is_trusted):
-        authenticate(client, [b"AUTH"], name, password)
+    user = users.get(name)
+    if user is None or needs_password(users, client, name, digest, is_trusted=is_trusted):
+        authenticate(users, client, [b"AUTH"], name, password)
     else:
         client.switch_user(user)
         set_authenticated(client, True)

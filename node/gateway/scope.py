@@ -33,7 +33,8 @@ def check_script_scope(client: Client, pinned_slot: int | None) -> None:
         CommandError: If a script is calling and other nodes serve part of the database.
     """
     is_gateway_script = client.backend is None and client.origin.backend is not None
-    if is_gateway_script and database_slots(pinned_slot) & ~client.server.cluster.router.served_slots:
+    router = client.dispatcher.router
+    if is_gateway_script and router is not None and database_slots(pinned_slot) & ~router.served_slots:
         raise CommandError("A command that spans shards is not supported in a script through the gateway")
 
 
@@ -46,7 +47,7 @@ def visible_slots(client: Client) -> list[Mapping[Value]] | None:
     """Return the part of the selected database that a keyspace-wide command covers, or None for all of it."""
     scope = _scope(client)
     if scope is None:
-        hidden = client.server.migrations.hidden_slots() & database_slots(client.db.pinned_slot)
+        hidden = client.db.keyspace.hidden_slots() & database_slots(client.db.pinned_slot)
         if not hidden:
             return None
         scope = database_slots(client.db.pinned_slot) & ~hidden
@@ -61,7 +62,7 @@ def scan_database(client: Client, cursor: int, count: int, prefix: bytes) -> tup
         stop = next((last + 1 for first, last in slot_set.ranges(scope) if first <= slot <= last), slot)
     cursor = import_cursor(client, position) * SLOT_COUNT + slot
     cursor, keys = scan_slots(client.db.slots, cursor, count, stop, prefix)
-    if hidden := client.server.migrations.hidden_slots():
+    if hidden := client.db.keyspace.hidden_slots():
         keys = [key for key in keys if not hidden >> client.db.slot_of(key) & 1]
     position, slot = divmod(cursor, SLOT_COUNT)
     return export_cursor(client, position) * SLOT_COUNT + slot, keys

@@ -32,6 +32,7 @@ from ..dispatch.client import (
 )
 from ..dispatch.command import NO_MULTI, Command
 from ..errors import CommandError, RedirectError
+from ..memory.eviction import Eviction
 from ..resp.reply import OK, ZERO
 from .backend import STATE_COMMANDS
 from .effects import Batch, Disconnect, Driver, Operation, Topology, Wait
@@ -51,8 +52,7 @@ _ENDS_PUSHES: Final = frozenset({"unsubscribe", "punsubscribe", "sunsubscribe", 
 class Session:
     """Runs the commands in `queue`, in order. `run` is the generator that the driver advances."""
 
-    def __init__(self, client: Client, driver: Driver, topology: Topology, routes: Routes) -> None:
-        server = client.server
+    def __init__(self, client: Client, driver: Driver, topology: Topology, routes: Routes, eviction: Eviction) -> None:
         self.queue: deque[Args] = deque()
         self.is_listening = False
         """Whether the client relies on pushes from every node: subscriptions, MONITOR or BCAST tracking."""
@@ -62,8 +62,9 @@ class Session:
         self._driver = driver
         self._topology = topology
         self._routes = routes
-        self._dispatcher = server.dispatcher
-        self._forwarder = Forwarder(topology, server.clock, server.config, server.rng)
+        self._eviction = eviction
+        self._dispatcher = client.dispatcher
+        self._forwarder = Forwarder(topology, client.clock, client.config, client.db.keyspace.rng)
         self._batch_size = BATCH_COMMANDS_MAX
         self._queued_slots: set[int] = set()
         self._watched_slots: set[int] = set()
@@ -108,7 +109,7 @@ class Session:
                 break
             if is_restricted and user.denial(command, args, client.db.index) is not None:
                 break
-            if self._dispatcher.check_mask and client.server.eviction.check_request_size(command, args) is not None:
+            if self._dispatcher.check_mask and self._eviction.check_request_size(command, args) is not None:
                 break
             if pinned_slot is not None and command.group != "pubsub":
                 slot = pinned_slot
@@ -167,7 +168,7 @@ class Session:
                 raise command.arity_error()
             rejection = dispatcher.check_admission(client, command, args, runs_here=False)
             # Forwarding a request that could never fit would evict this node's keys for its copies.
-            rejection = rejection or client.server.eviction.check_request_size(command, args)
+            rejection = rejection or self._eviction.check_request_size(command, args)
             if rejection is None:
                 client.command = client.last_command = command
                 reply = yield from self._execute(command, args)
@@ -316,7 +317,7 @@ class Session:
         if name == "client|unblock" and (blocked := self._driver.find_blocked(parse_integer(args[2]))):
             return (yield from self._unblock(args, blocked))
         known_prefixes = {*client.tracking.prefixes} if client.tracking is not None else set()
-        client.server.clock.update_if_stale()
+        client.clock.update_if_stale()
         client.running = True
         try:
             reply = self._dispatcher.call(client, command, args)
@@ -378,8 +379,8 @@ class Session:
             controls.append(self._state("client", b"NO-EVICT", b"ON"))
         if client.tracking is not None:
             controls += self._tracking_state(set())
-        for topic, names in client.subscriptions.items():
-            controls.append(self._state(topic.word.decode() + "subscribe", *names))
+        for kind, names in client.subscriptions.items():
+            controls.append(self._state(kind.decode() + "subscribe", *names))
         if client.flags & CLIENT_MONITOR:
             controls.append(self._state("monitor"))
         return controls

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Self
 
 from ..config.config import Config
+from ..state import NodeState
 
 if TYPE_CHECKING:
     from .keyspace import Keyspace
@@ -28,10 +28,10 @@ class ExpiryPolicy(enum.Enum):
 class ExpiryRule:
     """The only writer of `Keyspace.expiry_policy`."""
 
-    def __init__(self, config: Config, keyspace: Keyspace, is_replica: Callable[[], bool]) -> None:
+    def __init__(self, config: Config, keyspace: Keyspace, state: NodeState) -> None:
         self._config = config
         self._keyspace = keyspace
-        self._is_replica = is_replica
+        self._state = state
         self._applying = 0
         self.is_paused = False
         self.is_halted = False
@@ -46,7 +46,7 @@ class ExpiryRule:
     def _policy(self) -> ExpiryPolicy:
         if self._applying:
             return ExpiryPolicy.IGNORE
-        if self._is_replica():
+        if self._state.is_replica:
             return ExpiryPolicy.HIDE if self._config.replica_read_only else ExpiryPolicy.LOCAL
         if self.is_importing:
             return ExpiryPolicy.IGNORE

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from random import Random
 
 from pyredis_cluster.gossip.model.slots import pinned_slot_of
@@ -26,6 +27,7 @@ class Keyspace:
         "expired_subkeys",
         "expiry_policy",
         "free_later",
+        "hidden_slots",
         "hits",
         "importing_slots",
         "is_leftover",
@@ -36,6 +38,7 @@ class Keyspace:
         "on_expired",
         "on_flush",
         "on_miss",
+        "publish_event",
         "ready",
         "rng",
     )
@@ -56,6 +59,8 @@ class Keyspace:
         """Slots that an atomic migration is filling. Their keys are incomplete and must not expire or be evicted."""
         self.is_leftover: Callable[[int], bool] = lambda slot: False
         """Return whether a slot's keys are stale copies that await a purge after a migration."""
+        self.hidden_slots: Callable[[], int] = lambda: 0
+        """Return the bitmap of slots that KEYS, SCAN and related commands skip during a migration."""
         self.is_reclaiming = False
         """Whether the current change is an expiry or an eviction, and so not the running command's own."""
         self.ready: dict[tuple[int, bytes], None] = {}
@@ -68,6 +73,8 @@ class Keyspace:
         """Called after a non-empty database was flushed."""
         self.on_miss: Callable[[Database, bytes], None] | None = None
         """If set, called with each key that a read command did not find."""
+        self.publish_event: Callable[[Database, bytes, bytes], None] = lambda database, key, event: None
+        """Publish a keyspace event without notifying the observers."""
         self.free_later: Callable[[object, int], None] | None = None
         """If set, called to free a removed value in the background, with the number of objects it counts as."""
         self.observers: tuple[Observer, ...] = ()
@@ -96,6 +103,18 @@ class Keyspace:
         """Start recording LRU or LFU metadata with `accesses`, or stop if it is None."""
         for database in self.databases:
             database.accesses = accesses
+
+    @contextmanager
+    def without_touching(self) -> Iterator[None]:
+        """Do not update LRU or LFU metadata in this context (CLIENT NO-TOUCH)."""
+        if (accesses := self.databases[0].accesses) is None:
+            yield
+            return
+        before, accesses.tracks_reads = accesses.tracks_reads, False
+        try:
+            yield
+        finally:
+            accesses.tracks_reads = before
 
     def flush(self, lazily: bool = False, counted: bool = True) -> int:
         """Flush all databases and return the number of deleted keys. See `Database.flush`."""

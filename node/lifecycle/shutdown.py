@@ -68,7 +68,7 @@ class Shutdown:
     def request(self, options: ShutdownOptions) -> bool:
         """Shut down, at once or after waiting for replicas. Return False if that has already failed."""
         server = self._server
-        if self.in_progress or server.stopping:
+        if self.in_progress or server.state.is_stopping:
             return True
         log.info("User requested shutdown...")
         self._options = options
@@ -136,7 +136,7 @@ class Shutdown:
 
     def _is_ready(self) -> bool:
         server = self._server
-        if server.config.cluster_enabled and server.is_replica and server.scripting.running is None:
+        if server.config.cluster_enabled and server.state.is_replica and server.scripting.running is None:
             # A primary that has just been replaced may be rewriting its AOF after a full sync.
             is_rewriting = server.append_only.is_waiting and server.append_only.rewriting.active
             if is_rewriting or server.cluster.is_awaited_by_primary():
@@ -199,7 +199,7 @@ class Shutdown:
             # Until the rewrite finishes, the AOF does not contain the dataset.
             log.warning("Writing initial AOF. Exit anyway." if options.force else "Writing initial AOF, can't exit.")
             is_aof_complete = False
-        if not server.is_replica and not server.append_only.sync():
+        if not server.state.is_replica and not server.append_only.sync():
             log.warning("The AOF lacks the latest writes%s", ". Exit anyway." if options.force else ", can't exit.")
             is_aof_complete = False
         if not is_aof_complete and not options.force:

@@ -11,24 +11,26 @@ that.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from sys import getsizeof
 from time import perf_counter_ns
-from typing import TYPE_CHECKING
 
 from ..dispatch.admission import Admission
-from ..dispatch.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
+from ..dispatch.client import CLIENT_TRUSTED, Client
 from ..dispatch.command import CHECK_DENYOOM, Command
+from ..dispatch.dispatcher import Dispatcher
 from ..errors import OOM, CommandError
 from ..keyspace.accesses import Accesses, AccessMetric
 from ..keyspace.sizes import key_bytes
-from ..process.allocated import buffer_bytes
+from ..networking.reactor import Reactor
+from ..networking.traffic import Stats
+from ..process.allocated import Allocated, buffer_bytes
+from ..process.latency import LatencyMonitor
+from .client_eviction import ClientEviction
+from .defrag import Defragmenter
 from .eviction_pool import POLICIES, Candidates
-
-if TYPE_CHECKING:
-    from ..server import Server
-
+from .lazy_free import LazyFree
 
 STEP_NS_PER_TENACITY = 50_000
 TENACITY_GROWTH = 1.15
@@ -60,11 +62,29 @@ SAMPLES = 5
 """The number of elements sampled to estimate a collection's size."""
 
 
+@dataclass(eq=False)
 class Eviction:
     """Evicts keys. `evict_if_needed` runs after each event-loop iteration, and `step` in a background task."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    dispatcher: Dispatcher
+    reactor: Reactor
+    clients: dict[int, Client]
+    allocated: Allocated
+    stats: Stats
+    latency: LatencyMonitor
+    lazy_free: LazyFree
+    defragmenter: Defragmenter
+    client_eviction: ClientEviction
+    not_counted_bytes: Callable[[], int]
+    """Returns the memory that does not count towards the limit (Redis: freeMemoryGetNotCountedMemory)."""
+    on_exhausted: Callable[[], None]
+    """Called when memory is over the limit and no key can be evicted."""
+
+    def __post_init__(self) -> None:
+        self._config = self.dispatcher.config
+        self._keyspace = self.dispatcher.keyspace
+        self._state = self.dispatcher.state
+        self._started_ms = self.dispatcher.clock.unix_ms
         self._policy = POLICIES["noeviction"]
         self._candidates: Candidates | None = None
         self.accesses: Accesses | None = None
@@ -83,26 +103,14 @@ class Eviction:
         self._exceeded_since_ms = 0
         self._exceeded_ms = 0
         for name in ("maxmemory", "maxmemory-policy", "maxmemory-samples", "lfu-log-factor", "lfu-decay-time"):
-            server.config.on_change(name, self.configure)
+            self._config.on_change(name, self.configure)
         self.configure()
-
-    @contextmanager
-    def without_touching(self) -> Iterator[None]:
-        """Do not update LRU or LFU metadata in this context (CLIENT NO-TOUCH)."""
-        if (accesses := self.accesses) is None:
-            yield
-            return
-        before, accesses.tracks_reads = accesses.tracks_reads, False
-        try:
-            yield
-        finally:
-            accesses.tracks_reads = before
 
     # Configuration
 
     def configure(self) -> None:
         """Apply the current maxmemory directives."""
-        server, config = self._server, self._server.config
+        config = self._config
         self._policy = POLICIES[config.maxmemory_policy]
         metric = self._policy.metric
         if metric is not None and (self.accesses is None or self.accesses.metric is not metric):
@@ -112,10 +120,10 @@ class Eviction:
         if self.accesses is not None:
             self.accesses.log_factor, self.accesses.decay_minutes = config.lfu_log_factor, config.lfu_decay_time
         if self._policy.evicts:
-            self._candidates = Candidates(server.keyspace, self._policy, self.accesses, config.maxmemory_samples)
+            self._candidates = Candidates(self._keyspace, self._policy, self.accesses, config.maxmemory_samples)
         else:
             self._candidates = None
-        hooks = server.reactor.before_send
+        hooks = self.reactor.before_send
         if (self.evict_if_needed in hooks) is not bool(config.maxmemory):
             if config.maxmemory:
                 hooks.insert(0, self.evict_if_needed)
@@ -125,9 +133,10 @@ class Eviction:
         self.check_limit()
 
     def _set_metric(self, metric: AccessMetric | None) -> None:
-        server = self._server
-        self.accesses = None if metric is None else Accesses(metric, server.clock, server.rng, server.started.unix_ms)
-        server.keyspace.track_accesses(self.accesses)
+        self.accesses = (
+            None if metric is None else Accesses(metric, self.dispatcher.clock, self._keyspace.rng, self._started_ms)
+        )
+        self._keyspace.track_accesses(self.accesses)
 
     def access_metadata(self) -> Accesses:
         """Return the access metadata for OBJECT, and start recording it if necessary."""
@@ -138,23 +147,14 @@ class Eviction:
 
     def cron(self) -> None:
         if self.accesses is not None:
-            self.accesses.tracks_reads = not self._server.persistence.shares_memory
+            self.accesses.tracks_reads = not self._state.shares_memory
 
     # Measuring
 
-    def not_counted_bytes(self) -> int:
-        """Return the memory that does not count towards the limit (Redis: freeMemoryGetNotCountedMemory)."""
-        server = self._server
-        primary = server.replication.primary
-        replicas_bytes = sum(buffer_bytes(each.out) for each in primary.links)
-        if primary.backlog is not None:
-            replicas_bytes += primary.backlog.excess_bytes
-        return replicas_bytes + server.migrations.buffered_bytes + server.observation.recorder.used_bytes
-
     def _transient_bytes(self) -> int:
         """Return the memory that is about to be freed: pending replies, and requests that could never fit."""
-        limit_bytes, transient_bytes = self._server.config.maxmemory, sum(map(getsizeof, self._oversized_request))
-        for client in self._server.clients.values():
+        limit_bytes, transient_bytes = self._config.maxmemory, sum(map(getsizeof, self._oversized_request))
+        for client in self.clients.values():
             if (connection := client.connection) is None:
                 continue
             if client.out and not connection.writing and client.replica is None:
@@ -164,15 +164,15 @@ class Eviction:
         return transient_bytes
 
     def _measure(self) -> None:
-        server, began_ns = self._server, perf_counter_ns()
-        limit_bytes = server.config.maxmemory
-        self._input_bytes, self._measured_marker = server.stats.net_input_bytes, self._deletion_marker()
-        server.reclaimer.defragmenter.release()
-        over_bytes = server.allocated.measure() - limit_bytes if limit_bytes else 0
+        began_ns = perf_counter_ns()
+        limit_bytes = self._config.maxmemory
+        self._input_bytes, self._measured_marker = self.stats.net_input_bytes, self._deletion_marker()
+        self.defragmenter.release()
+        over_bytes = self.allocated.measure() - limit_bytes if limit_bytes else 0
         self._excluded_bytes = self.not_counted_bytes() + self._transient_bytes() if over_bytes > 0 else 0
         over_bytes -= self._excluded_bytes
         self._excess_bytes = over_bytes + limit_bytes // SLACK_SHARE if over_bytes > 0 else 0
-        now_ms = server.clock.monotonic_ms
+        now_ms = self.dispatcher.clock.monotonic_ms
         if over_bytes > 0:
             self._exceeded_since_ms = self._exceeded_since_ms or now_ms
         elif self._exceeded_since_ms:
@@ -191,20 +191,24 @@ class Eviction:
 
     def _applies(self) -> bool:
         """Return whether the limit applies, which it does not while loading, paused or halted, or on a replica."""
-        server = self._server
-        is_follower = server.is_replica and server.config.replica_ignore_maxmemory
-        return not (server.loading or is_follower or server.blocking.pauses.active or server.expiry_rule.is_halted)
+        is_follower = self._state.is_replica and self._config.replica_ignore_maxmemory
+        return not (
+            self._state.is_loading
+            or is_follower
+            or self.dispatcher.blocking.pauses.active
+            or self.dispatcher.expiry_rule.is_halted
+        )
 
     def _may_evict(self) -> bool:
         """Return whether keys may be evicted now, which they may not during a script or transaction."""
-        return self._applies() and self._server.journal.held is None
+        return self._applies() and self.dispatcher.journal.held is None
 
     def on_large_request(self, commands: list[list[bytes]]) -> None:
         """Check the limit after receiving more of a large request, which is `commands[0]` if it is complete."""
-        if not (limit_bytes := self._server.config.maxmemory):
+        if not (limit_bytes := self._config.maxmemory):
             return
         # In pure Python, the latest measurement may be older than the request.
-        if self._server.allocated.latest() > limit_bytes or (commands and sum(map(len, commands[0])) >= limit_bytes):
+        if self.allocated.latest() > limit_bytes or (commands and sum(map(len, commands[0])) >= limit_bytes):
             self.check_limit()
             if commands:  # Measure again before evicting, because the request may be gone by then.
                 self._next_measurement_ns = 0
@@ -215,46 +219,47 @@ class Eviction:
         Raises:
             CommandError: OOM if it could never fit, or if memory is full and no key can be evicted.
         """
-        limit_bytes = self._server.config.maxmemory
+        limit_bytes = self._config.maxmemory
         if not limit_bytes or client.flags & CLIENT_TRUSTED or not self._applies():
             return
         if size_bytes >= LARGE_BYTES and (size_bytes >= limit_bytes or not self._make_room(more_bytes)):
             raise CommandError(OOM.message, OOM.code)
-        self._server.allocated.expect(more_bytes)
+        self.allocated.expect(more_bytes)
 
     def _make_room(self, more_bytes: int) -> bool:
         """Return whether `more_bytes` may be allocated. If they exceed the limit, later commands evict for them."""
-        server = self._server
-        allowed_bytes = server.config.maxmemory - more_bytes
-        if server.allocated.latest() > allowed_bytes:
+        allowed_bytes = self._config.maxmemory - more_bytes
+        if self.allocated.latest() > allowed_bytes:
             allowed_bytes += self.not_counted_bytes()  # This walks the backlog, so it is skipped while there is room.
-        if server.allocated.latest() <= allowed_bytes:
+        if self.allocated.latest() <= allowed_bytes:
             return True
         if not self._may_evict() or self._has_candidates():
             self._set_admission_check(True)
             return True
-        while server.allocated.measure() > allowed_bytes:
-            if not server.reclaimer.free_now():
+        while self.allocated.measure() > allowed_bytes:
+            if not self.lazy_free.free_now():
                 return False
         return True
 
     # Evicting
 
     def _has_candidates(self) -> bool:
-        return self._candidates is not None and not self._server.expiry_rule.is_importing and self._candidates.has_any()
+        return (
+            self._candidates is not None and not self.dispatcher.expiry_rule.is_importing and self._candidates.has_any()
+        )
 
     def evict_if_needed(self) -> None:
         """Evict for at most one step if memory may be over the limit."""
-        allocated, self._oversized_request = self._server.allocated, ()
+        allocated, self._oversized_request = self.allocated, ()
         if self._excess_bytes <= 0:
             estimate_bytes = allocated.latest()
             if not allocated.is_current:
-                written_bytes = max(0, self._server.stats.net_input_bytes - self._input_bytes)
+                written_bytes = max(0, self.stats.net_input_bytes - self._input_bytes)
                 estimate_bytes += GROWTH_PER_INPUT_BYTE * written_bytes - self._excluded_bytes
-            if estimate_bytes <= self._server.config.maxmemory and not self._is_checking:
+            if estimate_bytes <= self._config.maxmemory and not self._is_checking:
                 return
         if self._may_measure():
-            self._server.client_eviction.check_limit()  # clients over their limit are evicted before any key
+            self.client_eviction.check_limit()  # clients over their limit are evicted before any key
             self._measure()
         self._set_admission_check(
             self._excess_bytes > 0 and self._may_evict() and not self._free_memory(self._step_ns())
@@ -269,7 +274,7 @@ class Eviction:
         return self._excess_bytes > 0 and self._has_candidates()
 
     def _step_ns(self) -> int:
-        tenacity = self._server.config.maxmemory_eviction_tenacity
+        tenacity = self._config.maxmemory_eviction_tenacity
         if tenacity >= UNLIMITED_TENACITY:
             return 1 << 62
         growth = TENACITY_GROWTH ** max(0, tenacity - LINEAR_TENACITY)
@@ -284,42 +289,41 @@ class Eviction:
     def _free_memory(self, duration_ns: int) -> bool:
         """Free memory for up to `duration_ns`. Return whether enough was freed."""
         ends_ns = perf_counter_ns() + duration_ns
-        lazy_free = self._server.reclaimer.lazy_free
+        lazy_free = self.lazy_free
         evicted = self.evicted_keys
         while self._excess_bytes > 0:
             if lazy_free.is_busy:
                 lazy_free.step(lambda: perf_counter_ns() < ends_ns)
                 self._measure()
             elif not self._evict():
-                self._server.migrations.reject_imports()
+                self.on_exhausted()
                 break
             if perf_counter_ns() >= ends_ns:
                 break
         if evicted != self.evicted_keys:
-            self._server.observation.latency.add("eviction-cycle", perf_counter_ns() - ends_ns + duration_ns)
+            self.latency.add("eviction-cycle", perf_counter_ns() - ends_ns + duration_ns)
             # During admission, a listener's writes would count as the command's. The dispatcher serves the keys then.
-            if self._server.keyspace.ready and self._server.dispatcher.caller is None:
-                self._server.blocking.serve_ready()
+            if self._keyspace.ready and self.dispatcher.caller is None:
+                self.dispatcher.blocking.serve_ready()
         return self._excess_bytes <= 0
 
     def _evict(self) -> bool:
         """Evict one key. Return False if there is no candidate."""
-        if self._candidates is None or self._server.expiry_rule.is_importing:
+        if self._candidates is None or self.dispatcher.expiry_rule.is_importing:
             return False
         found = self._candidates.next()
         if found is None:
             return False
         database, key = found
-        server = self._server
-        is_lazy = server.config.lazyfree_lazy_eviction
+        is_lazy = self._config.lazyfree_lazy_eviction
         # Allocations by observers, such as invalidation messages, would distort the measurement.
-        is_measured = server.allocated.is_current and not server.keyspace.observers
-        before_bytes = server.allocated.latest() if is_measured else key_bytes(database, key, SAMPLES)
+        is_measured = self.allocated.is_current and not self._keyspace.observers
+        before_bytes = self.allocated.latest() if is_measured else key_bytes(database, key, SAMPLES)
         database.reclaim(key, int(is_lazy), b"evicted")
         database.release_empty_slot(key)
-        self._excess_bytes -= before_bytes - (server.allocated.latest() if is_measured else 0)
-        server.keyspace.dirty -= 1  # the deletion is propagated separately from the current command
-        server.journal.append(database.index, [b"UNLINK" if is_lazy else b"DEL", key])
+        self._excess_bytes -= before_bytes - (self.allocated.latest() if is_measured else 0)
+        self._keyspace.dirty -= 1  # the deletion is propagated separately from the current command
+        self.dispatcher.journal.append(database.index, [b"UNLINK" if is_lazy else b"DEL", key])
         self.evicted_keys += 1
         return True
 
@@ -329,15 +333,15 @@ class Eviction:
         if is_enabled is not self._is_checking:
             self._is_checking = is_enabled
             if is_enabled:
-                self._server.dispatcher.add_admission_check(Admission.MAXMEMORY, CHECK_DENYOOM, self._check_admission)
+                self.dispatcher.add_admission_check(Admission.MAXMEMORY, CHECK_DENYOOM, self._check_admission)
             else:
-                self._server.dispatcher.remove_admission_check(Admission.MAXMEMORY)
+                self.dispatcher.remove_admission_check(Admission.MAXMEMORY)
 
     def check_request_size(self, command: Command, args: list[bytes]) -> CommandError | None:
         """Return OOM for a write that is larger than the limit. Receiving one enables the admission check."""
         if not self._is_checking or not command.check_mask & CHECK_DENYOOM:
             return None
-        if sum(map(len, args)) < self._server.config.maxmemory:
+        if sum(map(len, args)) < self._config.maxmemory:
             return None
         self._oversized_request = args
         self._excess_bytes = self._next_measurement_ns = 0
@@ -347,7 +351,7 @@ class Eviction:
         """Try to free memory for a command that may allocate memory, and return OOM if that is impossible."""
         if client.flags & CLIENT_TRUSTED or not self._applies():
             return None
-        if client.flags & CLIENT_SCRIPT and (script := self._server.scripting.running) and script.allows_oom:
+        if client.script is not None and client.script.allows_oom:
             return None
         if self.check_request_size(command, args) is not None:
             return OOM
@@ -357,21 +361,22 @@ class Eviction:
             return None
         if self._has_candidates():
             return None
-        reclaimer = self._server.reclaimer
         # A command must not fail because of data that has already been deleted.
-        while self._excess_bytes > 0 and (reclaimer.free_now() or self._deletion_marker() != self._measured_marker):
+        while self._excess_bytes > 0 and (
+            self.lazy_free.free_now() or self._deletion_marker() != self._measured_marker
+        ):
             self._measure()
         return OOM if self._excess_bytes > 0 else None
 
     def _deletion_marker(self) -> tuple[int, bool]:
         """Return a value that changes when a command deletes data, and when the last of it has been freed."""
-        return self._server.keyspace.dirty, self._server.reclaimer.lazy_free.is_busy
+        return self._keyspace.dirty, self.lazy_free.is_busy
 
     # Statistics
 
     def stats_fields(self) -> dict[str, object]:
         since_ms = self._exceeded_since_ms
-        exceeded_ms = self._server.clock.monotonic_ms - since_ms if since_ms else 0
+        exceeded_ms = self.dispatcher.clock.monotonic_ms - since_ms if since_ms else 0
         return {
             "evicted_keys": self.evicted_keys,
             "total_eviction_exceeded_time": self._exceeded_ms + exceeded_ms,

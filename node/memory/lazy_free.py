@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from time import perf_counter_ns
 from typing import Any
 
 from ..values.table import CompactDict
@@ -37,6 +38,13 @@ class LazyFree:
     @property
     def is_busy(self) -> bool:
         return bool(self._parts)
+
+    def free_now(self, duration_ns: int = 4_000_000) -> bool:
+        """Do some of the pending work just before memory use is measured, and return whether there was any."""
+        if was_busy := self.is_busy:
+            ends_ns = perf_counter_ns() + duration_ns
+            self.step(lambda: perf_counter_ns() < ends_ns)
+        return was_busy
 
     def step(self, has_time: Callable[[], bool]) -> bool:
         """Free objects until `has_time()` returns False. Return whether any remain."""

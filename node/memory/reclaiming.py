@@ -7,25 +7,26 @@ pages to the system and defragmentation. Only a primary that is not paused, load
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from time import perf_counter_ns
-from typing import TYPE_CHECKING
 
 import trio
 
+from ..dispatch.dispatcher import Dispatcher
 from ..keyspace.expiry_rule import ExpiryPolicy
+from ..networking.reactor import Reactor
+from ..networking.traffic import Stats
 from ..operations.hashes import expire_due
+from ..process.latency import LatencyMonitor
 from ..values.stream.idempotency import expire_idempotent_ids
 from .defrag import Defragmenter
+from .eviction import Eviction
+from .heap import Heap
 from .lazy_free import LazyFree
-
-if TYPE_CHECKING:
-    from ..server import Server
 
 SLICE_NS = 1_000_000
 LAZY_FREE_NS = 250_000
 """The time for lazy freeing in each slice while clients are active."""
-LAZY_FREE_NOW_NS = 4_000_000
-"""The time for lazy freeing just before memory use is reported."""
 KEYS_PER_CHECK = 32
 """The number of keys or hash fields deleted between two clock readings."""
 
@@ -56,66 +57,66 @@ async def _throttle(took_ns: int, percent: int) -> None:
     await trio.sleep(took_ns / 1e9 * (100 - percent) / percent)
 
 
+@dataclass(eq=False)
 class Reclaimer:
     """Runs reclamation `hz` times a second, and continuously while work remains."""
 
-    def __init__(self, server: Server, counter_ns: Callable[[], int] = perf_counter_ns) -> None:
-        self._server = server
-        self._counter_ns = counter_ns
+    dispatcher: Dispatcher
+    reactor: Reactor
+    stats: Stats
+    latency: LatencyMonitor
+    lazy_free: LazyFree
+    defragmenter: Defragmenter
+    eviction: Eviction
+    heap: Heap
+    counter_ns: Callable[[], int] = perf_counter_ns
+
+    def __post_init__(self) -> None:
+        self._clock = self.dispatcher.clock
+        self._keyspace = self.dispatcher.keyspace
+        self._state = self.dispatcher.state
         self._next_database = 0
         self._reads = 0
         self._is_idle = False
         """Whether no request arrived between the last two slices."""
         self.active_expiry = True
         """False after DEBUG SET-ACTIVE-EXPIRE 0."""
-        self.lazy_free = LazyFree()
-        server.keyspace.free_later = self.lazy_free.add
-        self.defragmenter = Defragmenter(
-            server.config, server.keyspace, server.allocated, lambda: server.persistence.shares_memory or server.loading
-        )
 
     def slice(self) -> bool:
         """Work for about `SLICE_NS`. Return whether work remains."""
         has_time = self._budget(SLICE_NS)
-        reads = self._server.stats.reads_processed
+        reads = self.stats.reads_processed
         self._is_idle, self._reads = reads == self._reads, reads
-        expiring = self._expires_keys() and self._server.reactor.batch(lambda: self._expire(has_time))
-        evicting = self._server.reactor.batch(lambda: self._server.eviction.step(SLICE_NS))
+        expiring = self._expires_keys() and self.reactor.batch(lambda: self._expire(has_time))
+        evicting = self.reactor.batch(lambda: self.eviction.step(SLICE_NS))
         freeing = self.lazy_free.step(has_time if self._is_idle else self._budget(LAZY_FREE_NS))
-        expire_idempotent_ids(self._server.clock.unix_ms, STREAMS_PER_SLICE)
-        returning = not freeing and self._server.heap.step(self._budget(LAZY_FREE_NS))
+        expire_idempotent_ids(self._clock.unix_ms, STREAMS_PER_SLICE)
+        returning = not freeing and self.heap.step(self._budget(LAZY_FREE_NS))
         return self._pack(has_time) or evicting or freeing or expiring or returning
-
-    def free_now(self) -> bool:
-        """Do a few milliseconds of pending lazy freeing, and return whether there was any."""
-        if was_busy := self.lazy_free.is_busy:
-            self.lazy_free.step(self._budget(LAZY_FREE_NOW_NS))
-        return was_busy
 
     def _budget(self, duration_ns: int) -> Callable[[], bool]:
         """Return a function that is true until `duration_ns` has passed."""
-        ends_ns = self._counter_ns() + duration_ns
-        return lambda: self._counter_ns() < ends_ns
+        ends_ns = self.counter_ns() + duration_ns
+        return lambda: self.counter_ns() < ends_ns
 
     def _expires_keys(self) -> bool:
-        server = self._server
         return (
             self.active_expiry
-            and server.keyspace.expiry_policy is ExpiryPolicy.DELETE
-            and not (server.loading or server.cron_paused)
-            and not server.keyspace.importing_slots
+            and self._keyspace.expiry_policy is ExpiryPolicy.DELETE
+            and not (self._state.is_loading or self._state.is_cron_paused)
+            and not self._keyspace.importing_slots
         )
 
     def _expire(self, has_time: Callable[[], bool]) -> bool:
         """Delete expired keys and fields in each database. Return whether more remain."""
         has_more = self._delete_due(has_time)
-        if self._server.keyspace.ready:
-            self._server.blocking.serve_ready()
+        if self._keyspace.ready:
+            self.dispatcher.blocking.serve_ready()
         return has_more
 
     def _delete_due(self, has_time: Callable[[], bool]) -> bool:
-        databases = self._server.keyspace.databases
-        now_ms = self._server.clock.unix_ms
+        databases = self._keyspace.databases
+        now_ms = self._clock.unix_ms
         for _ in databases:
             database = databases[self._next_database]
             while (keys := database.expires.due(now_ms, KEYS_PER_CHECK)) is not None:
@@ -134,9 +135,9 @@ class Reclaimer:
 
         This waits for a forked child to exit if possible, because each write would copy a page.
         """
-        now_ms = self._server.clock.monotonic_ms
-        may_wait = self._server.persistence.shares_memory
-        for database in self._server.keyspace.databases:
+        now_ms = self._clock.monotonic_ms
+        may_wait = self._state.shares_memory
+        for database in self._keyspace.databases:
             if may_wait and not database.unpacked.is_behind(len(database)):
                 continue
             while keys := database.unpacked.due(now_ms, len(database), COLLECTIONS_PER_CHECK):
@@ -149,8 +150,8 @@ class Reclaimer:
     async def run(self) -> None:
         """Reclaim memory until cancelled."""
         while True:
-            await trio.sleep(seconds_to_tick(1 / max(1, self._server.config.hz)))
-            with self._server.reactor.without_lingering():
+            await trio.sleep(seconds_to_tick(1 / max(1, self.dispatcher.config.hz)))
+            with self.reactor.without_lingering():
                 while took_ns := self._timed("expire-cycle", self.slice):
                     await _throttle(took_ns, self._percent())
 
@@ -163,21 +164,21 @@ class Reclaimer:
 
     def _timed(self, event: str, work: Callable[[], bool]) -> int:
         """Run one slice. Return its duration if work remains, otherwise 0."""
-        self._server.clock.update()
-        began_ns = self._counter_ns()
+        self._clock.update()
+        began_ns = self.counter_ns()
         more = work()
-        took_ns = self._counter_ns() - began_ns
-        self._server.observation.latency.add(event, took_ns)
+        took_ns = self.counter_ns() - began_ns
+        self.latency.add(event, took_ns)
         return took_ns if more else 0
 
     def _percent(self) -> int:
         """Return the share of CPU time for the remaining work."""
-        databases = self._server.keyspace.databases
+        databases = self._keyspace.databases
         if (
-            self._server.eviction.is_behind
+            self.eviction.is_behind
             or (self._is_idle and self.lazy_free.is_busy)
             or any(each.unpacked.is_behind(len(each)) for each in databases)
         ):
             return URGENT_CPU_PERCENT
-        effort: int = self._server.config.active_expire_effort
+        effort: int = self.dispatcher.config.active_expire_effort
         return CPU_PERCENT + CPU_PERCENT_PER_EFFORT * (effort - 1)

@@ -357,7 +357,7 @@ class SlotExport:
             self._end(JobState.FAILED, reason)
         elif self._server.cluster.is_owned_by(self.job.slots, self.job.target_id):
             self._complete_handoff()
-        elif self._server.is_replica:
+        elif self._server.state.is_replica:
             self._end(JobState.FAILED, reason)
         else:
             self._take_back_reason = self._take_back_reason or reason

@@ -219,9 +219,9 @@ class SlotImport:
         if self.job.state.is_final:
             raise CommandError("The slot migration has ended")
         # Imports are not paused, so the final save may lack their keys.
-        if self._server.stopping or self._server.shutdown.in_progress:
+        if self._server.state.is_stopping or self._server.shutdown.in_progress:
             raise CommandError("The target is shutting down")
-        if self._server.is_replica or not cluster.can_hand_off():
+        if self._server.state.is_replica or not cluster.can_hand_off():
             raise CommandError("I can't take over slots now")
         if not cluster.is_owned_by(self.job.slots, self.job.source_id):
             raise CommandError("The source does not own the slots")

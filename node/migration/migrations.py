@@ -56,6 +56,7 @@ class Migrations:
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
         self.purge = SlotPurge(server)
         server.keyspace.is_leftover = self._is_leftover
+        server.keyspace.hidden_slots = self.hidden_slots
         server.keyspace.on_flush.append(lambda: self._abort_imports("the database was flushed"))
 
     # Admin commands
@@ -119,7 +120,7 @@ class Migrations:
         Local keys of those slots are half imported or about to be purged. A replica cannot know when that is the case.
         """
         server = self._server
-        is_cluster_replica = server.is_replica and server.config.cluster_enabled
+        is_cluster_replica = server.state.is_replica and server.config.cluster_enabled
         is_moving_keys = self._imports or self.purge.is_active or self._promotion_check is not None
         return server.cluster.slots_of_other_shards() if is_cluster_replica or is_moving_keys else 0
 
@@ -156,7 +157,7 @@ class Migrations:
         """Pause client writes for `duration_ms`, or until every job that paused them has resumed them."""
         self._pausing[job] = until_ms = self._server.clock.monotonic_ms + duration_ms
         # A target that believes this node to have failed serves the slots without waiting for their release.
-        self._server.blocking.pauses_reads |= job.exporting and self._server.replication.is_synchronous
+        self._server.blocking.pauses_reads |= job.exporting and self._server.state.is_synchronous
         self._server.blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)
 
     def resume_writes(self, job: Job) -> None:
@@ -245,7 +246,7 @@ class Migrations:
 
     def _require_importable(self, client: Client, job: Job) -> None:
         server = self._server
-        if server.is_replica:
+        if server.state.is_replica:
             raise CommandError("Only a master can import slots")
         if client.connection is None or client in self._imports or not client.may_block:
             raise CommandError("This connection can't import slots")
@@ -301,10 +302,10 @@ class Migrations:
     def abort_for_role_change(self, reason: str) -> None:
         """End all jobs that can still be ended, because this node's role is changing."""
         for export in self._exports_to_end():
-            if export.job.state is not JobState.HANDOFF or self._server.is_replica:
+            if export.job.state is not JobState.HANDOFF or self._server.state.is_replica:
                 export.fail(reason)
         self._abort_imports(reason)
-        if self._server.is_replica:
+        if self._server.state.is_replica:
             self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
             self.purge.clear()
             self.on_purge_progress()

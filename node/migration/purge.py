@@ -53,7 +53,7 @@ class SlotPurge:
     def run_slice(self) -> bool:
         """Delete keys for up to TIME_SLICE_NS, and return whether there were any."""
         server = self._server
-        if server.loading or server.expiry_rule.is_halted:
+        if server.state.is_loading or server.expiry_rule.is_halted:
             # The load restores its file's replication offset, so a partial sync would never repair a deletion.
             return False
         cluster, keyspace = server.cluster, server.keyspace

@@ -56,7 +56,7 @@ class Context:
         Raises:
             CommandError: With the code OOM, if it does not.
         """
-        self._caller.server.eviction.admit(self._caller, existing_bytes + size_bytes, size_bytes)
+        self._caller.dispatcher.admit_growth(self._caller, existing_bytes + size_bytes, size_bytes)
 
     def call(self, *args: Argument) -> Any:
         """Run a command with the caller's permissions, and return its reply.
@@ -69,7 +69,7 @@ class Context:
         """
         caller = self._caller
         check_is_running(caller, self._call_number)
-        dispatcher = caller.server.dispatcher
+        dispatcher = caller.dispatcher
         request = [*map(_encode_argument, args)]
         command = dispatcher.table.resolve(request)
         client = self._create_client()
@@ -83,16 +83,16 @@ class Context:
 
     def _create_client(self) -> Client:
         caller = self._caller
-        client = Client(caller.server, 0)
+        client = Client(caller.dispatcher, caller.user)
         client.flags = CLIENT_SCRIPT | caller.flags & _INHERITED_FLAGS
-        client.db, client.user, client.silent, client.tracking = caller.db, caller.user, caller.silent, caller.tracking
+        client.db, client.silent, client.tracking = caller.db, caller.silent, caller.tracking
         client.resp = RESP3
         client.called_from = caller, self._args
         return client
 
     def _check_admission(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Check what the admission of the module's command has not covered."""
-        server, running = client.server, self._caller.command
+        dispatcher, running = client.dispatcher, self._caller.command
         if not command.takes(len(args)):
             return command.arity_error()
         if "noscript" in command.flags or command.name == "select":
@@ -103,13 +103,13 @@ class Context:
             return CommandError(f"'{running.name}' is read-only, so it cannot call '{command.name}'")
         if _call_depth(client) > CALL_DEPTH_MAX:
             return CommandError("Calls between module commands are nested too deeply")
-        if (denial := server.dispatcher.check_permissions(client, command, args)) is not None:
+        if (denial := dispatcher.check_permissions(client, command, args)) is not None:
             return denial
         # A redirect would make the caller repeat a command that has partly run.
-        if (router := server.dispatcher.router) is not None and router.redirect(client, command, args) is not None:
+        if (router := dispatcher.router) is not None and router.redirect(client, command, args) is not None:
             return CommandError("A module attempted to access a key that this node does not serve")
         if command.check_mask & CHECK_DENYOOM:
-            server.eviction.admit(client, sum(map(len, args)), 0)
+            dispatcher.admit_growth(client, sum(map(len, args)), 0)
         return None
 
 

@@ -18,7 +18,7 @@ def replicating_effects(signature: Signature) -> Function:
     """Return a handler whose function journals each change that it makes. They form one transaction."""
 
     def run(client: Client, args: list[bytes]) -> bytes:
-        keyspace, journal = client.server.keyspace, client.server.journal
+        keyspace, journal = client.db.keyspace, client.dispatcher.journal
         dirty = keyspace.dirty
         journal.begin()
         try:
@@ -72,4 +72,4 @@ def _reply_to_exception(client: Client, error: BaseException) -> bytes:
     error.__traceback__ = None  # A shared error object would otherwise accumulate frames.
     if str(error).partition(" ")[0] in TEMPORARY_CODES:
         error = CommandError(str(error))
-    return client.server.dispatcher.fail(command, error)
+    return client.dispatcher.fail(command, error)

@@ -7,19 +7,20 @@ the outermost transaction and never while writes are paused.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from typing import Final
 
 from ..arguments.glob import matches
 from ..dispatch.client import CLIENT_NO_LISTENERS, CLIENT_TRUSTED, Client
 from ..dispatch.command import Command
+from ..dispatch.dispatcher import Dispatcher
+from ..dispatch.user import User
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
 from ..scripting.functions import CHECKPOINT_PREFIX
 from .context import Context
+from .loader import Modules
 from .module import Listener
-
-if TYPE_CHECKING:
-    from ..server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -33,11 +34,15 @@ _SERVER_EVENTS: Final = frozenset({b"expired", b"hexpired", b"evicted"})
 """These changes are the server's own, even if they happen during a client's command."""
 
 
+@dataclass(eq=False)
 class KeyspaceListeners:
     """Observes the keyspace while any loaded module has a listener."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    dispatcher: Dispatcher
+    modules: Modules
+    superuser: User
+
+    def __post_init__(self) -> None:
         self._listeners: list[Listener] = []
         self._pending: dict[tuple[int, bytes], dict[tuple[Listener, bytes], None]] = {}
         """For each changed key, the listeners to call and their events, in the order of their last occurrence."""
@@ -45,9 +50,9 @@ class KeyspaceListeners:
 
     def reload(self) -> None:
         """Adopt the listeners of the modules that are loaded now."""
-        self._listeners = listeners = self._server.modules.listeners
-        self._server.keyspace.observe(self, wanted=bool(listeners))
-        self._server.blocking.on_key_ready = self._run if listeners or self._pending else None
+        self._listeners = listeners = self.modules.listeners
+        self.dispatcher.keyspace.observe(self, wanted=bool(listeners))
+        self.dispatcher.blocking.on_key_ready = self._run if listeners or self._pending else None
 
     def may_react_to(self, command: Command, keys: list[bytes]) -> bool:
         """Return whether a command with these keys may trigger a listener."""
@@ -57,16 +62,19 @@ class KeyspaceListeners:
 
     def on_key_changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
         """Record a change, unless it is a copy of one that the listeners have seen elsewhere."""
-        server = self._server
-        caller = server.dispatcher.caller
+        caller = self.dispatcher.caller
         command = None if caller is None else caller.command
-        if server.loading or server.is_replica or key.startswith(CHECKPOINT_PREFIX):
+        if self.dispatcher.state.is_loading or self.dispatcher.state.is_replica or key.startswith(CHECKPOINT_PREFIX):
             return
         is_hidden = self.is_running or (caller is not None and caller.origin.flags & _REPLAYING)
         if is_hidden and event not in _SERVER_EVENTS:
             return
         if command is not None and command.is_write:
-            if command.name in _MOVING_COMMANDS and server.config.cluster_enabled and event not in _SERVER_EVENTS:
+            if (
+                command.name in _MOVING_COMMANDS
+                and self.dispatcher.config.cluster_enabled
+                and event not in _SERVER_EVENTS
+            ):
                 return
             event = command.event if event is None else event
         for listener in self._listeners if event else ():
@@ -75,21 +83,20 @@ class KeyspaceListeners:
                 calls = self._pending.setdefault((database.index, key), {})
                 calls.pop((listener, event), None)
                 calls[listener, event] = None
-                server.blocking.mark_ready(database, key)
+                self.dispatcher.blocking.mark_ready(database, key)
 
     def on_db_emptied(self, database: Database) -> None:
         """Do nothing, because FLUSHDB and related commands have no events."""
 
     def _run(self, database: Database, key: bytes) -> None:
         calls = self._pending.pop((database.index, key), None)
-        server = self._server
-        if not calls or server.is_replica:
+        if not calls or self.dispatcher.state.is_replica:
             return
-        client = Client(server, 0)
-        client.db, client.user = database, server.users.superuser
-        outer, server.dispatcher.caller = server.dispatcher.caller, client
+        client = Client(self.dispatcher, self.superuser)
+        client.db = database
+        outer, self.dispatcher.caller = self.dispatcher.caller, client
         self.is_running = True
-        server.journal.begin()
+        self.dispatcher.journal.begin()
         try:
             for listener, event in calls:
                 try:
@@ -97,6 +104,6 @@ class KeyspaceListeners:
                 except BaseException:
                     log.exception("The keyspace listener %s raised", listener.function.__qualname__)
         finally:
-            server.journal.commit()
+            self.dispatcher.journal.commit()
             self.is_running = False
-            server.dispatcher.caller = outer
+            self.dispatcher.caller = outer

@@ -10,9 +10,11 @@ from typing import Any, NamedTuple
 from ..config.config import Config, ConfigFileError
 from ..config.kinds import ConfigError
 from ..dispatch.categories import add_category
+from ..dispatch.client import Client
 from ..dispatch.command import CommandTable
 from .importing import BUILT_IN, ModuleError, forget, import_module
 from .module import Directive, Listener, Module
+from .replies import encode_reply
 
 log = logging.getLogger("pyredis")
 
@@ -93,6 +95,7 @@ class Modules:
         self._loaded[module.name.lower()] = loaded = LoadedModule(module, source)
         if not loaded.is_built_in:
             self._config.modules[source] = None
+            self._table.custom_modules.add(module.name)
             log.info("Module '%s' loaded from %s", module.name, source)
         for hook in self.on_change:
             hook()
@@ -112,10 +115,6 @@ class Modules:
     def find(self, name: str) -> LoadedModule | None:
         """Return the module with this name in any letter case, or None."""
         return self._loaded.get(name.lower())
-
-    def is_custom_command(self, name: str) -> bool:
-        """Return whether a command belongs to a module that is not built in."""
-        return any(command.name == name for each in self if not each.is_built_in for command in each.module._commands)
 
     def unload(self, loaded: LoadedModule) -> None:
         """Remove a module's commands, directives and listeners. Raise ModuleError if it has value types."""
@@ -149,3 +148,11 @@ def _parse_settings(module: Module, settings: Sequence[tuple[str, str]]) -> dict
         except ConfigError as error:
             raise ValueError(f"invalid value for {name}: {error}") from None
     return values
+
+
+def list_modules(modules: Modules, client: Client) -> bytes:
+    """Encode the loaded modules for MODULE LIST and HELLO."""
+    entries = [
+        {"name": each.module.name, "ver": each.module.version, "path": each.source, "args": []} for each in modules
+    ]
+    return encode_reply(entries, client.resp)

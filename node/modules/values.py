@@ -98,11 +98,11 @@ class WritableKey(Key[V]):
                 `Context.check_memory` instead.
         """
         check_is_running(self._client, self._call_number)
-        box, server = self._find_box(value), self._client.server
-        if server.config.maxmemory:
-            server.eviction.admit(self._client, value.size_bytes(), 0)
+        box, config = self._find_box(value), self._client.config
+        if config.maxmemory:
+            self._client.dispatcher.admit_growth(self._client, value.size_bytes(), 0)
         self._client.db.lookup_write(self.name)  # Deletes an expired value with its TTL.
-        replicate(self._client, store_as_restored(self._client.db, self.name, box(value), server.config))
+        replicate(self._client, store_as_restored(self._client.db, self.name, box(value), config))
 
     def _find_box(self, value: V) -> type[Box]:
         if self._box is None or type(value)._type.box is not self._box:
@@ -162,11 +162,11 @@ class InPlaceWritableKey(WritableKey[V]):
 
 def check_is_running(client: Client, call_number: int) -> None:
     """Raise RuntimeError if a module uses a `Context` or a key that it has kept from an earlier command."""
-    if client.server.dispatcher.caller is not client or client.module_calls != call_number:
+    if client.dispatcher.caller is not client or client.module_calls != call_number:
         raise RuntimeError("A Context or a key cannot be used after its command has returned")
 
 
 def replicate(client: Client, args: list[bytes]) -> None:
     """Journal one effect of the running command."""
     if not client.silent:
-        client.server.journal.append(client.db.index, args)
+        client.dispatcher.journal.append(client.db.index, args)

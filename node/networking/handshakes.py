@@ -7,24 +7,22 @@ socket becomes a client only when its handshake is complete.
 from __future__ import annotations
 
 import logging
+import socket
 from collections import deque
+from collections.abc import Callable
 from time import perf_counter_ns
-from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
-from ..dispatch.connection import Connection, Service
 from ..process.internal_errors import report
 from .reactor import READABLE, WRITABLE, Reactor
+from .tls import Tls
 from .traffic import Stats
 
-if TYPE_CHECKING:
-    import socket
-    from collections.abc import Callable
-
-    from ..security.tls import Tls
-
 log = logging.getLogger("pyredis")
+
+Serve = Callable[[socket.socket | TlsSocket, bytes], None]
+"""Turns a socket and its peer's address into a client."""
 
 HANDSHAKE_MAX_MS = 10_000
 """The time limit of a handshake, counted from the accept."""
@@ -39,27 +37,13 @@ LINES_PER_SECOND_MAX = 5
 """Further failures in the same second are counted instead of logged."""
 
 
-class TlsConnection(Connection):
-    """A client connection whose socket is a `TlsSocket`."""
-
-    __slots__ = ()
-    is_tls = True
-
-    def _on_read_failed(self, number: int | None) -> None:
-        if isinstance(self.sock, TlsSocket) and self.sock.failure:
-            self.server.handshakes.log_failure("Closing a client connection", self.sock.failure, self.client.peer)
-        super()._on_read_failed(number)
-
-
 class _Handshake:
     """One pending handshake, as a reactor handler."""
 
-    __slots__ = ("_handshakes", "deadline_ms", "fd", "peer", "raw", "service", "tls")
+    __slots__ = ("_handshakes", "deadline_ms", "fd", "peer", "raw", "serve", "tls")
 
-    def __init__(
-        self, handshakes: Handshakes, raw: socket.socket, peer: bytes, deadline_ms: int, service: Service | None
-    ) -> None:
-        self.service = service
+    def __init__(self, handshakes: Handshakes, raw: socket.socket, peer: bytes, deadline_ms: int, serve: Serve) -> None:
+        self.serve = serve
         self._handshakes = handshakes
         self.raw = raw
         self.fd = raw.fileno()
@@ -80,14 +64,11 @@ class _Handshake:
 class Handshakes:
     """The pending handshakes. Each becomes a client or is closed within `HANDSHAKE_MAX_MS`."""
 
-    def __init__(
-        self, reactor: Reactor, tls: Tls, stats: Stats, on_complete: Callable[[TlsSocket, bytes, Service | None], None]
-    ) -> None:
+    def __init__(self, reactor: Reactor, tls: Tls, stats: Stats) -> None:
         self._reactor = reactor
         self._clock = reactor.clock
         self._tls = tls
         self._stats = stats
-        self._on_complete = on_complete
         self._all: dict[_Handshake, None] = {}
         """All of them, oldest first."""
         self._waiting: deque[_Handshake] = deque()
@@ -100,9 +81,9 @@ class Handshakes:
     def __len__(self) -> int:
         return len(self._all)
 
-    def begin(self, raw: socket.socket, peer: bytes, service: Service | None = None) -> None:
-        """Start the handshake with a new client. `service` is None on the data port."""
-        handshake = _Handshake(self, raw, peer, self._clock.monotonic_ms + HANDSHAKE_MAX_MS, service)
+    def begin(self, raw: socket.socket, peer: bytes, serve: Serve) -> None:
+        """Start the handshake with a new client. `serve` gets the socket once it is complete."""
+        handshake = _Handshake(self, raw, peer, self._clock.monotonic_ms + HANDSHAKE_MAX_MS, serve)
         self._reactor.add(handshake.fd, handshake)
         self._all[handshake] = None
 
@@ -141,7 +122,7 @@ class Handshakes:
                 handshake.tls = TlsSocket(handshake.raw, context, server_side=True)
             if handshake.tls.do_handshake():
                 self._forget(handshake)
-                self._on_complete(handshake.tls, handshake.peer, handshake.service)
+                handshake.serve(handshake.tls, handshake.peer)
             else:
                 self._reactor.modify(handshake.fd, READABLE | (WRITABLE if handshake.tls.has_unsent else 0))
         except OSError as error:

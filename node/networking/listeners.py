@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import ipaddress
 import logging
 import os
 import socket
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sized
+from dataclasses import dataclass
 
 from .. import platform
+from ..config.config import Config
 from ..config.kinds import ConfigError
-from ..dispatch.connection import Service
-from .reactor import READABLE
-
-if TYPE_CHECKING:
-    from ..server import Server
+from .handshakes import Handshakes, Serve
+from .reactor import READABLE, Reactor
+from .traffic import Stats
 
 log = logging.getLogger("pyredis")
 
@@ -70,31 +69,16 @@ def listen(address: str, port: int, backlog: int) -> socket.socket | None:
     return sock
 
 
-def is_allowed_by_protected_mode(server: Server, host: str) -> bool:
-    """Return whether protected mode allows connections from this address."""
-    is_protected = server.config.protected_mode and server.users.default.nopass
-    return not is_protected or ipaddress.ip_address(host).is_loopback
-
-
+@dataclass(eq=False)
 class _Listener:
     """One listening socket, as a reactor handler."""
 
-    def __init__(
-        self,
-        listeners: Listeners,
-        sock: socket.socket,
-        *,
-        path: str | None = None,
-        is_tls: bool = False,
-        service: Service | None = None,
-    ) -> None:
-        self.service = service
-        """None on a data port."""
-        self.listeners = listeners
-        self.sock = sock
-        self.path = path
-        self.is_tls = is_tls
-        self.is_suspended = False
+    listeners: Listeners
+    sock: socket.socket
+    serve: Serve
+    path: str | None = None
+    is_tls: bool = False
+    is_suspended: bool = False
 
     def on_readable(self) -> None:
         for _ in range(ACCEPTS_PER_EVENT_MAX):
@@ -120,17 +104,26 @@ class _Listener:
         self.listeners.reactor.modify(self.sock.fileno(), 0)
 
 
+@dataclass(eq=False)
 class Listeners:
     """The listeners for all configured addresses and ports."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
-        self.reactor = server.reactor
+    config: Config
+    reactor: Reactor
+    stats: Stats
+    handshakes: Handshakes
+    clients: Sized
+    is_allowed: Callable[[str], bool]
+    """Returns whether a host may connect."""
+    serve: Serve
+
+    def __post_init__(self) -> None:
+        self.serve_gateway: Serve | None = None
         self._listeners: list[_Listener] = []
         self._failures = 0
         for name in ("port", "tls-port"):
-            server.config.on_change(name, lambda: self._rebind("Unable to listen on this port. Check server logs."))
-        server.config.on_change("bind", lambda: self._rebind("Failed to bind to specified addresses."))
+            self.config.on_change(name, lambda: self._rebind("Unable to listen on this port. Check server logs."))
+        self.config.on_change("bind", lambda: self._rebind("Failed to bind to specified addresses."))
 
     def log_failure(self, reason: str) -> None:
         """Count a failed accept, and log it if the count is a power of two."""
@@ -146,17 +139,17 @@ class Listeners:
 
     def open(self, *, allow_no_listeners: bool = False) -> None:
         """Start listening. Raise `ListenError` if a port is in use or there is nothing to listen on."""
-        config = self._server.config
+        config = self.config
         for port, is_tls in ((config.port, False), (config.tls_port, True)):
             if port:
-                opened = [self._open_tcp(address, port, is_tls=is_tls) for address in config.bind]
+                opened = [self._open_tcp(address, port, self.serve, is_tls=is_tls) for address in config.bind]
                 if opened and not any(opened):
                     raise ListenError(f"Failed listening on port {port} (TCP), aborting.")
         if config.port or config.tls_port:
             self._check_backlog()
-        if config.gateway_port and (gateway := self._server.gateway) is not None:
+        if config.gateway_port and self.serve_gateway is not None:
             for address in config.bind:
-                self._open_tcp(address, config.gateway_port, is_tls=config.tls_cluster, service=gateway)
+                self._open_tcp(address, config.gateway_port, self.serve_gateway, is_tls=config.tls_cluster)
         if config.unixsocket:
             self._open_unix(config.unixsocket, config.unixsocketperm)
         if not self._listeners and not allow_no_listeners:
@@ -165,21 +158,21 @@ class Listeners:
             self.reactor.add(listener.sock.fileno(), listener)
 
     def _check_backlog(self) -> None:
-        wanted: int = self._server.config.tcp_backlog
+        wanted: int = self.config.tcp_backlog
         limit = platform.read_backlog_limit()
         if limit is not None and limit < wanted:
             text = "The TCP backlog setting of %d can't be enforced: %s is %d"
             log.warning(text, wanted, platform.BACKLOG_SETTING, limit)
 
-    def _open_tcp(self, address: str, port: int, *, is_tls: bool = False, service: Service | None = None) -> bool:
+    def _open_tcp(self, address: str, port: int, serve: Serve, *, is_tls: bool) -> bool:
         try:
-            sock = listen(address, port, self._server.config.tcp_backlog)
+            sock = listen(address, port, self.config.tcp_backlog)
         except ListenError:
             self._close_sockets()
             raise
         if sock is None:
             return False
-        self._listeners.append(_Listener(self, sock, is_tls=is_tls, service=service))
+        self._listeners.append(_Listener(self, sock, serve, is_tls=is_tls))
         return True
 
     def _open_unix(self, path: str, mode: int) -> None:
@@ -190,20 +183,19 @@ class Listeners:
             sock.bind(path)
             if mode:
                 os.chmod(path, mode)
-            sock.listen(self._server.config.tcp_backlog)
+            sock.listen(self.config.tcp_backlog)
         except OSError as error:
             sock.close()
             self._close_sockets()
             raise ListenError(f"Failed opening Unix socket: bind: {error.strerror or error}") from error
         sock.setblocking(False)
-        self._listeners.append(_Listener(self, sock, path=path))
+        self._listeners.append(_Listener(self, sock, self.serve, path))
 
     def on_accepted(self, sock: socket.socket, address: object, listener: _Listener) -> None:
         """Turn an accepted socket into a client, or reject it."""
-        server = self._server
         sock.setblocking(False)
-        server.stats.connections_received += 1
-        if len(server.clients) + len(server.handshakes) >= server.config.maxclients:
+        self.stats.connections_received += 1
+        if len(self.clients) + len(self.handshakes) >= self.config.maxclients:
             self._reject(sock, b"" if listener.is_tls else _MAXCLIENTS)
             return
         if listener.path is not None:
@@ -213,21 +205,21 @@ class Listeners:
             return
         else:
             host, port = address[0], address[1]
-            if not is_allowed_by_protected_mode(server, host):
+            if not self.is_allowed(host):
                 self._reject(sock, b"" if listener.is_tls else _PROTECTED)
                 return
             peer = (f"[{host}]:{port}" if ":" in host else f"{host}:{port}").encode()
             with contextlib.suppress(OSError):  # macOS rejects options after a reset. The first read reports it.
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                if server.config.tcp_keepalive:
-                    set_keepalive(sock, server.config.tcp_keepalive)
+                if self.config.tcp_keepalive:
+                    set_keepalive(sock, self.config.tcp_keepalive)
         if listener.is_tls:
-            server.handshakes.begin(sock, peer, listener.service)
+            self.handshakes.begin(sock, peer, listener.serve)
         else:
-            server.create_client(sock, peer, listener.service)
+            listener.serve(sock, peer)
 
     def _reject(self, sock: socket.socket, reply: bytes) -> None:
-        self._server.stats.connections_rejected += 1
+        self.stats.connections_rejected += 1
         with contextlib.suppress(OSError):
             sock.send(reply)
         sock.close()

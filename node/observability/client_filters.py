@@ -23,6 +23,7 @@ from ..dispatch.client_info import (
     parse_client_type,
 )
 from ..errors import CommandError, SyntaxError_, as_text
+from ..security.users import Users
 
 T = TypeVar("T")
 
@@ -93,10 +94,6 @@ class _UserFilter:
     def __call__(self, caller: Client, other: Client) -> bool:
         return (other.user.name == self.name) is not self.negate
 
-    def check(self, caller: Client) -> None:
-        if caller.server.users.get(self.name) is None:
-            raise CommandError(f"No such user '{as_text(self.name)}'")
-
 
 def _database(arg: bytes) -> int:
     return parse_integer(arg, "DB is not an integer or out of range")
@@ -116,9 +113,9 @@ def _skip_me(word: bytes) -> Predicate:
     return _match_others if word.lower() == b"yes" else _match_all
 
 
-def visible_clients(caller: Client) -> list[Client]:
+def visible_clients(clients: dict[int, Client], caller: Client) -> list[Client]:
     """Return the clients that the caller can list or kill. A gateway client sees only that gateway's clients."""
-    return [other for other in caller.server.clients.values() if caller.frontend is None or other.frontend is not None]
+    return [other for other in clients.values() if caller.frontend is None or other.frontend is not None]
 
 
 class ClientFilters(Options):
@@ -156,14 +153,14 @@ class ClientFilters(Options):
     idle: Predicate | None = option("IDLE", _at_least(idle_seconds, "idle"), None)
     skip_me: Predicate = option("SKIPME", _skip_me, _match_all)
 
-    def find_clients(self, caller: Client) -> list[Client]:
+    def find_clients(self, clients: dict[int, Client], users: Users, caller: Client) -> list[Client]:
         """Return the matching clients in connection order. O(clients)."""
         given = {"skip_me": self.skip_me, **vars(self)}
         for predicate in given.values():
-            if isinstance(predicate, _UserFilter):
-                predicate.check(caller)
-        clients = visible_clients(caller)
-        return [other for other in clients if all(predicate(caller, other) for predicate in given.values())]
+            if isinstance(predicate, _UserFilter) and users.get(predicate.name) is None:
+                raise CommandError(f"No such user '{as_text(predicate.name)}'")
+        visible = visible_clients(clients, caller)
+        return [other for other in visible if all(predicate(caller, other) for predicate in given.values())]
 
 
 class KillFilters(ClientFilters):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from itertools import zip_longest
 from typing import TYPE_CHECKING
 
-from .latency import Event
+from ..process.latency import Event
 
 if TYPE_CHECKING:
     from ..config.config import Config

@@ -46,7 +46,7 @@ def _findings(server: Server, used: int) -> list[str]:
         findings.append(f"Peak: usage was once much higher ({peak}). Use MEMORY PURGE to release free memory.")
     if resident - PROGRAM_BYTES > FRAGMENTATION_FACTOR * used:
         free = human_bytes(resident - used)
-        is_off = server.reclaimer.defragmenter.is_possible and not server.config.activedefrag
+        is_off = server.defragmenter.is_possible and not server.config.activedefrag
         advice = "Set `activedefrag yes` to release it" if is_off else "New data will reuse it"
         findings.append(f"Fragmentation: resident memory exceeds the data size by {free}. {advice}.")
     if overhead["clients.normal"] > CLIENT_BYTES * clients:

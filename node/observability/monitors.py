@@ -46,18 +46,17 @@ class Monitors:
         """Show a script before the commands that it calls."""
         self._resumed = client if client.blocked is not None else None
         if "skip_monitor" in command.flags:
-            self._show(client, command, args)
+            self.show(client, command, args)
 
     def after_command(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
         """Show other commands after they run, so that EXEC follows the transaction's commands."""
         if client is not self._resumed and _HIDDEN.isdisjoint(command.flags):
-            self._show(client, command, args)
+            self.show(client, command, args)
 
-    def _show(self, client: Client, command: Command, args: list[bytes]) -> None:
-        server = client.server
-        if server.loading or not self._clients:
+    def show(self, client: Client, command: Command, args: list[bytes]) -> None:
+        if client.dispatcher.state.is_loading or not self._clients:
             return
-        seconds, microseconds = divmod(server.clock.uncached_unix_us(), 1_000_000)
+        seconds, microseconds = divmod(client.clock.uncached_unix_us(), 1_000_000)
         words = b" ".join(map(quote, redacted(command, args)))
         line = b"+%d.%06d [%d %b] %b\r\n" % (seconds, microseconds, client.db.index, _origin(client), words)
         for monitor in [*self._clients]:

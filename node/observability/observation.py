@@ -1,4 +1,4 @@
-"""Command logs, the latency monitor and per-command observers.
+"""Command logs and per-command observers.
 
 Disabled features cost nothing: the dispatcher compares a command's duration and reply size with one threshold each and
 calls this module only when one is exceeded. Registering an observer with `watch` sends all commands down the slow path.
@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from ..clock import Clock
-from ..config.config import Config
 from ..dispatch.admission import Admission
 from ..dispatch.client import CLIENT_SCRIPT, Client
 from ..dispatch.command import CHECK_ANY, Command
@@ -17,9 +15,9 @@ from ..dispatch.dispatcher import UNLIMITED, Dispatcher, Observer
 from ..dispatch.histogram import UNTRACKED
 from ..errors import CommandError
 from ..networking.traffic import request_bytes
+from ..process.latency import LatencyMonitor
 from .command_log import CommandLog, SlowTotals
 from .hot_keys import HotKeys
-from .latency import LatencyMonitor
 from .monitors import Monitors
 from .recorder import Recorder
 from .secrets import redacted
@@ -46,17 +44,17 @@ class _RequestSizes:
 
 
 class Observation:
-    """Owns the command logs, the latency monitor and the command observers."""
+    """Owns the command logs and the command observers."""
 
-    def __init__(self, config: Config, clock: Clock, dispatcher: Dispatcher) -> None:
-        self._config = config
-        self._clock = clock
+    def __init__(self, dispatcher: Dispatcher, latency: LatencyMonitor) -> None:
+        self._config = config = dispatcher.config
+        self._clock = dispatcher.clock
         self._dispatcher = dispatcher
         self.slow = CommandLog()
         self.slow_totals: defaultdict[Command, SlowTotals] = defaultdict(SlowTotals)
         self.large_requests = CommandLog()
         self.large_replies = CommandLog()
-        self.latency = LatencyMonitor(config, clock)
+        self.latency = latency
         self.monitors = Monitors(self)
         self.recorder = Recorder(self)
         self.slot_stats = SlotStats()

@@ -61,7 +61,7 @@ class Recorder:
             return  # Skip script calls, traffic between nodes and blocked commands that run again.
         if command.is_data_command and self.entries.maxlen and not _SENTINEL_NAME.fullmatch(client.name):
             words = truncate_args(redacted(command, args))
-            entry = array([integer(client.server.clock.uncached_unix_us()), *map(bulk, words)])
+            entry = array([integer(client.clock.uncached_unix_us()), *map(bulk, words)])
             if len(self.entries) == self.entries.maxlen:
                 self._entries_bytes -= block_bytes(getsizeof(self.entries.popleft()))
             self.entries.append(entry)

@@ -96,11 +96,6 @@ class Persistence:
         return self.child is not None
 
     @property
-    def shares_memory(self) -> bool:
-        """Whether any child is running, a slot migration's included. Writing to a page then copies it."""
-        return self.child_active or self._child_count > 0
-
-    @property
     def changes(self) -> int:
         """Changes since the last save (rdb_changes_since_last_save)."""
         return self.server.keyspace.dirty - self._saved_dirty
@@ -134,7 +129,7 @@ class Persistence:
                 stream_database=max(0, database),
             )
             | self.server.journal.to_aux()
-            | (self.server.cluster.durability.snapshot_aux() if self.server.replication.is_synchronous else {})
+            | (self.server.cluster.durability.snapshot_aux() if self.server.state.is_synchronous else {})
             | {**more_aux}
         )
         checksum = self.server.config.rdbchecksum
@@ -255,6 +250,7 @@ class Persistence:
 
         def on_end(child: Child) -> None:
             self._child_count -= 1
+            self.server.state.shares_memory = self._child_count > 0
             on_exit(child)
 
         def in_child(report: Report) -> None:
@@ -267,9 +263,10 @@ class Persistence:
 
         child = fork(self.server.reactor, in_child, on_end, keep)
         self._child_count += 1
+        self.server.state.shares_memory = True
         self.forks += 1
         self.last_fork_us = child.fork_us
-        self.server.observation.latency.add("fork", self.last_fork_us * 1000)
+        self.server.latency.add("fork", self.last_fork_us * 1000)
         return child
 
     def _new_progress(self) -> Progress:
@@ -351,11 +348,11 @@ class Persistence:
 
     def has_saved_everything(self) -> bool:
         """Return whether the RDB file contains the current dataset."""
-        return not (self.server.loading or self.changes or self._is_file_obsolete) and self.rdb_path.exists()
+        return not (self.server.state.is_loading or self.changes or self._is_file_obsolete) and self.rdb_path.exists()
 
     def saves_on_shutdown(self, save: bool | None) -> bool:
         """Return whether `prepare_shutdown` would take a snapshot."""
-        return not self.server.loading and (bool(self.server.config.save) if save is None else save)
+        return not self.server.state.is_loading and (bool(self.server.config.save) if save is None else save)
 
     def prepare_shutdown(self, save: bool | None = None) -> bool:
         """Kill the child and take the final snapshot. Return False if that save fails.

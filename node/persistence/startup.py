@@ -35,27 +35,23 @@ class Loader:
         self.loaded_aux: dict[bytes, bytes] = {}
         self.keys_loaded = 0
         self.keys_expired = 0
-        self.verify_checksums = True
-        """Cleared by DEBUG SET-SKIP-CHECKSUM-VALIDATION. Applies to files and to RESTORE."""
         self._server = server
         self._persistence = server.persistence
 
     def prepare(self) -> None:
         """Choose what to load and, if there is anything, reject commands that need data until `load` ends."""
         if self._server.config.appendonly:
-            self.loading = AofLoad(self._server, self._server.append_only.files)
+            self._set_loading(AofLoad(self._server, self._server.append_only.files))
         elif self._has_rdb_file():
-            self.loading = self._file_load()
-        if self.loading is not None:
-            self._reject_commands()
+            self._set_loading(self._file_load())
 
-    def _reject_commands(self) -> None:
-        """Answer commands that need data with LOADING."""
-
-        def reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-            return None if client.flags & CLIENT_PRIMARY else _LOADING  # Scripts in the AOF call commands.
-
-        self._server.dispatcher.add_admission_check(Admission.LOADING, CHECK_NOT_LOADING, reject)
+    def _set_loading(self, load: FileLoad | AofLoad | None) -> None:
+        """Record the load in progress. While there is one, commands that need data get LOADING."""
+        self.loading, self._server.state.is_loading = load, load is not None
+        if load is None:
+            self._server.dispatcher.remove_admission_check(Admission.LOADING)
+        else:
+            self._server.dispatcher.add_admission_check(Admission.LOADING, CHECK_NOT_LOADING, _reject)
 
     def _has_rdb_file(self) -> bool:
         return bool(self._server.config.dbfilename) and self._persistence.rdb_path.exists()
@@ -83,8 +79,7 @@ class Loader:
         if isinstance(load, FileLoad):
             self._server.journal.load_aux(load.aux)
             self._finish_rdb_load(load)
-        self.loading = None
-        self._server.dispatcher.remove_admission_check(Admission.LOADING)
+        self._set_loading(None)
         self._persistence.reset_changes(0)
         source = "append only file" if isinstance(load, AofLoad) else "disk"
         log.info("DB loaded from %s: %.3f seconds", source, (time.monotonic_ns() - started_ns) / 1e9)
@@ -98,7 +93,7 @@ class Loader:
     def _file_load(self, *, may_replace: bool = False) -> FileLoad:
         config = self._server.config
         # A replica keeps expired keys until its primary sends DEL. A cluster node may yet turn out to be one.
-        keeps_expired = self._server.replication.is_replica or config.cluster_enabled
+        keeps_expired = self._server.state.is_replica or config.cluster_enabled
         expired_before_ms = None if keeps_expired else self._server.clock.unix_ms
         return FileLoad(
             self._persistence.rdb_path,
@@ -106,7 +101,7 @@ class Loader:
             config,
             expired_before_ms=expired_before_ms,
             may_replace=may_replace,
-            verify_checksum=config.rdbchecksum and self.verify_checksums,
+            verify_checksum=config.rdbchecksum and self._server.state.verifies_checksums,
         )
 
     def load_functions(self, codes: list[bytes], *, replace: bool = False) -> None:
@@ -170,8 +165,7 @@ class Loader:
         journal, subscribers = server.journal, server.journal.subscribers
         for subscriber in subscribers:  # They have already seen the commands that are replayed.
             journal.unsubscribe(subscriber)
-        self.loading = load = AofLoad(server, server.append_only.files)
-        self._reject_commands()
+        self._set_loading(load := AofLoad(server, server.append_only.files))
         try:
             server.keyspace.flush()
             server.scripting.functions.flush()
@@ -181,8 +175,7 @@ class Loader:
             log.warning("%s", error)
             return False
         finally:
-            self.loading = None
-            server.dispatcher.remove_admission_check(Admission.LOADING)
+            self._set_loading(None)
             for subscriber in subscribers:
                 journal.subscribe(subscriber)
             self._persistence.reset_changes(0)
@@ -205,3 +198,7 @@ class Loader:
             "loading_loaded_perc": f"{load.bytes_loaded * 100 / max(1, load.bytes_total):.2f}",
             "loading_eta_seconds": elapsed_seconds * remaining_bytes // (load.bytes_loaded + 1),
         }
+
+
+def _reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+    return None if client.flags & CLIENT_PRIMARY else _LOADING  # Scripts in the AOF call commands.

@@ -42,11 +42,11 @@ class Topic:
 
     def names_of(self, client: Client) -> dict[bytes, None]:
         """Return the client's subscriptions, in subscription order."""
-        return client.subscriptions.get(self, {})
+        return client.subscriptions.get(self.word, {})
 
     def add(self, client: Client, name: bytes) -> bool:
         """Subscribe the client and return whether `name` now has exactly one subscriber. O(1)."""
-        client.subscriptions.setdefault(self, {})[name] = None
+        client.subscriptions.setdefault(self.word, {})[name] = None
         if client.frontend is not None:
             return False  # A gateway client receives messages through its upstream connections.
         subscribers = self.subscribers.setdefault(name, {})
@@ -60,7 +60,7 @@ class Topic:
             return False
         del names[name]
         if not names:
-            del client.subscriptions[self]
+            del client.subscriptions[self.word]
         if client.frontend is not None:
             return False
         subscribers = self.subscribers[name]
@@ -184,8 +184,8 @@ class PubSub:
         """Remove the subscriptions of a closed or reset client, without confirmations."""
         if self.peers is not None:
             self.peers.forget(client)
-        for topic, names in [*client.subscriptions.items()]:
-            for name in [*names]:
+        for topic in (self.channels, self.patterns, self.shard_channels) if client.subscriptions else ():
+            for name in [*topic.names_of(client)]:
                 self._discard(client, topic, name)
         if client.flags & CLIENT_PUBSUB:
             self._leave(client)

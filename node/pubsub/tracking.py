@@ -7,12 +7,11 @@ A key is tracked before its value is sent, and untracked when its invalidation i
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
-from ..config.config import Config
-from ..dispatch.client import CLIENT_CACHING, CLIENT_PUBSUB, CLIENT_TRACKING, Client
+from ..dispatch.client import CLIENT_CACHING, CLIENT_PUBSUB, CLIENT_TRACKING, Client, TrackingState
 from ..dispatch.command import Command
 from ..dispatch.dispatcher import Dispatcher
 from ..errors import CommandError, as_text
@@ -26,43 +25,6 @@ CHANNEL = b"__redis__:invalidate"
 
 EVICTION_BATCH_MAX = 100
 """The most keys evicted from the table in one call when it is over its limit."""
-
-
-class TrackingState:
-    """One client's CLIENT TRACKING options."""
-
-    __slots__ = ("as_tuple", "client", "is_broadcast", "no_loop", "opt_in", "opt_out", "prefixes",
-                 "redirect_broken", "redirect_id")  # fmt: skip
-
-    def __init__(self, client: Client) -> None:
-        self.client = client
-        self.redirect_id = 0
-        """The ID of the client that receives the invalidations, or 0 for this client."""
-        self.redirect_broken = False
-        self.is_broadcast = self.opt_in = self.opt_out = self.no_loop = False
-        self.prefixes: dict[bytes, None] = {}
-        self.as_tuple = (self,)
-        """A tuple shared by all keys that only this client tracks, to save memory."""
-
-    @property
-    def caching(self) -> bool:
-        """Whether CLIENT CACHING overrides the OPTIN or OPTOUT default for the current command."""
-        return bool(self.client.flags & CLIENT_CACHING)
-
-    @property
-    def flags(self) -> list[bytes]:
-        """The flags for CLIENT TRACKINGINFO."""
-        marks = (
-            (b"on", True),
-            (b"bcast", self.is_broadcast),
-            (b"optin", self.opt_in),
-            (b"caching-yes", self.opt_in and self.caching),
-            (b"optout", self.opt_out),
-            (b"caching-no", self.opt_out and self.caching),
-            (b"noloop", self.no_loop),
-            (b"broken_redirect", self.redirect_broken),
-        )
-        return [mark for mark, holds in marks if holds]
 
 
 class _Prefix:
@@ -84,20 +46,12 @@ _NO_KEYS: Holders = {}
 class Tracking:
     """The tracking table. It observes the keyspace while any client has tracking enabled."""
 
-    def __init__(
-        self,
-        config: Config,
-        dispatcher: Dispatcher,
-        reactor: Reactor,
-        clients: dict[int, Client],
-        is_replica: Callable[[], bool],
-    ) -> None:
-        self._config = config
+    def __init__(self, dispatcher: Dispatcher, reactor: Reactor, clients: dict[int, Client]) -> None:
+        self._config = dispatcher.config
         self._dispatcher = dispatcher
         self._keyspace = dispatcher.keyspace
         self._reactor = reactor
         self._clients_by_id = clients
-        self._is_replica = is_replica
         self._clients: dict[TrackingState, None] = {}
         self._slots: list[Holders] = [_NO_KEYS] * SLOT_COUNT
         """For each slot, maps keys to the clients that may have cached them."""
@@ -258,7 +212,7 @@ class Tracking:
 
     def _recipients(self, clients: Iterable[TrackingState]) -> list[TrackingState]:
         """On a replica, leave out gateways: the primary reports the same changes to them."""
-        return [each for each in clients if each.client.backend is None or not self._is_replica()]
+        return [each for each in clients if each.client.backend is None or not self._dispatcher.state.is_replica]
 
     def on_fault(self) -> None:
         return None

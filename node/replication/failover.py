@@ -57,7 +57,7 @@ class Failover:
         server = self._server
         if self.state is not FailoverState.NONE:
             raise CommandError("FAILOVER already in progress.")
-        if server.is_replica:
+        if server.state.is_replica:
             raise CommandError("FAILOVER is not valid when server is a replica.")
         if not server.replication.primary.links:
             raise CommandError("FAILOVER requires connected replicas.")

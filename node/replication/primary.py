@@ -16,6 +16,7 @@ from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
 from ..journal.backlog import Backlog
 from ..native.binding import overridden_in_c
+from ..process.allocated import buffer_bytes
 from ..process.logging import user_data
 from ..resp.reply import NO_REPLY
 from .full_sync import FullSync
@@ -111,6 +112,12 @@ class PrimarySide:
         """Return how much of the stream has not been sent to a replica yet."""
         link = self.links.get(client)
         return link.unsent_bytes(self.backlog) if link is not None and self.backlog is not None else 0
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The memory taken by data that replicas have yet to read, beyond the backlog's configured size."""
+        excess_bytes = 0 if self.backlog is None else self.backlog.excess_bytes
+        return excess_bytes + sum(buffer_bytes(each.out) for each in self.links)
 
     def _needed_from(self) -> int | None:
         """Return the oldest offset that a replica or the AOF still needs."""
@@ -355,7 +362,7 @@ class PrimarySide:
         dispatcher = self.server.dispatcher
         # As in Redis, setting either directive to 0 disables the check.
         needed = config.min_replicas_to_write if config.min_replicas_max_lag else 0
-        if needed and not self.server.replication.is_replica and self.good_replicas() < needed:
+        if needed and not self.server.state.is_replica and self.good_replicas() < needed:
             dispatcher.add_admission_check(Admission.MIN_REPLICAS, CHECK_WRITE, self._reject_write)
         else:
             dispatcher.remove_admission_check(Admission.MIN_REPLICAS)
@@ -379,7 +386,7 @@ class PrimarySide:
         self.start_full_sync()
         self.update_admission_check()
         ttl_ms = config.repl_backlog_ttl * 1000
-        is_needed = self.links or self.server.is_replica or self.server.append_only.needed_from is not None
+        is_needed = self.links or self.server.state.is_replica or self.server.append_only.needed_from is not None
         if is_needed or config.cluster_enabled:  # A cluster's recovery compares offsets, so they must keep advancing.
             self._backlog_needed_at_ms = now_ms
         elif self.backlog is not None and 0 < ttl_ms < now_ms - self._backlog_needed_at_ms:
@@ -389,7 +396,7 @@ class PrimarySide:
     def _ping(self) -> None:
         """Send keepalives: PING in the stream, and a newline to replicas whose transfer has not begun."""
         quiet = any(map(self.server.blocking.pauses.has, _QUIET_PAUSES))
-        if not self.server.replication.is_replica and not quiet:
+        if not self.server.state.is_replica and not quiet:
             self.server.journal.append_control([b"PING"])
         to_file = self.full_sync is None or self.full_sync.marker is None
         for link in self.links.values():

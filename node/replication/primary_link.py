@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.pausing import PausePurpose
 from ..dispatch.replay import PartialTransactionError, Replayer, ReplayError
-from ..errors import CommandError
+from ..errors import CommandError, is_internal_error
 from ..networking.outgoing import DisconnectReason, Outgoing
+from ..process.logging import user_data
 from ..resp.parser import RequestParser
 from .identity import ID_LENGTH
 from .restart_guard import SYNCED
@@ -92,12 +92,10 @@ class PrimaryLink:
         """The ID of the cluster node that is expected at the address, or ""."""
         self.state = LinkState.DOWN
         self.down_since_ms = server.clock.monotonic_ms
-        self.client = Client(server, next(server.client_ids))
-        self.client.flags |= CLIENT_PRIMARY
-        self.client.user = server.users.superuser
+        self.client = server.create_replay_client()
         self.client.peer = f"{host}:{port}".encode()
         self.transfer: Transfer | None = None
-        self._stream = Replayer(server, self.client)
+        self._stream = Replayer(self.client, self._report_divergence)
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
         self._connection: Outgoing | None = None
         self._line_buffer = bytearray()
@@ -386,7 +384,7 @@ class PrimaryLink:
             del unapplied[:applied]
         elif applied < len(data):
             unapplied += data[applied:]
-        if stream.ack_wanted or (applied and self.server.replication.is_synchronous):
+        if stream.ack_wanted or (applied and self.server.state.is_synchronous):
             stream.ack_wanted = False
             self.acknowledge()
         if self.node_id and self.server.journal.epoch.numbers != epoch:
@@ -395,11 +393,31 @@ class PrimaryLink:
             self.server.cluster.durability.on_stream_record(stream.records.pop(0))
         stream.records.clear()
 
+    def _report_divergence(self, reply: bytes, name: str) -> None:
+        """Report a command that succeeded on the primary but failed here (Redis: afterErrorReply)."""
+        log.critical(
+            "== CRITICAL == This replica is sending an error to its master: '%s' after processing the command '%s'",
+            user_data(reply[1:-2].decode(errors="replace")), name,
+        )  # fmt: skip
+        config = self.server.config
+        if config.propagation_error_behavior in ("panic", "panic-on-replicas") and config.replica_read_only:
+            log.critical("This replica panicked sending an error to its master after processing the command '%s'", name)
+            self.server.stop(1)
+            return
+        if is_internal_error(reply):
+            raise PartialTransactionError(f"the replicated command '{name}' failed with an internal error")
+        if self.server.dispatcher.table.is_custom(name):  # It may have changed a value before it failed.
+            raise PartialTransactionError(f"the replicated command '{name}' failed: load the primary's module version")
+        is_read_only = config.replica_read_only or self.server.state.is_synchronous
+        if config.cluster_enabled and is_read_only and config.replica_ignore_maxmemory:
+            # Otherwise this replica would count as an exact copy, and a failover to it would lose the write.
+            raise ReplayError(f"the replicated command '{name}' failed, so a full sync is needed")
+
     def acknowledge(self) -> None:
         """Send REPLCONF ACK with the applied offset."""
         self._last_ack_ms = self.server.clock.monotonic_ms
         append_only = self.server.append_only
-        if self.server.replication.is_synchronous and append_only.is_failing_to_sync:
+        if self.server.state.is_synchronous and append_only.is_failing_to_sync:
             more = [VOLATILE, b"1"]
         else:
             more = [b"FACK", b"%d" % synced] if (synced := append_only.synced_offset) >= 0 else []

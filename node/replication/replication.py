@@ -52,8 +52,6 @@ class Replication:
         """Called in the next event-loop iteration after a replica's connection has closed."""
         self.failover = Failover(server)
         self.restart_guard = RestartGuard(server.clock, server.dispatcher, server.pubsub)
-        self.is_synchronous = False
-        """Whether the cluster has `cluster-durability sync`."""
         self._incarnation = 0
         self._data_loaded = False
         config = server.config
@@ -62,11 +60,6 @@ class Replication:
             config.on_change(name, self.primary.update_admission_check)
         for name in ("replica-read-only", "replica-serve-stale-data"):
             config.on_change(name, self._update_admission_checks)
-
-    @property
-    def is_replica(self) -> bool:
-        """Whether this node follows a primary."""
-        return self.link is not None
 
     @property
     def link_up(self) -> bool:
@@ -109,7 +102,7 @@ class Replication:
 
     def set_synchronous(self, is_synchronous: bool, incarnation: int) -> None:
         """Switch the durability mode. A replica reconnects if the incarnation that it has announced has changed."""
-        was_synchronous, self.is_synchronous = self.is_synchronous, is_synchronous
+        was_synchronous, self.server.state.is_synchronous = self.server.state.is_synchronous, is_synchronous
         if is_synchronous != was_synchronous:
             self._update_admission_checks()
         before, self._incarnation = self._incarnation, incarnation
@@ -141,6 +134,7 @@ class Replication:
             database = self.server.keyspace.databases[max(0, self.server.journal.database)]
         self.server.journal.frozen = True
         self.link = PrimaryLink(self.server, host, port, node_id)
+        self.server.state.is_replica = True
         self.link.down_since_ms = down_since_ms
         # After a partial sync, the stream continues in the selected database.
         self.link.client.db = database
@@ -162,6 +156,7 @@ class Replication:
             return
         self.link.close()
         self.link = None
+        self.server.state.is_replica = False
         self._accept_partial_transaction()
         if not self.server.config.cluster_enabled:
             self.server.config.replicaof = None
@@ -276,7 +271,7 @@ class Replication:
         dispatcher = self.server.dispatcher
         config = self.server.config
         self.server.expiry_rule.update()
-        if self.link is not None and (config.replica_read_only or self.is_synchronous):
+        if self.link is not None and (config.replica_read_only or self.server.state.is_synchronous):
             dispatcher.add_admission_check(Admission.READ_ONLY, CHECK_WRITE, self._reject_write)
         elif self.link is not None:
             dispatcher.add_admission_check(Admission.READ_ONLY, CHECK_WRITE, self._record_local_write)

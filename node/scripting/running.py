@@ -9,10 +9,10 @@ After `busy-reply-threshold`, other clients are served again and get BUSY errors
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import perf_counter_ns
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import hiredis
 from pyredis_cluster.gossip.model.slots import key_slot
@@ -28,11 +28,13 @@ from ..dispatch.client import (
     Client,
 )
 from ..dispatch.command import CHECK_ANY, CHECK_CHANNELS, CHECK_DENYOOM, CHECK_KEYS, Command
+from ..dispatch.dispatcher import Dispatcher
+from ..dispatch.user import User
 from ..errors import CommandError, InternalError, RedirectError
 from ..memory.eviction import LARGE_BYTES
 from ..native.binding import overridden_in_c
 from ..networking.outgoing import Outgoing
-from ..networking.reactor import Handler
+from ..networking.reactor import Handler, Reactor
 from ..process.internal_errors import report
 from ..resp.reply import RESP2, RESP3
 from ..version import REDIS_VERSION, REDIS_VERSION_NUMBER
@@ -48,9 +50,6 @@ from .engine import (
     format_number,
 )
 from .flags import ScriptFlags
-
-if TYPE_CHECKING:
-    from ..server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -89,9 +88,11 @@ class ScriptRunner:
         "_killed",
         "_load_ends_ns",
         "_may_write",
+        "_must_replicate",
         "_no_flags",
+        "_on_busy",
+        "_reactor",
         "_read_only",
-        "_server",
         "_slot",
         "_started_ns",
         "_started_us",
@@ -104,12 +105,24 @@ class ScriptRunner:
         "name",
     )
 
-    def __init__(self, server: Server, kill_command: str) -> None:
-        self._server = server
-        self._dispatcher = server.dispatcher
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        reactor: Reactor,
+        user: User,
+        kill_command: str,
+        on_busy: Callable[[], None],
+        must_replicate: Callable[[], bool],
+    ) -> None:
+        """`on_busy` is called regularly during a busy script. While `must_replicate`, redis.set_repl fails."""
+        self._reactor = reactor
+        self._on_busy = on_busy
+        self._must_replicate = must_replicate
+        self._dispatcher = dispatcher
         self._engine: Engine | None = None
         self.kill_command = kill_command
-        self._client = Client(server, 0)
+        self._client = Client(dispatcher, user)
+        self._client.script = self
         self._client.flags = CLIENT_SCRIPT
         self.caller: Client | None = None
         """The client whose script is running, or None."""
@@ -135,7 +148,7 @@ class ScriptRunner:
     def engine(self) -> Engine:
         """The Lua interpreter, created on first use."""
         if self._engine is None:
-            self._engine = Engine(self, self._server.config.lua_memory_max)
+            self._engine = Engine(self, self._dispatcher.config.lua_memory_max)
         return self._engine
 
     @property
@@ -170,7 +183,7 @@ class ScriptRunner:
         keys = number_of_keys(args, is_eval)
         if flags is not None:
             self._check_flags(flags, read_only)
-        client, journal, keyspace = self._client, self._server.journal, self._server.keyspace
+        client, journal, keyspace = self._client, self._dispatcher.journal, self._dispatcher.keyspace
         client.db, client.user, client.silent = caller.db, caller.user, False
         client.flags = CLIENT_SCRIPT | caller.flags & _INHERITED_FLAGS
         client.tracking = caller.tracking
@@ -199,7 +212,7 @@ class ScriptRunner:
                 caller.propagated = []
 
     def _check_flags(self, flags: ScriptFlags, read_only: bool) -> None:
-        if ScriptFlags.NO_CLUSTER in flags and self._server.config.cluster_enabled:
+        if ScriptFlags.NO_CLUSTER in flags and self._dispatcher.config.cluster_enabled:
             raise CommandError("Can not run script on cluster, 'no-cluster' flag is set.")
         if read_only and ScriptFlags.NO_WRITES not in flags:
             raise CommandError("Can not execute a script with write flag using *_ro command.")
@@ -313,7 +326,7 @@ class ScriptRunner:
         dispatcher = self._dispatcher
         if not command.takes(len(args)):
             raise _Rejected("Wrong number of args calling Redis command from script")
-        if "noscript" in command.flags and not self._server.scripting.allow_noscript:
+        if "noscript" in command.flags and not self._dispatcher.state.allows_noscript:
             raise _Rejected("This Redis command is not allowed from script")
         if self._read_only and (command.may_write):
             raise _Rejected("Write commands are not allowed from read-only scripts.")
@@ -335,7 +348,7 @@ class ScriptRunner:
         if dispatcher.router is not None and command.check_mask & CHECK_KEYS:
             self._check_slots(command, args)
         if command.check_mask & CHECK_DENYOOM:
-            self._server.eviction.admit(self._client, sum(map(len, args)), 0)
+            dispatcher.admit_growth(self._client, sum(map(len, args)), 0)
 
     def _check_slots(self, command: Command, args: list[bytes]) -> None:
         """Restrict a script that declares flags to one slot, unless it has `allow-cross-slot-keys`."""
@@ -353,7 +366,7 @@ class ScriptRunner:
 
     def set_repl(self, flags: int) -> bool:
         is_silent = not int(flags) & REPLICAS
-        if is_silent and self._server.modules.has_custom_in_place_commands:
+        if is_silent and self._must_replicate():
             return False  # Without the hidden write they could fail on replay, which stops replicas and AOF loads.
         self._client.silent = is_silent
         return True
@@ -381,7 +394,9 @@ class ScriptRunner:
     def started_us(self) -> int:
         """The Unix time in microseconds at which the script started. TIME returns this inside the script."""
         if not self._started_us:
-            self._started_us = self._server.clock.uncached_unix_us() - (perf_counter_ns() - self._started_ns) // 1000
+            self._started_us = (
+                self._dispatcher.clock.uncached_unix_us() - (perf_counter_ns() - self._started_ns) // 1000
+            )
         return self._started_us
 
     @property
@@ -390,19 +405,19 @@ class ScriptRunner:
         return (perf_counter_ns() - self._started_ns) // 1_000_000
 
     def interrupt(self) -> bytes | None:
-        server, now_ns = self._server, perf_counter_ns()
+        now_ns = perf_counter_ns()
         if self.caller is None:
             late = self._load_ends_ns is not None and now_ns > self._load_ends_ns
             return b"ERR FUNCTION LOAD timeout" if late else None
-        threshold_ms = server.config.busy_reply_threshold
+        threshold_ms = self._dispatcher.config.busy_reply_threshold
         if not self.is_busy and (not threshold_ms or self.duration_ms < threshold_ms):
             return None
         if not self.is_busy:
             self._enter_busy_state()
-        server.reactor.serve_others(self._must_wait)
-        server.shutdown.poll_during_script()
-        if server.stopping:
-            server.journal.discard()
+        self._reactor.serve_others(self._must_wait)
+        self._on_busy()
+        if self._dispatcher.state.is_stopping:
+            self._dispatcher.journal.discard()
             return b"ERR Script aborted because the server is shutting down"
         return _KILLED % self.kill_command.encode() if self._killed else None
 
@@ -433,7 +448,7 @@ class ScriptRunner:
         self._dispatcher.add_admission_check(Admission.BUSY_SCRIPT, CHECK_ANY, reject)
         # Earlier commands' replies reach the commit barrier first. It lets the replies after them pass.
         try:
-            self._server.reactor.serve_others(lambda handler: True)
+            self._reactor.serve_others(lambda handler: True)
         finally:
             self.is_busy = True  # Otherwise the admission check would outlive the script.
 

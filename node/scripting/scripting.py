@@ -23,8 +23,6 @@ class Scripting:
         self.scripts = Scripts(self.evals)
         self.functions = Functions(self.calls)
         self._effective_commands: dict[tuple[Command, ScriptFlags | None], Command] = {}
-        self.allow_noscript = False
-        """Whether scripts may call `noscript` commands (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
 
     def with_effective_flags(self, command: Command, flags: ScriptFlags | None) -> Command:
         """Return a copy of `command` with the command flags that a script's flags imply (Redis: script.c).

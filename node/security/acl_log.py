@@ -8,10 +8,10 @@ from itertools import islice
 
 from ..clock import Clock, Instant
 from ..config.config import Config
+from ..dispatch.acl_rules import Reason
 from ..dispatch.client import CLIENT_SCRIPT, Client
 from ..dispatch.client_info import info_line
 from ..dispatch.command import Command
-from .rules import Reason
 
 GROUPING_WINDOW_MS = 60_000
 """Identical denials share an entry if they are at most this far apart."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 import ssl
 
+from ..dispatch.acl_rules import Reason
 from ..dispatch.client import Client
+from ..networking.certificates import names_in
 from ..process.logging import user_data
-from .certificates import names_in
-from .rules import Reason
-from .users import set_authenticated
+from .users import Users, set_authenticated
 
 log = logging.getLogger("pyredis")
 
@@ -25,11 +25,10 @@ def certificate_names(field: str, session: ssl.SSLObject) -> list[bytes]:
     return (names_in(certificate, field) or [b""]) if certificate else []
 
 
-def log_in_by_certificate(client: Client, names: list[bytes]) -> None:
+def log_in_by_certificate(users: Users, client: Client, names: list[bytes]) -> None:
     """Log the client in as the first enabled user among `names`. Without one, it stays the default user."""
     if not names:
         return
-    users = client.server.users
     for name in names:
         user = users.get(name)
         if name and user is not None and user.enabled:

@@ -5,6 +5,7 @@ The default user always exists and is the same object for the server's lifetime.
 
 from __future__ import annotations
 
+import ipaddress
 import logging
 import os
 from collections.abc import Iterable, Iterator
@@ -12,16 +13,16 @@ from pathlib import Path
 
 from ..clock import Clock
 from ..config.config import Config, ConfigFileError
+from ..dispatch.acl_rules import UNKNOWN_COMMAND, Reason, RuleError, has_blanks, merge_selector_args
 from ..dispatch.categories import acl_categories
 from ..dispatch.client import CLIENT_AUTH, CLIENT_CLOSING, Client
 from ..dispatch.command import Command, CommandTable
+from ..dispatch.user import User
 from ..errors import CommandError, as_text
 from ..files import write_atomically
 from ..process.logging import user_data
 from .acl_log import AclLog
 from .failed_logins import FailedLogins
-from .rules import UNKNOWN_COMMAND, Reason, RuleError, has_blanks, merge_selector_args
-from .user import User
 
 log = logging.getLogger("pyredis")
 
@@ -148,6 +149,10 @@ class Users:
 
     # -- Clients
 
+    def allows_host(self, host: str) -> bool:
+        """Return whether protected mode allows connections from this address."""
+        return not (self._config.protected_mode and self.default.nopass) or ipaddress.ip_address(host).is_loopback
+
     def _authenticate_all_if_nopass(self) -> None:
         """Mark all clients as authenticated if the default user needs no password."""
         if not self.default.needs_password:
@@ -165,8 +170,8 @@ class Users:
         """Disconnect the user's clients that have a forbidden subscription (Redis: ACLKillPubsubClientsIfNeeded)."""
         for client in [*self._clients.values()]:
             if client.user is user and not all(
-                user.allows_channel(name, is_pattern=topic is client.server.pubsub.patterns)
-                for topic, names in client.subscriptions.items()
+                user.allows_channel(name, is_pattern=kind == b"p")
+                for kind, names in client.subscriptions.items()
                 for name in names
             ):
                 _disconnect(client, "channel no longer allowed")
@@ -272,7 +277,7 @@ class Users:
     # -- Permission checks
 
     def check_permissions(
-        self, client: Client, command: Command, args: list[bytes], *, queued: bool = False
+        self, client: Client, command: Command, args: list[bytes], queued: bool
     ) -> CommandError | None:
         """Log and return a NOPERM error if the client may not run the command; otherwise return None.
 
@@ -311,7 +316,7 @@ def set_authenticated(client: Client, authenticated: bool) -> None:
 
 def _disconnect(client: Client, reason: str) -> None:
     """Disconnect a client. If its own command caused this, it receives the reply first."""
-    if client.frontend is not None and client.frontend.session.is_broadcasting:
+    if client.frontend is not None and client.frontend.is_broadcasting:
         client.flags |= CLIENT_CLOSING  # It may be the cause. The gateway disconnects it after the reply.
     elif client.connection is not None:
         (client.connection.finish if client.running else client.connection.close)(reason)

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.local.ports import PortClaims
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.dispatch.connection import Connection
+from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.resp.reply import bulk, integer
 from pyredis_cluster.node.server import Server
 
@@ -108,7 +108,7 @@ class InProcessNode:
         self.server = server
         self._server_socket, self.socket = socket.socketpair()
         self._server_socket.setblocking(False)
-        self.connection = Connection(server, self._server_socket, next(server.client_ids))
+        self.connection = server.create_connection(self._server_socket)
         server.accept(self.connection, b"in-process:0")
 
     def exchange(self, data: bytes) -> bytes:
@@ -143,7 +143,7 @@ def in_process_node(**directives: str) -> Iterator[InProcessNode]:
     with tempfile.TemporaryDirectory(prefix="pyredis-profile-") as directory, PortClaims("127.0.0.1") as ports:
         values = {"cluster_enabled": "yes", "port": str(ports.choose(1)[0]), "save": "", "cluster_secret": "in-process"}
         values["cluster_config_file"] = os.path.join(directory, "nodes.conf")
-        server = Server(Config(**values | directives))
+        server = create_server(Config(**values | directives))
         node = InProcessNode(server)
         try:
             node.exchange(encode_command([b"CLUSTER", b"ADDSLOTSRANGE", b"0", b"16383"]))

@@ -15,7 +15,7 @@ import psutil
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_commands, to_args
 from pyredis_cluster.errors import LaunchError, OperatorError
-from pyredis_cluster.node.dispatch.command import discover
+from pyredis_cluster.node.commands.table import discover
 
 from tests.bench import bulk, durability, report, resources, sweep
 from tests.bench.chart import render_chart

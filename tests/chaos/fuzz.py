@@ -19,7 +19,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import hiredis
-from pyredis_cluster.node.dispatch.command import Command, discover
+from pyredis_cluster.node.commands.table import discover
+from pyredis_cluster.node.dispatch.command import Command
 from pyredis_cluster.node.dispatch.docs import arguments_of
 from pyredis_cluster.node.dispatch.syntax import Argument
 

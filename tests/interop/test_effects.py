@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.dispatch.command import discover
+from pyredis_cluster.node.commands.table import discover
 
 from .effects import KEYS, Case, Effect, effects
 

@@ -105,7 +105,7 @@ def shutdown(node: Any) -> Timeout:
     attach_replica(node)
     node.ask("SET", "k", "v")
     wait(node, "SHUTDOWN", "NOSAVE")
-    yield 2000, lambda: node.server.stopping
+    yield 2000, lambda: node.server.state.is_stopping
 
 
 def save_point(node: Any) -> Timeout:

@@ -32,7 +32,7 @@ def batch_of(*keys: tuple[bytes, Any, int | None]) -> list[bytes]:
 def assert_replica_follows(node: Node, replica: Node) -> None:
     """Replay the node's new journal entries on the replica, and compare their keys."""
     replica.client.flags = CLIENT_PRIMARY
-    Replayer(replica.server, replica.client, lambda reply, name: pytest.fail(repr(reply))).apply(node.propagated())
+    Replayer(replica.client, lambda reply, name: pytest.fail(repr(reply))).apply(node.propagated())
     ours, theirs = (
         {key: (value_digest(database, key), database.expiry_ms(key)) for keys in database.slots if keys for key in keys}
         for database in (node.client.db, replica.client.db)

@@ -13,8 +13,8 @@ from typing import Any, ClassVar
 import hiredis
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.dispatch.client import Client
+from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.platform import Poller
-from pyredis_cluster.node.server import Server
 
 START_MS = 1_700_000_000_000
 SEED = 20240611
@@ -48,7 +48,7 @@ class Node:
             gc.collect()
         config = Config(**{"slowlog_log_slower_than": "-1", **directives})
         config.modules = dict.fromkeys(modules)
-        self.server = Server(config)
+        self.server = create_server(config)
         self.pollers.append(self.server.reactor._poller)
         if not has_real_clock:
             self.server.clock.freeze(START_MS)
@@ -59,7 +59,7 @@ class Node:
 
     def connect(self) -> Client:
         """Return a new client of this node."""
-        return Client(self.server, next(self.server.client_ids))
+        return self.server.create_client()
 
     def reclaim(self) -> None:
         """Run the reclaimer until it is idle. Memory left by earlier tests may take several slices to release."""

@@ -18,14 +18,15 @@ from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
 from ...resp.reply import OK, bulk_array, integer, simple
+from ...server import Server
 
 GROUP = "cluster"
 ADMIN = "no_async_loading admin stale"
 
 
-def require_cluster(client: Client) -> Cluster:
+def require_cluster(server: Server, client: Client) -> Cluster:
     """Return the cluster, or raise CommandError if cluster mode is disabled."""
-    return client.server.cluster
+    return server.cluster
 
 
 def parse_slot(word: bytes) -> int:
@@ -55,17 +56,17 @@ def _parse_slot_ranges(args: list[bytes]) -> list[int]:
 
 
 def _has_keys(client: Client) -> bool:
-    return any(map(len, client.server.keyspace.databases))
+    return any(map(len, client.db.keyspace.databases))
 
 
 @command("cluster|meet", arity=-4, flags=ADMIN, since="3.0.0", group=GROUP)
-def meet(client: Client, args: list[bytes]) -> bytes:
+def meet(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MEET ip port [cluster-bus-port] -> OK
 
     Forces a node to handshake with another node.
     Complexity: O(1)
     """
-    cluster = require_cluster(client)
+    cluster = require_cluster(server, client)
     if len(args) > 5:
         raise subcommand_error(args)
     port = integer_or_none(args[3])
@@ -82,7 +83,7 @@ def meet(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("cluster|forget", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
-def forget(client: Client, args: list[bytes]) -> bytes:
+def forget(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FORGET node-id -> OK
 
     Removes a node from the nodes table. A running primary without slots is not removed while it has keys, except inside
@@ -90,7 +91,7 @@ def forget(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(1)
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     node_id = as_text(args[2])
     is_checked = not client.may_block
 
@@ -105,45 +106,45 @@ def forget(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("cluster|replicate", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
-def replicate(client: Client, args: list[bytes]) -> bytes:
+def replicate(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER REPLICATE node-id -> OK
 
     Configure a node as replica of a master node.
     Complexity: O(1)
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     has_keys = _has_keys(client)
     cluster.run(lambda: admin.replicate(cluster.core, as_text(args[2]), has_keys=has_keys, now_ms=cluster.bus.now_ms()))
     return OK
 
 
 @command("cluster|failover", arity=-2, flags=ADMIN, since="3.0.0", group=GROUP)
-def failover(client: Client, args: list[bytes]) -> bytes:
+def failover(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FAILOVER [FORCE | TAKEOVER] -> OK
 
     Forces a replica to perform a manual failover of its master.
     Complexity: O(1)
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     mode = args[2].lower() if len(args) == 3 else b""
     if len(args) > 3:
         raise subcommand_error(args)
     if mode not in (b"", b"force", b"takeover"):
         raise SyntaxError_
-    if not mode and client.server.is_replica and (rejection := client.server.append_only.rejection) is not None:
+    if not mode and server.state.is_replica and (rejection := server.append_only.rejection) is not None:
         raise rejection
     cluster.run(lambda: admin.failover(cluster.core, mode.decode(), cluster.bus.now_ms()))
     return OK
 
 
 @command("cluster|reset", arity=-2, flags="admin stale noscript", since="3.0.0", group=GROUP)
-def reset(client: Client, args: list[bytes]) -> bytes:
+def reset(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER RESET [HARD | SOFT] -> OK
 
     Resets a node.
     Complexity: O(N) where N is the number of known nodes. The command may execute a FLUSHALL as a side effect.
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     mode = args[2].lower() if len(args) == 3 else b"soft"
     if len(args) > 3:
         raise subcommand_error(args)
@@ -156,39 +157,39 @@ def reset(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("cluster|bumpepoch", arity=2, flags=ADMIN, since="3.0.0", group=GROUP, tips=("nondeterministic_output",))
-def bump_epoch(client: Client, args: list[bytes]) -> bytes:
+def bump_epoch(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER BUMPEPOCH -> BUMPED epoch | STILL epoch
 
     Advances the cluster config epoch.
     Complexity: O(1)
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     bumped = cluster.run(lambda: admin.bump_epoch(cluster.core, cluster.bus.now_ms()))
     return simple(b"%b %d" % (b"BUMPED" if bumped else b"STILL", cluster.core.myself.config_epoch))
 
 
 @command("cluster|set-config-epoch", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
-def set_config_epoch(client: Client, args: list[bytes]) -> bytes:
+def set_config_epoch(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SET-CONFIG-EPOCH config-epoch -> OK
 
     Sets the configuration epoch for a new node.
     Complexity: O(1)
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     epoch = parse_integer(args[2])
     cluster.run(lambda: admin.set_config_epoch(cluster.core, epoch, cluster.bus.now_ms()))
     return OK
 
 
 @command("cluster|saveconfig", arity=2, flags=ADMIN, since="3.0.0", group=GROUP)
-def save_config(client: Client, args: list[bytes]) -> bytes:
+def save_config(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SAVECONFIG -> OK
 
     Forces a node to save the cluster configuration to disk.
     Complexity: O(1)
     """
     try:
-        client.server.cluster.bus.save()
+        server.cluster.bus.save()
     except OSError as error:
         raise CommandError(f"error saving the cluster node config: {error.strerror}") from None
     return OK
@@ -208,60 +209,60 @@ def _delete(cluster: Cluster, slots: list[int]) -> bytes:
 
 
 @command("cluster|addslots", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
-def add_slots(client: Client, args: list[bytes]) -> bytes:
+def add_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER ADDSLOTS slot [slot ...] -> OK
 
     Assigns new hash slots to a node.
     Complexity: O(N) where N is the total number of hash slot arguments
     """
-    return _add(client.server.cluster, _parse_slots(args[2:]))
+    return _add(server.cluster, _parse_slots(args[2:]))
 
 
 @command("cluster|addslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
-def add_slots_range(client: Client, args: list[bytes]) -> bytes:
+def add_slots_range(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER ADDSLOTSRANGE start-slot end-slot [start-slot end-slot ...] -> OK
 
     Assigns new hash slot ranges to a node.
     Complexity: O(N) where N is the total number of the slots between the start slot and end slot arguments.
     """
-    return _add(client.server.cluster, _parse_slot_ranges(args))
+    return _add(server.cluster, _parse_slot_ranges(args))
 
 
 @command("cluster|delslots", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
-def del_slots(client: Client, args: list[bytes]) -> bytes:
+def del_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER DELSLOTS slot [slot ...] -> OK
 
     Sets hash slots as unbound for a node.
     Complexity: O(N) where N is the total number of hash slot arguments
     """
-    return _delete(client.server.cluster, _parse_slots(args[2:]))
+    return _delete(server.cluster, _parse_slots(args[2:]))
 
 
 @command("cluster|delslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
-def del_slots_range(client: Client, args: list[bytes]) -> bytes:
+def del_slots_range(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER DELSLOTSRANGE start-slot end-slot [start-slot end-slot ...] -> OK
 
     Sets hash slot ranges as unbound for a node.
     Complexity: O(N) where N is the total number of the slots between the start slot and end slot arguments.
     """
-    return _delete(client.server.cluster, _parse_slot_ranges(args))
+    return _delete(server.cluster, _parse_slot_ranges(args))
 
 
 @command("cluster|flushslots", arity=2, flags=ADMIN, since="3.0.0", group=GROUP)
-def flush_slots(client: Client, args: list[bytes]) -> bytes:
+def flush_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FLUSHSLOTS -> OK
 
     Deletes all slots information from a node.
     Complexity: O(1)
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     has_keys = _has_keys(client)
     cluster.run(lambda: admin.flush_slots(cluster.core, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
     return OK
 
 
 @command("cluster|setslot", arity=-4, flags=ADMIN, since="3.0.0", group=GROUP)
-def set_slot(client: Client, args: list[bytes]) -> bytes:
+def set_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SETSLOT slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> -> OK
 
     Binds a hash slot to a node. A node does not take the slot while its owner has keys in it, or inside MULTI, where it
@@ -269,7 +270,7 @@ def set_slot(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(1)
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     core = cluster.core
     cluster.run(lambda: admin.require_primary(core))
     slot = parse_slot(args[2])
@@ -282,13 +283,13 @@ def set_slot(client: Client, args: list[bytes]) -> bytes:
     elif action == b"migrating" and len(args) == 5:
         cluster.run(lambda: admin.set_slot_migrating(core, slot, node_id))
     elif action == b"importing" and len(args) == 5:
-        client.server.migrations.require_no_leftovers(slot)
+        server.migrations.require_no_leftovers(slot)
         cluster.run(lambda: admin.set_slot_importing(core, slot, node_id))
     elif action == b"node" and len(args) == 5:
         # Without a live owner, the leftover keys are the only copy, and adopting them is what the operator wants.
         if node_id == core.myself.id and cluster.is_foreign(slot):
-            client.server.migrations.require_no_leftovers(slot)
-        return cluster.run_when_answered(client, args, lambda: _assign_slot(client, slot, node_id))
+            server.migrations.require_no_leftovers(slot)
+        return cluster.run_when_answered(client, args, lambda: _assign_slot(server, client, slot, node_id))
     else:
         raise CommandError("Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP")
     return OK
@@ -296,7 +297,7 @@ def set_slot(client: Client, args: list[bytes]) -> bytes:
 
 def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
     """Keep `redis-cli --cluster fix`, which moves only the keys of database 0, from stranding the others."""
-    for database in client.server.keyspace.databases[1:]:
+    for database in client.db.keyspace.databases[1:]:
         if database.keys_in_slot(slot):
             raise CommandError(
                 f"Can't close hashslot {slot} while database {database.index} has imported keys in it. "
@@ -304,34 +305,34 @@ def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
             )
 
 
-def _assign_slot(client: Client, slot: int, node_id: str) -> None:
-    core, now_ms = client.server.cluster.core, client.server.cluster.bus.now_ms()
+def _assign_slot(server: Server, client: Client, slot: int, node_id: str) -> None:
+    core, now_ms = server.cluster.core, server.cluster.bus.now_ms()
     if node_id == core.myself.id:
         if not client.may_block and core.slot_map.owners[slot] not in (None, core.myself):
             raise ClusterError(f"Can't take hashslot {slot} inside MULTI, because its owner must be asked for its keys")
         admin.require_all_keys_imported(core, slot, now_ms)
-    admin.set_slot_node(core, slot, node_id, keys=client.server.keyspace.count_in_slot(slot), now_ms=now_ms)
+    admin.set_slot_node(core, slot, node_id, keys=server.keyspace.count_in_slot(slot), now_ms=now_ms)
 
 
 @command("cluster|keyslot", arity=3, flags="stale", since="3.0.0", group=GROUP)
-def keyslot(client: Client, args: list[bytes]) -> bytes:
+def keyslot(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER KEYSLOT key -> integer
 
     Returns the hash slot of a key in the selected database.
     Complexity: O(N) where N is the number of bytes in the key
     """
-    require_cluster(client)
+    require_cluster(server, client)
     return integer(client.db.slot_of(args[2]))
 
 
 @command("cluster|countkeysinslot", arity=3, flags="stale", since="3.0.0", group=GROUP)
-def count_keys_in_slot(client: Client, args: list[bytes]) -> bytes:
+def count_keys_in_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER COUNTKEYSINSLOT slot -> integer
 
     Returns the number of keys in a hash slot of the selected database.
     Complexity: O(1)
     """
-    require_cluster(client)
+    require_cluster(server, client)
     slot = parse_integer(args[2])
     if not 0 <= slot < SLOT_COUNT:
         raise CommandError("Invalid slot")
@@ -346,13 +347,13 @@ def count_keys_in_slot(client: Client, args: list[bytes]) -> bytes:
     group=GROUP,
     tips=("nondeterministic_output",),
 )
-def get_keys_in_slot(client: Client, args: list[bytes]) -> bytes:
+def get_keys_in_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER GETKEYSINSLOT slot count -> array of keys
 
     Returns the key names in a hash slot of the selected database.
     Complexity: O(N) where N is the number of requested keys
     """
-    require_cluster(client)
+    require_cluster(server, client)
     slot, count = parse_integer(args[2]), parse_integer(args[3])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise CommandError("Invalid slot or number of keys")
@@ -360,13 +361,13 @@ def get_keys_in_slot(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("cluster|help", arity=2, flags="loading stale", since="5.0.0", group=GROUP)
-def cluster_help(client: Client, args: list[bytes]) -> bytes:
+def cluster_help(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER HELP -> array
 
     Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
-    require_cluster(client)
+    require_cluster(server, client)
     return container_help(client)
 
 
@@ -374,36 +375,36 @@ def cluster_help(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("asking", arity=1, flags="fast", categories="connection", since="3.0.0", group=GROUP)
-def asking(client: Client, args: list[bytes]) -> bytes:
+def asking(server: Server, client: Client, args: list[bytes]) -> bytes:
     """ASKING -> OK
 
     Signals that a cluster client is following an -ASK redirect.
     Complexity: O(1)
     """
-    require_cluster(client)
+    require_cluster(server, client)
     client.flags |= CLIENT_ASKING
     return OK
 
 
 @command("readonly", arity=1, flags="fast loading stale", categories="connection", since="3.0.0", group=GROUP)
-def readonly(client: Client, args: list[bytes]) -> bytes:
+def readonly(server: Server, client: Client, args: list[bytes]) -> bytes:
     """READONLY -> OK
 
     Enables read-only queries for a connection to a Redis Cluster replica node.
     Complexity: O(1)
     """
-    require_cluster(client)
+    require_cluster(server, client)
     client.flags |= CLIENT_READONLY
     return OK
 
 
 @command("readwrite", arity=1, flags="fast loading stale", categories="connection", since="3.0.0", group=GROUP)
-def readwrite(client: Client, args: list[bytes]) -> bytes:
+def readwrite(server: Server, client: Client, args: list[bytes]) -> bytes:
     """READWRITE -> OK
 
     Enables read-write queries for a connection to a Redis Cluster replica node.
     Complexity: O(1)
     """
-    require_cluster(client)
+    require_cluster(server, client)
     client.flags &= ~CLIENT_READONLY
     return OK

@@ -10,39 +10,42 @@ from ...gateway.backend import Backend
 from ...resp.reply import NO_REPLY, OK, simple
 from ...security.auth import block_if_throttled, reset_to_default_user
 from ...security.certificate_login import log_in_by_certificate
+from ...server import Server
 from .admin import require_cluster
 
 _FLAGS = "admin noscript loading stale no_auth no_multi allow_busy"
 
 
 @command("cluster|gateway", arity=-4, flags=_FLAGS, since="7.2.0", group="cluster")
-def cluster_gateway(client: Client, args: list[bytes]) -> bytes:
+def cluster_gateway(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER GATEWAY <UPSTREAM | RELAY> address [credential [credential ...]] -> status
 
     Internal. Turns a new connection into a gateway's upstream connection, or into a client of this node's gateway.
     Complexity: O(1)
     """
-    require_cluster(client)
-    connection, gateway = client.connection, client.server.gateway
+    require_cluster(server, client)
+    connection, gateway = client.connection, server.gateway
     is_new = not (client.subscriptions or client.tracking or client.watch or client.db.index)
-    if connection is None or gateway is None or connection.dispatcher is not client.server.dispatcher or not is_new:
+    if connection is None or gateway is None or connection.dispatcher is not server.dispatcher or not is_new:
         raise CommandError("CLUSTER GATEWAY requires a new connection to a data port")
     is_trusted = identity.can_vouch(client)
     address = identity.proxied_address(client, args[3], is_trusted=is_trusted)
     match [args[2].upper(), *args[4:]]:
         case [b"UPSTREAM", name, password, digest]:
-            if identity.needs_password(client, name, digest, is_trusted=is_trusted) and block_if_throttled(
-                client, args, name
-            ):
+            if identity.needs_password(
+                server.users, client, name, digest, is_trusted=is_trusted
+            ) and block_if_throttled(server.users, client, args, name):
                 return NO_REPLY
-            identity.log_in(client, name, password, digest, is_trusted=is_trusted)
-            connection.dispatcher = client.backend = backend = Backend(connection, is_trusted=is_trusted)
+            identity.log_in(server.users, client, name, password, digest, is_trusted=is_trusted)
+            connection.dispatcher = client.backend = backend = Backend(
+                connection, server.cluster, server.users, server.pubsub, is_trusted=is_trusted
+            )
             reply = simple(b"%d %b" % (client.id, backend.boundary.hex().encode()))
         case [b"RELAY", *certificate_names]:
             if certificate_names and not is_trusted:
                 raise CommandError("The gateway must log in as masteruser to pass on certificate logins", "NOPERM")
-            reset_to_default_user(client)
-            log_in_by_certificate(client, certificate_names)
+            reset_to_default_user(server.users, client)
+            log_in_by_certificate(server.users, client, certificate_names)
             gateway.attach(connection)
             reply = OK
         case _:

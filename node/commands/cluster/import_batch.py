@@ -11,6 +11,7 @@ from ...errors import CommandError, as_text
 from ...keyspace.database import Database
 from ...resp.parser import RequestParser
 from ...resp.reply import OK
+from ...server import Server
 from .admin import require_cluster
 from .restore_batch import NOT_SERVED, RESTORE_BATCH
 
@@ -30,7 +31,7 @@ _CONFLICT: Final = CommandError("The checkpoint does not have the expected value
     group="cluster",
     event="",
 )
-def import_batch(client: Client, args: list[bytes]) -> bytes:
+def import_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER IMPORTBATCH checkpoint expected new commands -> OK
 
     An internal command of `pyredis-cluster import`. If the key `checkpoint` has the value `expected`, which is empty
@@ -38,10 +39,10 @@ def import_batch(client: Client, args: list[bytes]) -> bytes:
     transaction unless they are all CLUSTER RESTOREBATCH. If a command fails, it stops and deletes the key.
     Complexity: Depends on the commands
     """
-    require_cluster(client)
+    require_cluster(server, client)
     _, _, checkpoint, expected, new, encoded = args
-    dispatcher, original_db = client.server.dispatcher, client.db
-    if not client.server.expiry_rule.is_importing:
+    dispatcher, original_db = client.dispatcher, client.db
+    if not client.dispatcher.expiry_rule.is_importing:
         raise _NO_IMPORT
     if (original_db.lookup_write(checkpoint) or b"") != expected:
         raise _CONFLICT
@@ -75,7 +76,7 @@ def import_batch(client: Client, args: list[bytes]) -> bytes:
 
 def _parse_batch(client: Client, encoded: bytes) -> list[_Write]:
     """Return the writes of a batch, or raise CommandError unless the client may run all of them here."""
-    dispatcher, original_db = client.server.dispatcher, client.db
+    dispatcher, original_db = client.dispatcher, client.db
     databases = dispatcher.keyspace.databases
     parser = RequestParser(len(encoded))
     commands = parser.feed(encoded) if encoded else []

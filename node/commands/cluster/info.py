@@ -15,45 +15,46 @@ from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_, as_text
 from ...resp.reply import array, bulk, bulk_array, integer
+from ...server import Server
 
 GROUP = "cluster"
 NONDETERMINISTIC = ("nondeterministic_output",)
 
 
 @command("cluster|myid", arity=2, flags="stale", since="3.0.0", group=GROUP)
-def my_id(client: Client, args: list[bytes]) -> bytes:
+def my_id(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MYID -> bulk
 
     Returns the ID of a node.
     Complexity: O(1)
     """
-    return bulk(client.server.cluster.my_id.encode())
+    return bulk(server.cluster.my_id.encode())
 
 
 @command("cluster|myshardid", arity=2, flags="stale", since="7.2.0", group=GROUP, tips=NONDETERMINISTIC)
-def my_shard_id(client: Client, args: list[bytes]) -> bytes:
+def my_shard_id(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MYSHARDID -> bulk
 
     Returns the shard ID of a node.
     Complexity: O(1)
     """
-    return bulk(client.server.cluster.core.myself.record.shard_id.encode())
+    return bulk(server.cluster.core.myself.record.shard_id.encode())
 
 
 @command("cluster|nodes", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def nodes(client: Client, args: list[bytes]) -> bytes:
+def nodes(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER NODES -> verbatim text
 
     Returns the cluster configuration for a node.
     Complexity: O(N) where N is the total number of Cluster nodes
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     tls = cluster.router.uses_tls(client)
     return client.resp.verbatim(cluster.core.nodes_text(cluster.bus.wall_ms, tls=tls).encode())
 
 
-def _replicas(client: Client, args: list[bytes]) -> bytes:
-    cluster = client.server.cluster
+def _replicas(server: Server, client: Client, args: list[bytes]) -> bytes:
+    cluster = server.cluster
     node = cluster.run(lambda: admin.require_node(cluster.core, as_text(args[2])))
     if not node.is_primary:
         raise CommandError("The specified node is not a master")
@@ -63,35 +64,35 @@ def _replicas(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("cluster|replicas", arity=3, flags="admin stale", since="5.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def replicas(client: Client, args: list[bytes]) -> bytes:
+def replicas(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER REPLICAS node-id -> array
 
     Lists the replica nodes of a master node.
     Complexity: O(N) where N is the number of replicas.
     """
-    return _replicas(client, args)
+    return _replicas(server, client, args)
 
 
 @command("cluster|slaves", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def slaves(client: Client, args: list[bytes]) -> bytes:
+def slaves(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SLAVES node-id -> array
 
     Lists the replica nodes of a master node.
     Complexity: O(N) where N is the number of replicas.
     """
-    return _replicas(client, args)
+    return _replicas(server, client, args)
 
 
 @command(
     "cluster|count-failure-reports", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC
 )
-def count_failure_reports(client: Client, args: list[bytes]) -> bytes:
+def count_failure_reports(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER COUNT-FAILURE-REPORTS node-id -> integer
 
     Returns the number of active failure reports for a node.
     Complexity: O(N) where N is the number of failure reports
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     node = cluster.run(lambda: admin.require_node(cluster.core, as_text(args[2])))
     return integer(cluster.core.detector.report_count(node))
 
@@ -103,9 +104,9 @@ def _offset(cluster: Cluster, node: Node) -> int:
     return cluster.bus.offset() if node is cluster.core.myself else cluster.core.copies.offset_of(node)
 
 
-def _endpoint(client: Client, node: Node) -> bytes:
+def _endpoint(server: Server, client: Client, node: Node) -> bytes:
     """Encode a node for CLUSTER SLOTS: its preferred endpoint, port, ID and additional metadata."""
-    cluster = client.server.cluster
+    cluster = server.cluster
     kind = client.config.cluster_preferred_endpoint_type
     ip, hostname = cluster.router.ip(node).encode(), node.record.hostname.encode()
     endpoint = client.resp.null if kind == "unknown-endpoint" else bulk(cluster.router.endpoint(node).encode())
@@ -121,13 +122,13 @@ def _endpoint(client: Client, node: Node) -> bytes:
 
 
 @command("cluster|slots", arity=2, flags="loading stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def slots(client: Client, args: list[bytes]) -> bytes:
+def slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SLOTS -> array of slot ranges with their nodes
 
     Returns the mapping of cluster slots to nodes.
     Complexity: O(N) where N is the total number of Cluster nodes
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     entries: list[tuple[int, bytes]] = []
     for node in cluster.core.nodes.values():
         if not node.owned:
@@ -138,14 +139,14 @@ def slots(client: Client, args: list[bytes]) -> bytes:
             if not other.failed and _offset(cluster, other)
         ]
         available.sort(key=lambda other: other.id)  # the same order on every node
-        served_by = [_endpoint(client, other) for other in (node, *available)]
+        served_by = [_endpoint(server, client, other) for other in (node, *available)]
         for first, last in slot_set.ranges(node.owned):
             entries.append((first, array([integer(first), integer(last), *served_by])))
     return array([entry for _, entry in sorted(entries)])
 
 
-def _shard_node(client: Client, node: Node) -> bytes:
-    cluster, record = client.server.cluster, node.record
+def _shard_node(server: Server, client: Client, node: Node) -> bytes:
+    cluster, record = server.cluster, node.record
     offset = _offset(cluster, node)
     fields = [
         (b"id", bulk(node.id.encode())),
@@ -176,33 +177,33 @@ def _shards(members: Sequence[Node]) -> list[list[Node]]:
 
 
 @command("cluster|shards", arity=2, flags="loading stale", since="7.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def shards(client: Client, args: list[bytes]) -> bytes:
+def shards(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SHARDS -> array of maps with slots and nodes
 
     Returns the mapping of cluster slots to shards.
     Complexity: O(N) where N is the total number of cluster nodes
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     replies = []
     for shard in _shards([*cluster.core.nodes.values()]):
         owned = 0
         for node in shard:
             owned |= node.owned
         bounds = [integer(bound) for pair in slot_set.ranges(owned) for bound in pair]
-        members = array([_shard_node(client, node) for node in shard])
+        members = array([_shard_node(server, client, node) for node in shard])
         replies.append(client.resp.map([bulk(b"slots"), array(bounds), bulk(b"nodes"), members]))
     return array(replies)
 
 
 @command("cluster|links", arity=2, flags="stale", since="7.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def links(client: Client, args: list[bytes]) -> bytes:
+def links(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER LINKS -> array of maps
 
     Returns the links to and from peer nodes. The bus is connectionless, so two are listed for each node that has
     responded.
     Complexity: O(N) where N is the total number of Cluster nodes
     """
-    cluster = client.server.cluster
+    cluster = server.cluster
     core = cluster.core
     replies = []
     for node in core.nodes.values():
@@ -225,18 +226,18 @@ def links(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("cluster|info", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def info(client: Client, args: list[bytes]) -> bytes:
+def info(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER INFO -> verbatim text
 
     Returns information about the state of a node.
     Complexity: O(1)
     """
-    fields = info_fields(client.server.cluster)
+    fields = info_fields(server.cluster)
     return client.resp.verbatim("".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode())
 
 
 @command("cluster|events", arity=-2, flags="loading stale", since="9.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def events(client: Client, args: list[bytes]) -> bytes:
+def events(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER EVENTS [after-id] -> array of [ID, Unix time in microseconds, kind, text]
 
     Returns the last 1,024 cluster events that this node has seen, oldest first. Redis does not have this command.
@@ -244,7 +245,7 @@ def events(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) > 3:
         raise SyntaxError_
-    found = client.server.cluster.bus.events.after(parse_integer(args[2]) if len(args) == 3 else 0)
+    found = server.cluster.bus.events.after(parse_integer(args[2]) if len(args) == 3 else 0)
     return array(
         [
             array(

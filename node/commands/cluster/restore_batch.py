@@ -21,6 +21,7 @@ from ...persistence.rdb.batch import decode_batch
 from ...persistence.rdb.load import load_entries
 from ...persistence.rdb.reader import Entry
 from ...resp.reply import OK
+from ...server import Server
 from .admin import require_cluster
 
 RESTORE_BATCH: Final = "cluster|restorebatch"
@@ -36,34 +37,34 @@ NOT_SERVED: Final = CommandError("The batch has a key in a slot that is migratin
     group="cluster",
     event="restore",
 )
-def restore_batch(client: Client, args: list[bytes]) -> bytes:
+def restore_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER RESTOREBATCH batch -> OK
 
     An internal command for moving data in bulk. It stores the keys of a short RDB file as RESTORE with REPLACE would.
     They may be in different slots. If the batch or one of its keys is rejected, nothing is stored.
     Complexity: O(N) where N is the size of the batch
     """
-    require_cluster(client)
-    server, database = client.server, client.db
+    require_cluster(server, client)
+    database = client.db
     try:
-        by_key = decode_batch(args[2], database.index, server.config)
+        by_key = decode_batch(args[2], database.index, client.config)
     except RdbFormatError as error:
         raise CommandError(f"The batch is corrupt: {error.reason}") from None
     _require_permission(client, by_key)
-    _require_slots(client, by_key)
+    _require_slots(server, client, by_key)
     entries = [*by_key.values()]
-    if server.keyspace.expiry_policy is ExpiryPolicy.DELETE:
-        now_ms = server.clock.unix_ms
+    if client.db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
+        now_ms = client.clock.unix_ms
         entries = [entry for entry in entries if entry[3] is None or entry[3] > now_ms]
     replaced = {key for key in by_key if key in database.slots[key_slot(key)]}
     deleted = replaced.difference(entry[1] for entry in entries) if replaced else ()
     try:
         for key in replaced:
             database.drop(key, event=b"del" if key in deleted else b"")
-        load_entries(server.keyspace, entries)
+        load_entries(client.db.keyspace, entries)
         for key in deleted:
-            server.journal.append(database.index, [b"UNLINK", key])
-        if server.journal.active:
+            client.dispatcher.journal.append(database.index, [b"UNLINK", key])
+        if client.dispatcher.journal.active:
             _journal_entries(client, entries, replaced)
     except Exception:
         journal_keys(client, RESTORE_BATCH, [database], by_key)
@@ -74,7 +75,7 @@ def restore_batch(client: Client, args: list[bytes]) -> bytes:
 
 
 def _require_permission(client: Client, keys: Collection[bytes]) -> None:
-    dispatcher = client.server.dispatcher
+    dispatcher = client.dispatcher
     if client.user.commands is dispatcher.by_name:
         return
     restore = dispatcher.table.original[b"restore"]
@@ -83,10 +84,10 @@ def _require_permission(client: Client, keys: Collection[bytes]) -> None:
             raise denial
 
 
-def _require_slots(client: Client, keys: Collection[bytes]) -> None:
+def _require_slots(server: Server, client: Client, keys: Collection[bytes]) -> None:
     database = client.db
     slots = map(key_slot if database.pinned_slot is None else database.slot_of, keys)
-    if imported := client.server.migrations.slots_imported_by(client):
+    if imported := server.migrations.slots_imported_by(client):
         if not imported.issuperset(slots):
             raise CommandError("The batch has a key outside the slots of this migration")
     elif database.served is None or not all(map(database.served.__getitem__, slots)):
@@ -94,7 +95,7 @@ def _require_slots(client: Client, keys: Collection[bytes]) -> None:
 
 
 def _journal_entries(client: Client, entries: list[Entry], replaced: Collection[bytes]) -> None:
-    journal, index = client.server.journal, client.db.index
+    journal, index = client.dispatcher.journal, client.db.index
     # Transactions are slow to replay, and the keys of an unfinished migration or import are discarded anyway.
     needs_transactions = not client.flags & CLIENT_IMPORT
     pairs_by_slot: defaultdict[int, list[bytes]] = defaultdict(list)

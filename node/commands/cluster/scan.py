@@ -16,6 +16,7 @@ from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command
 from ...errors import CommandError
 from ...resp.reply import array, bulk, bulk_array
+from ...server import Server
 from ..server.databases import KeyScanOptions
 from .admin import parse_slot, require_cluster
 
@@ -57,13 +58,13 @@ def _find_keys(args: list[bytes]) -> list[int]:
     tips=("nondeterministic_output", "request_policy:special", "response_policy:special"),
     find_keys=_find_keys,
 )
-def cluster_scan(client: Client, args: list[bytes]) -> bytes:
+def cluster_scan(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot] -> [cursor, [key, ...]]
 
     Iterates over the keys in the cluster.
     Complexity: O(N) where N is the number of elements returned.
     """
-    cluster = require_cluster(client)
+    cluster = require_cluster(server, client)
     options = _Options.parse(args, 2)
     if args[1] == START:
         return _reply(_cursor(options.slot or 0), [])

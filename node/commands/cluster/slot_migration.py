@@ -17,6 +17,7 @@ from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...migration.job import Job
 from ...resp.reply import OK, array, bulk, integer
+from ...server import Server
 from .admin import require_cluster
 
 FLAGS = "admin stale no_async_loading noscript"
@@ -62,29 +63,29 @@ class _MigrateOptions(Options):
 
 
 @command("cluster|migrateslots", arity=-7, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
-def migrate_slots(client: Client, args: list[bytes]) -> bytes:
+def migrate_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id [MAXRATE bytes] -> OK
 
     Starts migrating slots and their keys to another primary. Ownership changes atomically at the end. MAXRATE
     limits the bytes per second at which each job sends the existing keys.
     Complexity: O(N) where N is the number of slots; the transfer runs in the background
     """
-    require_cluster(client)
+    require_cluster(server, client)
     options = _MigrateOptions.parse(args, 2)
     for slots, target_id in options.plans:
-        client.server.migrations.start(slots, target_id, options.max_bytes_per_s)
+        server.migrations.start(slots, target_id, options.max_bytes_per_s)
     return OK
 
 
 @command("cluster|cancelslotmigrations", arity=2, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
-def cancel_slot_migrations(client: Client, args: list[bytes]) -> bytes:
+def cancel_slot_migrations(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER CANCELSLOTMIGRATIONS -> OK
 
     Cancels this node's outgoing slot migrations. The node keeps the slots.
     Complexity: O(N) where N is the number of migrations
     """
-    require_cluster(client)
-    client.server.migrations.cancel_all()
+    require_cluster(server, client)
+    server.migrations.cancel_all()
     return OK
 
 
@@ -106,26 +107,26 @@ def _describe(client: Client, job: Job) -> bytes:
 
 
 @command("cluster|getslotmigrations", arity=2, flags="admin stale", since="9.0.0", group="cluster")
-def get_slot_migrations(client: Client, args: list[bytes]) -> bytes:
+def get_slot_migrations(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER GETSLOTMIGRATIONS -> array of maps
 
     Lists this node's running and recent slot migrations, newest first.
     Complexity: O(N) where N is the number of migrations
     """
-    require_cluster(client)
-    return array([_describe(client, job) for job in client.server.migrations.jobs()])
+    require_cluster(server, client)
+    return array([_describe(client, job) for job in server.migrations.jobs()])
 
 
 @command("cluster|syncslots", arity=-4, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
-def sync_slots(client: Client, args: list[bytes]) -> bytes:
+def sync_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SYNCSLOTS <ESTABLISH id name SLOTSRANGE start end [start end ...] | FINISH name epoch | CEDED node> -> OK
 
     An internal command that the source of a slot migration sends to the target. The reply to FINISH is the target's
     node record.
     Complexity: O(N) where N is the number of slots
     """
-    cluster = require_cluster(client)
-    migrations = client.server.migrations
+    cluster = require_cluster(server, client)
+    migrations = server.migrations
     verb = args[2].upper()
     if verb == b"FINISH" and len(args) == 5:
         return migrations.finish(client, args, args[3].decode("ascii", "replace"), parse_integer(args[4]))

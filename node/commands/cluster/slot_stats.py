@@ -16,6 +16,7 @@ from ...errors import CommandError, SyntaxError_, subcommand_error
 from ...keyspace.sizes import slot_bytes
 from ...observability.slot_stats import SlotCost
 from ...resp.reply import OK, array, bulk, integer
+from ...server import Server
 from .admin import parse_slot, require_cluster
 
 Measure = Callable[[int], int]
@@ -47,18 +48,17 @@ def _parse_order(args: list[bytes]) -> _Order:
         raise
 
 
-def _shard_slots(client: Client, first: int, last: int) -> list[int]:
+def _shard_slots(server: Server, client: Client, first: int, last: int) -> list[int]:
     """Return the shard's slots in a range, and discard the statistics of the range's other slots."""
-    core = client.server.cluster.core
+    core = server.cluster.core
     primary = core.myself if core.myself.is_primary else core.nodes.get(core.myself.primary_id)
     wanted, owned = slot_set.range_mask(first, last), primary.owned if primary is not None else 0
-    client.server.observation.slot_stats.discard(slot_set.slots_of(wanted & ~owned))
+    server.observation.slot_stats.discard(slot_set.slots_of(wanted & ~owned))
     return [*slot_set.slots_of(wanted & owned)]
 
 
-def _measures(client: Client, slots: int) -> dict[bytes, Measure]:
+def _measures(server: Server, client: Client, slots: int) -> dict[bytes, Measure]:
     """Return a function for each available metric, by name. `slots` is the number of slots to be measured."""
-    server = client.server
     samples = min(SAMPLES_MAX, max(1, SAMPLES_TOTAL // max(1, slots)))
     databases = [*filter(None, server.keyspace.databases)]
 
@@ -84,7 +84,7 @@ def _measures(client: Client, slots: int) -> dict[bytes, Measure]:
     group="cluster",
     tips=("nondeterministic_output", "request_policy:all_shards"),
 )
-def slot_stats(client: Client, args: list[bytes]) -> bytes:
+def slot_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SLOT-STATS <SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]> -> array
 
     Returns the key count of each slot in the shard, and its resource usage if cluster-slot-stats-enabled is set.
@@ -95,11 +95,11 @@ def slot_stats(client: Client, args: list[bytes]) -> bytes:
         first, last = parse_slot(args[3]), parse_slot(args[4])
         if first > last:
             raise CommandError(f"Start slot number {first} is greater than end slot number {last}")
-        chosen = _shard_slots(client, first, last)
-        measures = _measures(client, len(chosen))
+        chosen = _shard_slots(server, client, first, last)
+        measures = _measures(server, client, len(chosen))
     elif word == b"ORDERBY":
-        owned = _shard_slots(client, 0, SLOT_COUNT - 1)
-        measures = _measures(client, len(owned))
+        owned = _shard_slots(server, client, 0, SLOT_COUNT - 1)
+        measures = _measures(server, client, len(owned))
         measure = measures.get(args[3].lower())
         if measure is None:
             raise CommandError("Unrecognized sort metric for ORDERBY.")
@@ -112,14 +112,14 @@ def slot_stats(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("cluster|measureslots", arity=2, flags="admin noscript no_multi stale", since="9.0.0", group="cluster")
-def measure_slots(client: Client, args: list[bytes]) -> bytes:
+def measure_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MEASURESLOTS -> OK
 
     Has the effect of cluster-slot-stats-enabled until this connection is closed or reset.
     Complexity: O(1)
     """
-    require_cluster(client)
-    client.server.observation.measure_slots_for(client)
+    require_cluster(server, client)
+    server.observation.measure_slots_for(client)
     return OK
 
 

@@ -16,11 +16,14 @@ from ...dispatch.client import (
 from ...dispatch.client_info import check_client_name
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_, as_text
+from ...modules.loader import Modules, list_modules
+from ...observability.observation import Observation
+from ...pubsub.channels import PubSub
+from ...pubsub.tracking import Tracking
 from ...resp.reply import NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
 from ...security.auth import authenticate, block_if_throttled, reset_to_default_user
-from ...security.users import DEFAULT_USER
+from ...security.users import DEFAULT_USER, Users
 from ...version import REDIS_VERSION
-from ..server.module import list_modules
 
 HANDSHAKE = "noscript loading stale fast no_auth allow_busy"
 CONNECTION = "connection"
@@ -69,10 +72,10 @@ def select(client: Client, args: list[bytes]) -> bytes:
     index = parse_integer_between(args[1], -INT_MAX - 1, INT_MAX)
     if client.config.cluster_enabled and index and client.config.cluster_databases == 1:
         raise CommandError("SELECT is not allowed in cluster mode")
-    if not 0 <= index < len(client.server.keyspace.databases):
+    if not 0 <= index < len(client.db.keyspace.databases):
         raise CommandError("DB index is out of range")
     client.select(index)
-    client.waiting_offset = client.server.journal.offset  # Redis updates this after every command
+    client.waiting_offset = client.dispatcher.journal.offset  # Redis updates this after every command
     return OK
 
 
@@ -89,28 +92,30 @@ def quit_(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("reset", arity=1, flags=HANDSHAKE, since="6.2.0", group=CONNECTION)
-def reset(client: Client, args: list[bytes]) -> bytes:
+def reset(
+    observation: Observation, pubsub: PubSub, tracking: Tracking, users: Users, client: Client, args: list[bytes]
+) -> bytes:
     """RESET -> RESET
 
     Resets the connection's database, protocol, user, name, transaction, subscriptions and modes.
     Complexity: O(1)
     """
     client.end_transaction()
-    client.server.observation.remove_client(client)
-    client.server.pubsub.forget(client)
-    client.server.tracking.disable(client)
+    observation.remove_client(client)
+    pubsub.forget(client)
+    tracking.disable(client)
     client.select(0)
     client.resp = RESP2
     client.name = b""
     is_skipped, client.reply_mode = client.reply_mode == b"skipped", b"on"
     client.no_evict = False
     client.flags &= ~(CLIENT_REPLY | CLIENT_ASKING | CLIENT_READONLY | CLIENT_NO_TOUCH | CLIENT_NO_LISTENERS)
-    reset_to_default_user(client)
+    reset_to_default_user(users, client)
     return NO_REPLY if is_skipped else simple(b"RESET")
 
 
 @command("auth", arity=-2, flags=HANDSHAKE, since="1.0.0", group=CONNECTION)
-def auth(client: Client, args: list[bytes]) -> bytes:
+def auth(users: Users, client: Client, args: list[bytes]) -> bytes:
     """AUTH [username] password -> OK
 
     Authenticates the connection.
@@ -118,15 +123,15 @@ def auth(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) > 3:
         raise SyntaxError_
-    if len(args) == 2 and client.server.users.default.nopass:
+    if len(args) == 2 and users.default.nopass:
         raise CommandError(
             "AUTH <password> called without any password configured for the default user. "
             "Are you sure your configuration is correct?"
         )
     name = DEFAULT_USER if len(args) == 2 else args[1]
-    if block_if_throttled(client, args, name):
+    if block_if_throttled(users, client, args, name):
         return NO_REPLY
-    authenticate(client, args, name, args[-1])
+    authenticate(users, client, args, name, args[-1])
     return OK
 
 
@@ -150,7 +155,7 @@ class _HelloOptions(Options):
 
 
 @command("hello", arity=-1, flags=HANDSHAKE, since="6.0.0", group=CONNECTION)
-def hello(client: Client, args: list[bytes]) -> bytes:
+def hello(modules: Modules, users: Users, client: Client, args: list[bytes]) -> bytes:
     """HELLO [protover [AUTH username password] [SETNAME clientname]] -> map
 
     Selects the protocol version, optionally authenticates and names the connection, and returns server information.
@@ -163,9 +168,9 @@ def hello(client: Client, args: list[bytes]) -> bytes:
             raise CommandError("unsupported protocol version", "NOPROTO")
     options = _HelloOptions.parse(args, 2) if len(args) > 2 else _HelloOptions()
     if options.login is not None:
-        if block_if_throttled(client, args, options.login[0]):
+        if block_if_throttled(users, client, args, options.login[0]):
             return NO_REPLY
-        authenticate(client, args, *options.login)
+        authenticate(users, client, args, *options.login)
     if not client.authenticated:
         raise CommandError(
             "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> "
@@ -177,19 +182,18 @@ def hello(client: Client, args: list[bytes]) -> bytes:
         client.name = options.name
     if version:
         client.resp = RESP3 if version == 3 else RESP2
-    server = client.server
     is_direct = client.frontend is None
-    mode = server.config.mode.encode() if is_direct else b"standalone"
-    role = [(b"role", bulk(b"replica" if server.replication.is_replica and is_direct else b"master"))]
+    mode = client.config.mode.encode() if is_direct else b"standalone"
+    role = [(b"role", bulk(b"replica" if client.dispatcher.state.is_replica and is_direct else b"master"))]
     fields = [
         (b"server", bulk(b"redis")),
         (b"version", bulk(REDIS_VERSION.encode())),
         (b"proto", integer(client.resp.version)),
         (b"id", integer(client.id)),
         (b"mode", bulk(mode)),
-        *([] if server.config.is_sentinel else role),
-        (b"modules", list_modules(client)),
+        *([] if client.config.is_sentinel else role),
+        (b"modules", list_modules(modules, client)),
     ]
-    if server.config.availability_zone:
-        fields.append((b"availability_zone", bulk(server.config.availability_zone.encode())))
+    if client.config.availability_zone:
+        fields.append((b"availability_zone", bulk(client.config.availability_zone.encode())))
     return client.resp.map([part for field, value in fields for part in (bulk(field), value)])

@@ -11,6 +11,7 @@ from ...dispatch.pausing import PausePurpose
 from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
 from ...observability.client_filters import ClientFilters, KillFilters, visible_clients
 from ...resp.reply import NO_REPLY, OK, ONE, ZERO, integer
+from ...server import Server
 
 QUERY = "noscript loading stale"
 ADMIN = "admin noscript loading stale"
@@ -40,21 +41,21 @@ def client_info(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("client|list", arity=-2, flags=ADMIN, since="2.4.0", group=GROUP, tips=NONDETERMINISTIC)
-def client_list(client: Client, args: list[bytes]) -> bytes:
+def client_list(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLIENT LIST [TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [ID client-id [client-id ...]] [USER username] [ADDR ip:port] [LADDR ip:port] [IP ip] [SKIPME <YES | NO>] [MAXAGE maxage] [IDLE idle] [FLAGS flags] [NAME client-name] [LIB-NAME lib-name] [LIB-VER lib-ver] [DB db-id] -> text
 
     Lists open connections, one per line. All filters except SKIPME, MAXAGE and IDLE can be negated, as in NOT-TYPE.
     Complexity: O(N) where N is the number of connections
     """  # noqa: E501
-    client.server.client_eviction.measure()  # first evict clients that have just exceeded maxmemory-clients
-    chosen = ClientFilters.parse(args, 2).find_clients(client)
+    server.client_eviction.measure()  # first evict clients that have just exceeded maxmemory-clients
+    chosen = ClientFilters.parse(args, 2).find_clients(server.clients, server.users, client)
     lines = [info_line(other, args if other is client else None) + b"\n" for other in chosen]
     return client.resp.verbatim(b"".join(lines))
 
 
-def _kill(caller: Client, chosen: list[Client]) -> int:
+def _kill(server: Server, caller: Client, chosen: list[Client]) -> int:
     killed = 0
-    link = caller.server.replication.link
+    link = server.replication.link
     for other in chosen:
         if link is not None and other is link.client:
             link.disconnect("CLIENT KILL")
@@ -69,7 +70,7 @@ def _kill(caller: Client, chosen: list[Client]) -> int:
 
 
 @command("client|kill", arity=-3, flags=ADMIN, since="2.4.0", group=GROUP)
-def client_kill(client: Client, args: list[bytes]) -> bytes:
+def client_kill(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLIENT KILL [ip:port] [ID client-id] [TYPE <NORMAL | MASTER | SLAVE | REPLICA | PUBSUB>] [USER username] [ADDR ip:port] [LADDR ip:port] [SKIPME <YES | NO>] [MAXAGE maxage] -> OK | integer
 
     Closes the connection at an address, or all connections that match the filters of CLIENT LIST. SKIPME defaults to
@@ -77,10 +78,12 @@ def client_kill(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of connections
     """  # noqa: E501
     if len(args) == 3:
-        if not _kill(client, [other for other in visible_clients(client) if other.peer == args[2]]):
+        if not _kill(
+            server, client, [other for other in visible_clients(server.clients, client) if other.peer == args[2]]
+        ):
             raise CommandError("No such client")
         return OK
-    return integer(_kill(client, KillFilters.parse(args, 2).find_clients(client)))
+    return integer(_kill(server, client, KillFilters.parse(args, 2).find_clients(server.clients, server.users, client)))
 
 
 @command("client|setname", arity=3, flags=QUERY, since="2.6.9", group=GROUP, tips=ALL_NODES)
@@ -223,7 +226,7 @@ def client_unpause(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("client|unblock", arity=-3, flags=ADMIN, since="5.0.0", group=GROUP)
-def client_unblock(client: Client, args: list[bytes]) -> bytes:
+def client_unblock(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLIENT UNBLOCK client-id [TIMEOUT | ERROR] -> integer
 
     Ends another connection's blocking command as if it had timed out, or with an error.
@@ -234,7 +237,7 @@ def client_unblock(client: Client, args: list[bytes]) -> bytes:
     reason = args[3].lower() if len(args) == 4 else b"timeout"
     if reason not in (b"timeout", b"error"):
         raise CommandError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    target = client.server.clients.get(parse_integer(args[2]))
+    target = server.clients.get(parse_integer(args[2]))
     if target is None or not client.blocking.unblock(target, reason == b"error"):
         return ZERO
     return ONE

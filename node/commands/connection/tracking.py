@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, flag, repeated
-from ...dispatch.client import CLIENT_CACHING, Client
+from ...dispatch.client import CLIENT_CACHING, Client, TrackingState
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
-from ...pubsub.tracking import TrackingState, check_prefixes
+from ...pubsub.tracking import Tracking, check_prefixes
 from ...resp.reply import MINUS_ONE, OK, bulk, bulk_array, integer
 
 QUERY = "noscript loading stale"
@@ -43,7 +43,7 @@ def _check_options(options: _TrackingOptions, current: TrackingState | None) -> 
 
 
 @command("client|tracking", arity=-3, flags=QUERY, since="6.0.0", group=GROUP)
-def client_tracking(client: Client, args: list[bytes]) -> bytes:
+def client_tracking(clients: dict[int, Client], tracking: Tracking, client: Client, args: list[bytes]) -> bytes:
     """CLIENT TRACKING <ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP] -> OK
 
     Controls server-assisted client-side caching for the connection.
@@ -52,12 +52,12 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
     options = _TrackingOptions.parse(args, 3) if len(args) > 3 else _TrackingOptions()
     if len(options.redirects) > 1:
         raise CommandError("A client can only redirect to a single other client")
-    target = client.server.clients.get(options.redirects[0]) if options.redirects else client
+    target = clients.get(options.redirects[0]) if options.redirects else client
     if target is None:
         raise CommandError("The client ID you want redirect to does not exist")
     mode = args[2].lower()
     if mode == b"off":
-        client.server.tracking.disable(client)
+        tracking.disable(client)
         return OK
     if mode != b"on":
         raise SyntaxError_
@@ -67,7 +67,7 @@ def client_tracking(client: Client, args: list[bytes]) -> bytes:
     tracked.is_broadcast, tracked.no_loop = options.is_broadcast, options.no_loop
     tracked.opt_in, tracked.opt_out = options.opt_in, options.opt_out
     tracked.prefixes = dict.fromkeys(options.prefixes or [b""]) if options.is_broadcast else {}
-    client.server.tracking.enable(tracked)
+    tracking.enable(tracked)
     return OK
 
 

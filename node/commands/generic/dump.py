@@ -16,6 +16,7 @@ from ...errors import CommandError
 from ...keyspace.accesses import AccessMetric
 from ...keyspace.expiry_rule import ExpiryPolicy
 from ...keyspace.sizes import value_bytes
+from ...memory.eviction import Eviction
 from ...process.logging import VERBOSE
 from ...resp.reply import OK, bulk
 from ...values.packed import packed
@@ -71,17 +72,17 @@ class _RestoreOptions(Options):
     frequency: int | None = option("FREQ", _parse_frequency, None, group="access")
 
 
-def _set_access_metadata(client: Client, name: bytes, options: _RestoreOptions) -> None:
+def _set_access_metadata(eviction: Eviction, client: Client, name: bytes, options: _RestoreOptions) -> None:
     if options.idle_seconds is None and options.frequency is None:
         return
-    accesses = client.server.eviction.access_metadata()
+    accesses = eviction.access_metadata()
     if accesses.metric is AccessMetric.FREQUENCY and options.frequency is not None:
         accesses.set_frequency(client.db, name, options.frequency)
     elif accesses.metric is not AccessMetric.FREQUENCY and options.idle_seconds is not None:
         accesses.set_idle(client.db, name, options.idle_seconds * 1000)
 
 
-def _restore(client: Client, args: list[bytes]) -> bytes:
+def _restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     database = client.db
     name = args[1]
     options = _RestoreOptions.parse(args, 4) if len(args) > 4 else _RestoreOptions()
@@ -91,8 +92,7 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
     if ttl_ms < 0:
         raise CommandError("Invalid TTL value, must be >= 0")
     try:
-        server = client.server
-        value = load_value(args[3], server.config, verify_checksum=server.loader.verify_checksums)
+        value = load_value(args[3], client.config, verify_checksum=client.dispatcher.state.verifies_checksums)
     except PayloadFooterError:
         raise CommandError("DUMP payload version or checksum are wrong") from None
     except MissingModuleError as error:
@@ -101,12 +101,12 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
         encoding = ENCODING_NAMES.get(args[3][0], "Value")
         log.log(VERBOSE, "RESTORE: %s integrity check failed: %s", encoding, error)
         raise CommandError("Bad data format") from None
-    if server.config.maxmemory:  # the value may be much larger than its compressed payload
+    if client.config.maxmemory:  # the value may be much larger than its compressed payload
         size_bytes = value_bytes(name, value, SIZE_SAMPLES)
-        server.eviction.admit(client, size_bytes, 0)
+        client.dispatcher.admit_growth(client, size_bytes, 0)
     if not ttl_ms:
         database.replace(name, packed(value))
-        _set_access_metadata(client, name, options)
+        _set_access_metadata(eviction, client, name, options)
         return OK
     now_ms = client.clock.unix_ms
     when_ms = ttl_ms if options.absolute else min(ttl_ms + now_ms, INT64_MAX)
@@ -117,7 +117,7 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
         return OK
     database.replace(name, packed(value))
     database.set_expiry(name, when_ms)
-    _set_access_metadata(client, name, options)
+    _set_access_metadata(eviction, client, name, options)
     if not options.absolute:
         client.propagate_as([*args[:2], b"%d" % when_ms, *args[3:], b"ABSTTL"])
     return OK
@@ -132,7 +132,7 @@ def _restore(client: Client, args: list[bytes]) -> bytes:
     since="2.6.0",
     group="generic",
 )
-def restore(client: Client, args: list[bytes]) -> bytes:
+def restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     """RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency] -> OK
 
     Creates a key from the serialized representation of a value. `ttl` is in milliseconds, or a Unix time with ABSTTL.
@@ -140,7 +140,7 @@ def restore(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(n) in the size of the value, O(n log n) for sorted sets.
     """
-    return _restore(client, args)
+    return _restore(eviction, client, args)
 
 
 @command(
@@ -153,11 +153,11 @@ def restore(client: Client, args: list[bytes]) -> bytes:
     group="server",
     event="restore",
 )
-def restore_asking(client: Client, args: list[bytes]) -> bytes:
+def restore_asking(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     """RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency] -> OK
 
     An internal command that MIGRATE uses to restore a key into a slot that is being imported.
 
     Complexity: O(n) in the size of the value, O(n log n) for sorted sets.
     """
-    return _restore(client, args)
+    return _restore(eviction, client, args)

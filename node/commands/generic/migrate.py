@@ -15,7 +15,7 @@ from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command
 from ...errors import CommandError
 from ...keyspace.database import Value
-from ...networking.migrate_links import Link, LinkError
+from ...networking.migrate_links import Link, LinkError, MigrateLinks
 from ...networking.outgoing import Address, DisconnectReason
 from ...resp.reply import OK, simple
 
@@ -87,7 +87,7 @@ def _parse(args: list[bytes]) -> _Request:
     event="del",
     tips=("nondeterministic_output",),
 )
-def migrate(client: Client, args: list[bytes]) -> bytes:
+def migrate(migrate_links: MigrateLinks, client: Client, args: list[bytes]) -> bytes:
     """MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]] -> OK or NOKEY
 
     Transfers keys to another node and deletes each one once it is acknowledged. Blocks all clients meanwhile, for up to
@@ -96,7 +96,7 @@ def migrate(client: Client, args: list[bytes]) -> bytes:
     Complexity: that of DUMP, RESTORE and DEL for each key, and the transfer.
     """  # noqa: E501
     request = _parse(args)
-    if client.server.replication.is_synchronous and not client.config.cluster_allow_data_loss:
+    if client.dispatcher.state.is_synchronous and not client.config.cluster_allow_data_loss:
         raise CommandError(
             "MIGRATE can send uncommitted values. With cluster-durability sync, use CLUSTER MIGRATESLOTS or "
             "CONFIG SET cluster-allow-data-loss yes"
@@ -111,7 +111,7 @@ def migrate(client: Client, args: list[bytes]) -> bytes:
         return simple(b"NOKEY")
     names, payload = _encode(client, request, found)
     try:
-        acknowledged, rejection = _transfer(client, request, names, payload)
+        acknowledged, rejection = _transfer(migrate_links, client, request, names, payload)
     except _TransferError as error:
         acknowledged, rejection = error.acknowledged, error
     if acknowledged and not request.copy:
@@ -122,16 +122,15 @@ def migrate(client: Client, args: list[bytes]) -> bytes:
         return OK
     # Return the error instead of raising it: a raised error implies no effect, but keys may have been deleted.
     assert client.command is not None
-    return client.server.dispatcher.fail(client.command, rejection)
+    return client.dispatcher.fail(client.command, rejection)
 
 
 def _encode(client: Client, request: _Request, found: list[tuple[bytes, Value]]) -> tuple[list[bytes], bytes]:
     """Return the key names and the encoded RESTORE commands."""
-    server = client.server
-    verb = b"RESTORE-ASKING" if server.config.cluster_enabled else b"RESTORE"
+    verb = b"RESTORE-ASKING" if client.config.cluster_enabled else b"RESTORE"
     options = [b"REPLACE"] if request.replace else []
     expiry_ms = client.db.expiry_ms
-    now_ms = server.clock.unix_ms
+    now_ms = client.clock.unix_ms
     names = []
     commands = []
     for name, value in found:
@@ -154,7 +153,7 @@ class _TransferError(CommandError):
 
 
 def _transfer(
-    client: Client, request: _Request, names: list[bytes], payload: bytes
+    migrate_links: MigrateLinks, client: Client, request: _Request, names: list[bytes], payload: bytes
 ) -> tuple[list[bytes], CommandError | None]:
     """Send the payload, retrying once on a new connection if the cached one is dead.
 
@@ -164,18 +163,17 @@ def _transfer(
     Raises:
         _TransferError: If the connection fails.
     """
-    server = client.server
     may_retry = True
     while True:
         try:
-            link = server.migrate_links.get(request.target, request.timeout_ms)
+            link = migrate_links.get(request.target, request.timeout_ms)
         except LinkError:
             raise _TransferError("error or timeout connecting to the client", []) from None
         handshake = _handshake(link, request)
         try:
             replies = link.exchange(b"".join((*handshake, payload)), len(handshake) + len(names), request.timeout_ms)
         except LinkError as error:
-            server.migrate_links.drop(request.target)
+            migrate_links.drop(request.target)
             accepted, rejection = _check_replies(link.replies, len(handshake), names)
             if may_retry and not link.replies and error.why is not DisconnectReason.TIMED_OUT:
                 may_retry = False

@@ -10,6 +10,7 @@ from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import CommandError
 from ...keyspace.accesses import AccessMetric
+from ...memory.eviction import Eviction
 from ...resp.reply import ONE, bulk, integer
 
 
@@ -76,7 +77,7 @@ def object_refcount(client: Client, args: list[bytes]) -> bytes:
     group="generic",
     tips=("nondeterministic_output",),
 )
-def object_idletime(client: Client, args: list[bytes]) -> bytes:
+def object_idletime(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     """OBJECT IDLETIME key -> integer | null
 
     Returns the seconds since a key was last accessed, or modified under an LRM policy. Tracking starts when an eviction
@@ -85,7 +86,7 @@ def object_idletime(client: Client, args: list[bytes]) -> bytes:
     """
     if _lookup(client, args) is None:
         return client.resp.null
-    accesses = client.server.eviction.access_metadata()
+    accesses = eviction.access_metadata()
     if accesses.metric is AccessMetric.FREQUENCY:
         raise CommandError(
             "An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between "
@@ -104,7 +105,7 @@ def object_idletime(client: Client, args: list[bytes]) -> bytes:
     group="generic",
     tips=("nondeterministic_output",),
 )
-def object_freq(client: Client, args: list[bytes]) -> bytes:
+def object_freq(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     """OBJECT FREQ key -> integer | null
 
     Returns the logarithmic access frequency counter of a Redis object, from 0 to 255. Only with an LFU policy.
@@ -112,7 +113,7 @@ def object_freq(client: Client, args: list[bytes]) -> bytes:
     """
     if _lookup(client, args) is None:
         return client.resp.null
-    accesses = client.server.eviction.accesses
+    accesses = eviction.accesses
     if accesses is not None and accesses.metric is AccessMetric.FREQUENCY:
         return integer(accesses.frequency(client.db, args[2]))
     raise CommandError(

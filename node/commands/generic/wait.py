@@ -8,34 +8,36 @@ from ...arguments.numbers import integer_or_none, parse_integer, parse_integer_b
 from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError
+from ...persistence.aof.manager import AppendOnlyFile
+from ...replication.replication import Replication
 from ...resp.reply import NO_REPLY, array, integer
 
 _WAIT_TIMEOUT_MAX_MS = 1 << 53
 
 
-def _wait(client: Client, args: list[bytes], is_done: Callable[[], bool], reply: Callable[[], bytes]) -> bytes:
+def _wait(
+    replication: Replication, client: Client, args: list[bytes], is_done: Callable[[], bool], reply: Callable[[], bytes]
+) -> bytes:
     """Reply once `is_done` or at the timeout. Reply immediately if the client cannot block."""
     timeout_ms = parse_wait_timeout_ms(args[-1])
     if is_done() or not client.may_block:
         return reply()
-    server = client.server
-    server.blocking.block_until(
+    client.blocking.block_until(
         client, args, timeout_ms, lambda: reply() if is_done() else None, on_timeout=lambda _: reply()
     )
-    server.replication.primary.request_acks()
+    replication.primary.request_acks()
     return NO_REPLY
 
 
 @command("wait", arity=3, flags="blocking", categories="connection", since="3.0.0", group="generic",
          tips=("request_policy:all_shards", "response_policy:agg_min"))  # fmt: skip
-def wait(client: Client, args: list[bytes]) -> bytes:
+def wait(replication: Replication, client: Client, args: list[bytes]) -> bytes:
     """WAIT numreplicas timeout -> integer
 
     Blocks until the asynchronous replication of all preceding write commands sent by the connection is completed.
     Complexity: O(1)
     """
-    replication = client.server.replication
-    if replication.is_replica:
+    if client.dispatcher.state.is_replica:
         raise CommandError(
             "WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is "
             "configured to be writable (which is not the default) writes to replicas are just local and are not "
@@ -47,46 +49,44 @@ def wait(client: Client, args: list[bytes]) -> bytes:
     def count() -> int:
         return replication.primary.count_acknowledged(offset)
 
-    return _wait(client, args, lambda: count() >= num_replicas, lambda: integer(count()))
+    return _wait(replication, client, args, lambda: count() >= num_replicas, lambda: integer(count()))
 
 
 @command("waitaof", arity=4, flags="blocking", categories="connection", since="7.2.0", group="generic",
          tips=("request_policy:all_shards", "response_policy:agg_min"))  # fmt: skip
-def wait_aof(client: Client, args: list[bytes]) -> bytes:
+def wait_aof(append_only: AppendOnlyFile, replication: Replication, client: Client, args: list[bytes]) -> bytes:
     """WAITAOF numlocal numreplicas timeout -> [number of local fsyncs, number of replicas that fsynced]
 
     Blocks until all of the preceding write commands sent by the connection are written to the append-only file of the
     master and/or replicas.
     Complexity: O(1)
     """
-    server = client.server
-    replication, file = server.replication, server.append_only
     num_local = parse_integer_between(args[1], 0, 1)
     num_replicas = parse_non_negative(args[2])
     parse_wait_timeout_ms(args[3])
-    if replication.is_replica:
+    if client.dispatcher.state.is_replica:
         raise CommandError(
             "WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local "
             "and are not propagated."
         )
     disabled_error = CommandError("WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
-    if num_local and not server.config.appendonly:
+    if num_local and not client.config.appendonly:
         raise disabled_error
     offset = client.waiting_offset
 
     def counts() -> tuple[int, int]:
-        return int(file.synced_offset >= offset), replication.primary.count_synced(offset)
+        return int(append_only.synced_offset >= offset), replication.primary.count_synced(offset)
 
     def is_done() -> bool:
         local, replicas = counts()
-        return (local >= num_local and replicas >= num_replicas) or (num_local > 0 and not server.config.appendonly)
+        return (local >= num_local and replicas >= num_replicas) or (num_local > 0 and not client.config.appendonly)
 
     def reply() -> bytes:
         return (
-            disabled_error.encode() if num_local and not server.config.appendonly else array([*map(integer, counts())])
+            disabled_error.encode() if num_local and not client.config.appendonly else array([*map(integer, counts())])
         )
 
-    return _wait(client, args, is_done, reply)
+    return _wait(replication, client, args, is_done, reply)
 
 
 def parse_wait_timeout_ms(arg: bytes) -> int:

@@ -314,7 +314,7 @@ def hrandfield(client: Client, args: list[bytes]) -> bytes:
     value = hashes.lookup_read(db, name)
     if not hashes.length(value) or count == 0:
         return EMPTY_ARRAY
-    client.server.output_limits.admit_repeats(client, -count)
+    client.admit_repeats(-count)
     pairs = hashes.sample(db, name, count, value)
     if not with_values:
         return bulk_array(pairs[::2])

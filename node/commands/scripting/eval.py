@@ -8,6 +8,7 @@ from ...dispatch.docs import container_help
 from ...errors import CommandError
 from ...resp.reply import OK, ONE, ZERO, array, bulk
 from ...scripting.running import number_of_keys
+from ...scripting.scripting import Scripting
 
 GROUP = "scripting"
 SHA1_CHARS = 40
@@ -17,13 +18,11 @@ READ_ONLY_KEYS = numkeys("RO access", 2)
 ALL_NODES = ("request_policy:all_nodes", "response_policy:all_succeeded")
 
 
-def _effective_flags(client: Client, command: Command, args: list[bytes]) -> Command:
-    scripting = client.server.scripting
+def _effective_flags(scripting: Scripting, client: Client, command: Command, args: list[bytes]) -> Command:
     return scripting.with_effective_flags(command, scripting.scripts.flags_of(args[1]))
 
 
-def _eval(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
-    scripting = client.server.scripting
+def _eval(scripting: Scripting, client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
     try:
         script = scripting.scripts.by_source(args[1])
     except CommandError:
@@ -32,8 +31,7 @@ def _eval(client: Client, args: list[bytes], *, read_only: bool = False) -> byte
     return scripting.evals.run(client, args, script.function, script.sha1, script.flags, read_only, True)
 
 
-def _evalsha(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
-    scripting = client.server.scripting
+def _evalsha(scripting: Scripting, client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
     try:
         script = scripting.scripts.by_sha1(args[1])
     except CommandError:
@@ -45,56 +43,56 @@ def _evalsha(client: Client, args: list[bytes], *, read_only: bool = False) -> b
 
 @command("eval", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
          effective_flags=_effective_flags)  # fmt: skip
-def eval_(client: Client, args: list[bytes]) -> bytes:
+def eval_(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """EVAL script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
     Executes a server-side Lua script.
     Complexity: Depends on the script that is executed.
     """
-    return _eval(client, args)
+    return _eval(scripting, client, args)
 
 
 @command("eval_ro", arity=-3, flags=f"{FLAGS} readonly", keys=READ_ONLY_KEYS, since="7.0.0", group=GROUP,
          effective_flags=_effective_flags)  # fmt: skip
-def eval_ro(client: Client, args: list[bytes]) -> bytes:
+def eval_ro(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """EVAL_RO script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
     Executes a read-only server-side Lua script.
     Complexity: Depends on the script that is executed.
     """
-    return _eval(client, args, read_only=True)
+    return _eval(scripting, client, args, read_only=True)
 
 
 @command("evalsha", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
          effective_flags=_effective_flags)  # fmt: skip
-def evalsha(client: Client, args: list[bytes]) -> bytes:
+def evalsha(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """EVALSHA sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
     Executes a server-side Lua script by SHA1 digest.
     Complexity: Depends on the script that is executed.
     """
-    return _evalsha(client, args)
+    return _evalsha(scripting, client, args)
 
 
 @command("evalsha_ro", arity=-3, flags=f"{FLAGS} readonly", keys=READ_ONLY_KEYS, since="7.0.0", group=GROUP,
          effective_flags=_effective_flags)  # fmt: skip
-def evalsha_ro(client: Client, args: list[bytes]) -> bytes:
+def evalsha_ro(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """EVALSHA_RO sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
     Executes a read-only server-side Lua script by SHA1 digest.
     Complexity: Depends on the script that is executed.
     """
-    return _evalsha(client, args, read_only=True)
+    return _evalsha(scripting, client, args, read_only=True)
 
 
 @command("script|load", arity=3, flags="noscript stale", since="2.6.0", group=GROUP, tips=ALL_NODES)
-def script_load(client: Client, args: list[bytes]) -> bytes:
+def script_load(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """SCRIPT LOAD script -> its SHA1 digest
 
     Loads a server-side Lua script to the script cache.
     Complexity: O(N) with N being the length in bytes of the script body.
     """
-    return bulk(client.server.scripting.scripts.load(args[2]).sha1)
+    return bulk(scripting.scripts.load(args[2]).sha1)
 
 
 @command(
@@ -105,28 +103,28 @@ def script_load(client: Client, args: list[bytes]) -> bytes:
     group=GROUP,
     tips=("request_policy:all_shards", "response_policy:agg_logical_and"),
 )
-def script_exists(client: Client, args: list[bytes]) -> bytes:
+def script_exists(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """SCRIPT EXISTS sha1 [sha1 ...] -> array of 1 and 0
 
     Determines whether server-side Lua scripts exist in the script cache.
     Complexity: O(N) with N being the number of scripts to check.
     """
-    scripts = client.server.scripting.scripts
+    scripts = scripting.scripts
     return array([ONE if sha1 in scripts else ZERO for sha1 in args[2:]])
 
 
 @command("script|show", arity=3, flags="noscript", since="8.0.0", group=GROUP)
-def script_show(client: Client, args: list[bytes]) -> bytes:
+def script_show(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """SCRIPT SHOW sha1 -> the script
 
     Shows a server-side Lua script in the script cache (Valkey 8).
     Complexity: O(1)
     """
-    return bulk(client.server.scripting.scripts.by_sha1(args[2]).body)
+    return bulk(scripting.scripts.by_sha1(args[2]).body)
 
 
 @command("script|flush", arity=-2, flags="noscript", since="2.6.0", group=GROUP, tips=ALL_NODES)
-def script_flush(client: Client, args: list[bytes]) -> bytes:
+def script_flush(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """SCRIPT FLUSH [ASYNC | SYNC] -> OK
 
     Removes all server-side Lua scripts from the script cache.
@@ -134,7 +132,7 @@ def script_flush(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) > 3 or (len(args) == 3 and args[2].lower() not in (b"async", b"sync")):
         raise CommandError("SCRIPT FLUSH only support SYNC|ASYNC option")
-    client.server.scripting.scripts.flush()
+    scripting.scripts.flush()
     return OK
 
 
@@ -146,13 +144,12 @@ def script_flush(client: Client, args: list[bytes]) -> bytes:
     group=GROUP,
     tips=("request_policy:all_shards", "response_policy:one_succeeded"),
 )
-def script_kill(client: Client, args: list[bytes]) -> bytes:
+def script_kill(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """SCRIPT KILL -> OK
 
     Terminates a server-side Lua script during execution.
     Complexity: O(1)
     """
-    scripting = client.server.scripting
     scripting.kill(scripting.evals)
     return OK
 

@@ -12,6 +12,7 @@ from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text, subcommand_error
 from ...resp.reply import OK, array, bulk, integer, simple
 from ...scripting.functions import ENGINE, IMPORT_LIBRARY, Function, Library, Policy, parse_dump, parse_shebang
+from ...scripting.scripting import Scripting
 
 GROUP = "scripting"
 FLAGS = "noscript stale skip_monitor no_mandatory_keys"
@@ -19,47 +20,45 @@ ALL_SHARDS = ("request_policy:all_shards", "response_policy:all_succeeded")
 FROM_EACH_SHARD = ("nondeterministic_output", "request_policy:all_shards", "response_policy:special")
 
 
-def _effective_flags(client: Client, command: Command, args: list[bytes]) -> Command:
-    scripting = client.server.scripting
+def _effective_flags(scripting: Scripting, client: Client, command: Command, args: list[bytes]) -> Command:
     try:
         return scripting.with_effective_flags(command, scripting.functions.get(args[1]).flags)
     except CommandError:
         return command  # the handler reports the error
 
 
-def _fcall(client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
-    scripting = client.server.scripting
+def _fcall(scripting: Scripting, client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
     function = scripting.functions.get(args[1])
     return scripting.calls.run(client, args, function.callback, function.name, function.flags, read_only, False)
 
 
 @command("fcall", arity=-3, flags=f"{FLAGS} may_replicate", keys=numkeys("RW access update", 2), since="7.0.0",
          group=GROUP, effective_flags=_effective_flags)  # fmt: skip
-def fcall(client: Client, args: list[bytes]) -> bytes:
+def fcall(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FCALL function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
 
     Invokes a function.
     Complexity: Depends on the function that is executed.
     """
-    return _fcall(client, args)
+    return _fcall(scripting, client, args)
 
 
 @command("fcall_ro", arity=-3, flags=f"{FLAGS} readonly", keys=numkeys("RO access", 2), since="7.0.0",
          group=GROUP, effective_flags=_effective_flags)  # fmt: skip
-def fcall_ro(client: Client, args: list[bytes]) -> bytes:
+def fcall_ro(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FCALL_RO function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
 
     Invokes a read-only function.
     Complexity: Depends on the function that is executed.
     """
-    return _fcall(client, args, read_only=True)
+    return _fcall(scripting, client, args, read_only=True)
 
 
 def _protect_import_marker(client: Client, changed_names: Container[bytes]) -> None:
     """Raise NOPERM if a user who may not import is about to change the library that suspends expiry and eviction."""
     if IMPORT_LIBRARY not in changed_names or client.flags & CLIENT_TRUSTED:
         return
-    dispatcher = client.server.dispatcher
+    dispatcher = client.dispatcher
     args = [b"CLUSTER", b"IMPORTBATCH", IMPORT_LIBRARY, b"", b"", b""]
     if dispatcher.check_permissions(client, dispatcher.table.original[b"cluster|importbatch"], args) is not None:
         message = f"Only a user who may run CLUSTER IMPORTBATCH can change the library '{IMPORT_LIBRARY.decode()}'"
@@ -67,7 +66,7 @@ def _protect_import_marker(client: Client, changed_names: Container[bytes]) -> N
 
 
 @command("function|load", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
-def function_load(client: Client, args: list[bytes]) -> bytes:
+def function_load(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION LOAD [REPLACE] function-code -> the library's name
 
     Creates a library.
@@ -76,13 +75,13 @@ def function_load(client: Client, args: list[bytes]) -> bytes:
     for word in args[2:-1]:
         if word.lower() != b"replace":
             raise CommandError(f"Unknown option given: {as_text(word)}")
-    functions = client.server.scripting.functions
+    functions = scripting.functions
     if client.flags & CLIENT_IMPORT:
-        client.server.keyspace.dirty += functions.adopt(args[-1])
+        client.db.keyspace.dirty += functions.adopt(args[-1])
         return OK
     _protect_import_marker(client, parse_shebang(args[-1])[:1])
     name = functions.load(args[-1], replace=len(args) > 3, limited=not client.flags & CLIENT_TRUSTED)
-    client.server.keyspace.dirty += 1
+    client.db.keyspace.dirty += 1
     return bulk(name)
 
 
@@ -126,7 +125,7 @@ class _ListOptions(Options):
 @command(
     "function|list", arity=-2, flags="noscript", since="7.0.0", group=GROUP, tips=("nondeterministic_output_order",)
 )
-def function_list(client: Client, args: list[bytes]) -> bytes:
+def function_list(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE] -> array
 
     Returns information about all libraries.
@@ -136,24 +135,24 @@ def function_list(client: Client, args: list[bytes]) -> bytes:
     return array(
         [
             _encode_library(client, library, with_code=options.with_code)
-            for library in client.server.scripting.functions.libraries.values()
+            for library in scripting.functions.libraries.values()
             if options.library is None or matches(options.library, library.name, nocase=True)
         ]
     )
 
 
 @command("function|dump", arity=2, flags="noscript", since="7.0.0", group=GROUP)
-def function_dump(client: Client, args: list[bytes]) -> bytes:
+def function_dump(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION DUMP -> bulk
 
     Dumps all libraries into a serialized binary payload.
     Complexity: O(N) where N is the number of functions
     """
-    return bulk(client.server.scripting.functions.dump())
+    return bulk(scripting.functions.dump())
 
 
 @command("function|restore", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
-def function_restore(client: Client, args: list[bytes]) -> bytes:
+def function_restore(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE] -> OK
 
     Restores all libraries from a payload.
@@ -165,29 +164,29 @@ def function_restore(client: Client, args: list[bytes]) -> bytes:
         policy = Policy(args[3].lower()) if len(args) == 4 else Policy.APPEND
     except ValueError:
         raise CommandError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.") from None
-    functions, codes = client.server.scripting.functions, parse_dump(args[2])
+    functions, codes = scripting.functions, parse_dump(args[2])
     flushed = functions.libraries if policy is Policy.FLUSH else ()
     _protect_import_marker(client, [*flushed, *(parse_shebang(code)[0] for code in codes)])
     functions.restore(codes, policy, limited=not client.flags & CLIENT_TRUSTED)
-    client.server.keyspace.dirty += 1
+    client.db.keyspace.dirty += 1
     return OK
 
 
 @command("function|delete", arity=3, flags="noscript write", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
-def function_delete(client: Client, args: list[bytes]) -> bytes:
+def function_delete(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION DELETE library-name -> OK
 
     Deletes a library and its functions.
     Complexity: O(1)
     """
     _protect_import_marker(client, args[2:])
-    client.server.scripting.functions.delete(args[2])
-    client.server.keyspace.dirty += 1
+    scripting.functions.delete(args[2])
+    client.db.keyspace.dirty += 1
     return OK
 
 
 @command("function|flush", arity=-2, flags="noscript write", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
-def function_flush(client: Client, args: list[bytes]) -> bytes:
+def function_flush(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION FLUSH [ASYNC | SYNC] -> OK
 
     Deletes all libraries and functions.
@@ -197,10 +196,10 @@ def function_flush(client: Client, args: list[bytes]) -> bytes:
         raise subcommand_error(args)
     if len(args) == 3 and args[2].lower() not in (b"async", b"sync"):
         raise CommandError("FUNCTION FLUSH only supports SYNC|ASYNC option")
-    functions = client.server.scripting.functions
+    functions = scripting.functions
     _protect_import_marker(client, functions.libraries)
     functions.flush()
-    client.server.keyspace.dirty += 1
+    client.db.keyspace.dirty += 1
     return OK
 
 
@@ -212,25 +211,24 @@ def function_flush(client: Client, args: list[bytes]) -> bytes:
     group=GROUP,
     tips=("request_policy:all_shards", "response_policy:one_succeeded"),
 )
-def function_kill(client: Client, args: list[bytes]) -> bytes:
+def function_kill(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION KILL -> OK
 
     Terminates a function during execution.
     Complexity: O(1)
     """
-    scripting = client.server.scripting
     scripting.kill(scripting.calls)
     return OK
 
 
 @command("function|stats", arity=2, flags="noscript allow_busy", since="7.0.0", group=GROUP, tips=FROM_EACH_SHARD)
-def function_stats(client: Client, args: list[bytes]) -> bytes:
+def function_stats(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION STATS -> map
 
     Returns information about a function during execution.
     Complexity: O(1)
     """
-    scripting, resp = client.server.scripting, client.resp
+    resp = client.resp
     running = scripting.running
     if running is scripting.evals:
         raise running.busy_error

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 
 from ...arguments.numbers import parse_integer
+from ...dispatch.acl_rules import Reason, Selector
 from ...dispatch.categories import acl_categories, all_categories
 from ...dispatch.client import Client
 from ...dispatch.command import command
@@ -12,7 +13,6 @@ from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text, subcommand_error
 from ...resp.reply import OK, array, bulk, bulk_array, integer
 from ...security.acl_log import Entry
-from ...security.rules import Reason, Selector
 from ...security.users import Users
 
 ADMIN = "admin noscript loading stale"
@@ -24,37 +24,37 @@ GENPASS_MAX_BITS = 4096
 LOG_DEFAULT_COUNT = 10
 
 
-def _require_acl_file(client: Client) -> Users:
+def _require_acl_file(users: Users, client: Client) -> Users:
     if not client.config.aclfile:
         raise CommandError(
             "This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL"
             " SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in"
             " order to store users in the Redis configuration."
         )
-    return client.server.users
+    return users
 
 
 @command("acl|setuser", arity=-3, flags=ADMIN, since="6.0.0", group=GROUP,
          tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
-def acl_setuser(client: Client, args: list[bytes]) -> bytes:
+def acl_setuser(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL SETUSER username [rule [rule ...]] -> OK
 
     Creates and modifies an ACL user and its rules.
     Complexity: O(N). Where N is the number of rules provided.
     """
-    client.server.users.set(args[2], args[3:])
+    users.set(args[2], args[3:])
     return OK
 
 
 @command("acl|deluser", arity=-3, flags=ADMIN, since="6.0.0", group=GROUP,
          tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
-def acl_deluser(client: Client, args: list[bytes]) -> bytes:
+def acl_deluser(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL DELUSER username [username ...] -> number of users deleted
 
     Deletes ACL users, and terminates their connections.
     Complexity: O(1) amortized time considering the typical user.
     """
-    return integer(client.server.users.delete(args[2:]))
+    return integer(users.delete(args[2:]))
 
 
 def _selector_fields(selector: Selector) -> list[bytes]:
@@ -66,13 +66,13 @@ def _selector_fields(selector: Selector) -> list[bytes]:
 
 
 @command("acl|getuser", arity=3, flags=ADMIN, since="6.0.0", group=GROUP)
-def acl_getuser(client: Client, args: list[bytes]) -> bytes:
+def acl_getuser(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL GETUSER username -> map or null
 
     Lists the ACL rules of a user.
     Complexity: O(N). Where N is the number of password, command and pattern rules that the user has.
     """
-    user = client.server.users.get(args[2])
+    user = users.get(args[2])
     if user is None:
         return client.resp.null
     first, *others = user.selectors
@@ -88,23 +88,23 @@ def acl_getuser(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("acl|list", arity=2, flags=ADMIN, since="6.0.0", group=GROUP)
-def acl_list(client: Client, args: list[bytes]) -> bytes:
+def acl_list(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL LIST -> array of lines
 
     Dumps the effective rules in ACL file format.
     Complexity: O(N). Where N is the number of configured users.
     """
-    return bulk_array(client.server.users.lines())
+    return bulk_array(users.lines())
 
 
 @command("acl|users", arity=2, flags=ADMIN, since="6.0.0", group=GROUP)
-def acl_users(client: Client, args: list[bytes]) -> bytes:
+def acl_users(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL USERS -> array of names
 
     Lists all ACL users.
     Complexity: O(N). Where N is the number of configured users.
     """
-    return bulk_array([user.name for user in client.server.users])
+    return bulk_array([user.name for user in users])
 
 
 @command("acl|whoami", arity=2, flags=UNPRIVILEGED, since="6.0.0", group=GROUP)
@@ -118,25 +118,25 @@ def acl_whoami(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("acl|load", arity=2, flags=ADMIN, since="6.0.0", group=GROUP)
-def acl_load(client: Client, args: list[bytes]) -> bytes:
+def acl_load(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL LOAD -> OK
 
     Reloads the rules from the configured ACL file.
     Complexity: O(N). Where N is the number of configured users.
     """
-    _require_acl_file(client).load()
+    _require_acl_file(users, client).load()
     return OK
 
 
 @command("acl|save", arity=2, flags=ADMIN, since="6.0.0", group=GROUP,
          tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
-def acl_save(client: Client, args: list[bytes]) -> bytes:
+def acl_save(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL SAVE -> OK
 
     Saves the effective ACL rules in the configured ACL file.
     Complexity: O(N). Where N is the number of configured users.
     """
-    _require_acl_file(client).save()
+    _require_acl_file(users, client).save()
     return OK
 
 
@@ -154,7 +154,7 @@ def acl_cat(client: Client, args: list[bytes]) -> bytes:
     category = args[2].lower().decode("utf-8", "replace")
     if category not in all_categories():
         raise CommandError(f"Unknown category '{as_text(args[2][:128])}'")
-    commands = client.server.dispatcher.table.original
+    commands = client.dispatcher.table.original
     return bulk_array([name for name, each in commands.items() if category in acl_categories(each)])
 
 
@@ -195,7 +195,7 @@ def _log_entry(client: Client, entry: Entry) -> bytes:
 
 
 @command("acl|log", arity=-2, flags=ADMIN, since="6.0.0", group=GROUP)
-def acl_log(client: Client, args: list[bytes]) -> bytes:
+def acl_log(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL LOG [count | RESET] -> array of maps, or OK
 
     Lists recent security events generated due to ACL rules.
@@ -203,7 +203,7 @@ def acl_log(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) > 3:
         raise subcommand_error(args)
-    events = client.server.users.log
+    events = users.log
     if len(args) > 2 and args[2].lower() == b"reset":
         events.clear()
         return OK
@@ -212,17 +212,17 @@ def acl_log(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("acl|dryrun", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
-def acl_dryrun(client: Client, args: list[bytes]) -> bytes:
+def acl_dryrun(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL DRYRUN username command [arg [arg ...]] -> OK, or the reason for denial
 
     Simulates the execution of a command by a user, without executing the command.
     Complexity: O(1).
     """
-    server, called = client.server, args[3:]
-    user = server.users.get(args[2])
+    called = args[3:]
+    user = users.get(args[2])
     if user is None:
         raise CommandError(f"User '{as_text(args[2])}' not found")
-    found = server.dispatcher.table.find(called)
+    found = client.dispatcher.table.find(called)
     if found is None:
         raise CommandError(f"Command '{as_text(called[0])}' not found")
     if not found.takes(len(called)):

@@ -8,6 +8,7 @@ from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, subcommand_error
 from ...observability.command_log import CommandLog, Entry
+from ...observability.observation import Observation
 from ...resp.reply import OK, array, bulk, bulk_array, integer
 
 ADMIN = "admin loading stale"
@@ -29,7 +30,7 @@ def _newest(log: CommandLog, count: bytes) -> bytes:
 
 
 @command("slowlog|get", arity=-2, flags=ADMIN, since="2.2.12", group=GROUP, tips=GET_TIPS)
-def slowlog_get(client: Client, args: list[bytes]) -> bytes:
+def slowlog_get(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """SLOWLOG GET [count] -> array
 
     Returns the newest entries of the slow log. The default count is 10, and -1 returns all entries.
@@ -37,27 +38,27 @@ def slowlog_get(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) > 3:
         raise subcommand_error(args)
-    return _newest(client.server.observation.slow, args[2] if len(args) == 3 else b"%d" % DEFAULT_COUNT)
+    return _newest(observation.slow, args[2] if len(args) == 3 else b"%d" % DEFAULT_COUNT)
 
 
 @command("slowlog|len", arity=2, flags=ADMIN, since="2.2.12", group=GROUP, tips=LEN_TIPS)
-def slowlog_len(client: Client, args: list[bytes]) -> bytes:
+def slowlog_len(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """SLOWLOG LEN -> integer
 
     Returns the number of entries in the slow log.
     Complexity: O(1)
     """
-    return integer(len(client.server.observation.slow))
+    return integer(len(observation.slow))
 
 
 @command("slowlog|reset", arity=2, flags=ADMIN, since="2.2.12", group=GROUP, tips=RESET_TIPS)
-def slowlog_reset(client: Client, args: list[bytes]) -> bytes:
+def slowlog_reset(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """SLOWLOG RESET -> OK
 
     Clears all entries from the slow log.
     Complexity: O(N) where N is the number of entries in the slowlog
     """
-    client.server.observation.slow.clear()
+    observation.slow.clear()
     return OK
 
 
@@ -71,8 +72,7 @@ def slowlog_help(client: Client, args: list[bytes]) -> bytes:
     return container_help(client)
 
 
-def _find_log(client: Client, kind: bytes) -> CommandLog:
-    observation = client.server.observation
+def _find_log(observation: Observation, client: Client, kind: bytes) -> CommandLog:
     logs = {
         b"slow": observation.slow,
         b"large-request": observation.large_requests,
@@ -85,33 +85,33 @@ def _find_log(client: Client, kind: bytes) -> CommandLog:
 
 
 @command("commandlog|get", arity=4, flags=ADMIN, since="8.1.0", group=GROUP, tips=GET_TIPS)
-def commandlog_get(client: Client, args: list[bytes]) -> bytes:
+def commandlog_get(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """COMMANDLOG GET count <SLOW | LARGE-REQUEST | LARGE-REPLY> -> array
 
     Returns the newest entries of a command log. A count of -1 returns all entries.
     Complexity: O(N) where N is the number of entries returned
     """
-    return _newest(_find_log(client, args[3]), args[2])
+    return _newest(_find_log(observation, client, args[3]), args[2])
 
 
 @command("commandlog|len", arity=3, flags=ADMIN, since="8.1.0", group=GROUP, tips=LEN_TIPS)
-def commandlog_len(client: Client, args: list[bytes]) -> bytes:
+def commandlog_len(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """COMMANDLOG LEN <SLOW | LARGE-REQUEST | LARGE-REPLY> -> integer
 
     Returns the number of entries in a command log.
     Complexity: O(1)
     """
-    return integer(len(_find_log(client, args[2])))
+    return integer(len(_find_log(observation, client, args[2])))
 
 
 @command("commandlog|reset", arity=3, flags=ADMIN, since="8.1.0", group=GROUP, tips=RESET_TIPS)
-def commandlog_reset(client: Client, args: list[bytes]) -> bytes:
+def commandlog_reset(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """COMMANDLOG RESET <SLOW | LARGE-REQUEST | LARGE-REPLY> -> OK
 
     Clears all entries from a command log.
     Complexity: O(N) where N is the number of entries in the log
     """
-    _find_log(client, args[2]).clear()
+    _find_log(observation, client, args[2]).clear()
     return OK
 
 

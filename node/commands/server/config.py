@@ -12,6 +12,7 @@ from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text
 from ...resp.reply import OK
 from ...security.protected import is_allowed
+from ...server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -36,7 +37,7 @@ def config_get(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("config|set", arity=-4, flags=ADMIN, since="2.0.0", group=GROUP, tips=ALL_NODES)
-def config_set(client: Client, args: list[bytes]) -> bytes:
+def config_set(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CONFIG SET parameter value [parameter value ...] -> OK
 
     Atomically sets configuration parameters at run time.
@@ -48,23 +49,23 @@ def config_set(client: Client, args: list[bytes]) -> bytes:
         and config.table.get(as_text(args[2]).lower()) is config.table[UNSHARDED_DATABASES]
         and config.cluster_enabled
     ):
-        return client.server.cluster.bus.unsharded_databases.change(client, args)
+        return server.cluster.bus.unsharded_databases.change(client, args)
     config.set_pairs(
         [as_text(arg) for arg in args[2:]],
         protected=is_allowed(client, config.enable_protected_configs),
-        loading=client.server.loading or client.server.replication.async_loading,
+        loading=server.state.is_loading or server.replication.async_loading,
     )
     return OK
 
 
 @command("config|rewrite", arity=2, flags=ADMIN, since="2.8.0", group=GROUP, tips=ALL_NODES)
-def config_rewrite(client: Client, args: list[bytes]) -> bytes:
+def config_rewrite(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CONFIG REWRITE -> OK
 
     Saves the current configuration to the config file, preserving its comments and order.
     Complexity: O(N) where N is the size of the config file
     """
-    config, users = client.config, client.server.users
+    config, users = client.config, server.users
     if config.path is None:
         raise CommandError("The server is running without a config file")
     try:
@@ -77,13 +78,13 @@ def config_rewrite(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("config|resetstat", arity=2, flags=ADMIN, since="2.0.0", group=GROUP, tips=ALL_NODES)
-def config_resetstat(client: Client, args: list[bytes]) -> bytes:
+def config_resetstat(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CONFIG RESETSTAT -> OK
 
     Resets the server's statistics.
     Complexity: O(1)
     """
-    client.server.info.reset()
+    server.info.reset()
     return OK
 
 

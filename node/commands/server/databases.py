@@ -18,6 +18,7 @@ from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...gateway.scope import check_script_scope, scan_database, visible_slots
 from ...keyspace.database import Database
+from ...persistence.snapshots import Persistence
 from ...resp.reply import OK, bulk_array, integer
 
 
@@ -150,7 +151,7 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
     group="server",
     tips=("request_policy:all_shards", "response_policy:all_succeeded"),
 )
-def flushall(client: Client, args: list[bytes]) -> bytes:
+def flushall(persistence: Persistence, client: Client, args: list[bytes]) -> bytes:
     """FLUSHALL [ASYNC | SYNC] -> OK
 
     Removes all keys from all databases.
@@ -159,7 +160,7 @@ def flushall(client: Client, args: list[bytes]) -> bytes:
     check_script_scope(client, None)
     if not client.db.keyspace.flush(lazily=True, counted=_counts_as_lazy(client, args)):
         client.db.keyspace.dirty += 1  # propagate anyway: a replica may still have keys
-    client.server.persistence.on_flushall()
+    persistence.on_flushall()
     return OK
 
 

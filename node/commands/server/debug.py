@@ -30,13 +30,14 @@ from ...observability.info.sections import LRU_CLOCK_MASK
 from ...operations.hashes import shift_expiry_times
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
 from ...security.protected import NOT_ALLOWED, is_allowed
+from ...server import Server
 from ...values.hash import Hash
 from ...values.packed import unpacked
 from ...values.sorted_set import SortedSet
 
 log = logging.getLogger("pyredis")
 
-Function = Callable[[Client, list[bytes]], bytes]
+Function = Callable[[Server, Client, list[bytes]], bytes]
 subcommands: dict[bytes, tuple[int, int, str, Function]] = {}
 
 ARGUMENTS_MAX = 1 << 31
@@ -79,7 +80,7 @@ def _parse_flag(arg: bytes) -> bool:
 
 
 @command("debug", arity=-2, flags="admin noscript loading stale", since="1.0.0", group="server")
-def debug(client: Client, args: list[bytes]) -> bytes:
+def debug(server: Server, client: Client, args: list[bytes]) -> bytes:
     """DEBUG subcommand [arg [arg ...]] -> depends on the subcommand
 
     A container for debugging commands. See DEBUG HELP.
@@ -90,11 +91,11 @@ def debug(client: Client, args: list[bytes]) -> bytes:
     found = subcommands.get(args[1].lower())
     if found is None or not found[0] <= len(args) <= found[1]:
         raise subcommand_error(args)
-    return found[3](client, args)
+    return found[3](server, client, args)
 
 
 @subcommand("HELP", 2)
-def _help(client: Client, args: list[bytes]) -> bytes:
+def _help(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Print this help."""
     lines = ["DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     for _, _, syntax, function in subcommands.values():
@@ -107,26 +108,26 @@ def _help(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("DIGEST", 2)
-def _digest(client: Client, args: list[bytes]) -> bytes:
+def _digest(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return a digest of the whole dataset."""
-    return simple(hexadecimal(dataset_digest(client.server.keyspace)))
+    return simple(hexadecimal(dataset_digest(client.db.keyspace)))
 
 
 @subcommand("DIGEST-VALUE key [key ...]", 2, ARGUMENTS_MAX)
-def _digest_value(client: Client, args: list[bytes]) -> bytes:
+def _digest_value(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return a digest of each key's value."""
     return array([simple(hexadecimal(value_digest(client.db, name))) for name in args[2:]])
 
 
 @subcommand("OBJECT key", 3)
-def _object(client: Client, args: list[bytes]) -> bytes:
+def _object(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Show low-level information about a key and its value."""
     value = client.db.get_raw(args[2])
     if value is None:
         raise NoSuchKeyError
     name = encoding_under(args[2], value).decode()
     length = len(dump_value(value)) - DUMP_OVERHEAD_BYTES
-    accesses = client.server.eviction.access_metadata()
+    accesses = server.eviction.access_metadata()
     if accesses.metric is AccessMetric.FREQUENCY:
         used = f"lfu_freq:{accesses.frequency(client.db, args[2])}"
     else:
@@ -136,7 +137,7 @@ def _object(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("LISTPACK key", 3)
-def _listpack(client: Client, args: list[bytes]) -> bytes:
+def _listpack(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Write the elements of a listpack encoded value to the log."""
     value = client.db.lookup_read(args[2])
     if value is None:
@@ -155,10 +156,10 @@ def _listpack(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("HTSTATS dbid [full]", 3, 4)
-def _htstats(client: Client, args: list[bytes]) -> bytes:
+def _htstats(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return statistics of a database's slot tables and of its expiry index."""
     index = parse_integer(args[2])
-    databases = client.server.keyspace.databases
+    databases = client.db.keyspace.databases
     if not 0 <= index < len(databases):
         raise CommandError("Out of range database")
     database = databases[index]
@@ -170,12 +171,12 @@ def _htstats(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("POPULATE count [prefix] [size]", 3, 5)
-def _populate(client: Client, args: list[bytes]) -> bytes:
+def _populate(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Create <count> string keys named <prefix>:<n>, skipping existing ones. They are not propagated."""
     count = parse_non_negative(args[2])
     prefix = args[3] if len(args) > 3 else b"key"
     size = parse_non_negative(args[4]) if len(args) > 4 else 0
-    database, keyspace = client.db, client.server.keyspace
+    database, keyspace = client.db, client.db.keyspace
     before = keyspace.dirty
     for number in range(count):
         name = b"%b:%d" % (prefix, number)
@@ -198,61 +199,61 @@ class _ReloadOptions(Options):
 
 
 @subcommand("RELOAD [option ...]", 2, ARGUMENTS_MAX)
-def _reload(client: Client, args: list[bytes]) -> bytes:
+def _reload(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Save the dataset and reload it. Options: MERGE, NOFLUSH, NOSAVE."""
     options = _ReloadOptions.parse(args, 2)
     _require_no_import(client)
-    if not client.server.loader.reload(save=not options.no_save, flush=not options.no_flush, merge=options.merge):
+    if not server.loader.reload(save=not options.no_save, flush=not options.no_flush, merge=options.merge):
         raise CommandError("Error trying to load the RDB dump, check server logs.")
     return OK
 
 
 def _require_no_import(client: Client) -> None:
-    if client.server.keyspace.importing_slots:
+    if client.db.keyspace.importing_slots:
         raise CommandError("The dataset cannot be reloaded during an incoming slot migration")
 
 
 @subcommand("LOADAOF", 2)
-def _load_aof(client: Client, args: list[bytes]) -> bytes:
+def _load_aof(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Flush the AOF buffer, empty the dataset and reload it from the append-only file."""
-    if client.server.dispatcher.journal.held:
+    if server.dispatcher.journal.held:
         raise CommandError("DEBUG LOADAOF would lose the earlier writes of this transaction")
     _require_no_import(client)
-    if not client.server.loader.reload_append_only():
+    if not server.loader.reload_append_only():
         raise CommandError("Error trying to load the AOF files, check server logs.")
     return OK
 
 
 @subcommand("AOF-FLUSH-SLEEP microseconds", 3)
-def _aof_flush_sleep(client: Client, args: list[bytes]) -> bytes:
+def _aof_flush_sleep(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Delay each write to the append-only file."""
-    client.server.append_only.flush_sleep_us = parse_non_negative(args[2])
+    server.append_only.flush_sleep_us = parse_non_negative(args[2])
     return OK
 
 
 @subcommand("SET-ACTIVE-EXPIRE <0|1>", 3)
-def _set_active_expire(client: Client, args: list[bytes]) -> bytes:
+def _set_active_expire(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Disable or enable the background deletion of expired keys."""
-    client.server.reclaimer.active_expiry = _parse_flag(args[2])
+    server.reclaimer.active_expiry = _parse_flag(args[2])
     return OK
 
 
 @subcommand("SET-DISABLE-DENY-SCRIPTS <0|1>", 3)
-def _set_disable_deny_scripts(client: Client, args: list[bytes]) -> bytes:
+def _set_disable_deny_scripts(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Allow scripts to call noscript commands."""
-    client.server.scripting.allow_noscript = _parse_flag(args[2])
+    server.state.allows_noscript = _parse_flag(args[2])
     return OK
 
 
 @subcommand("SET-SKIP-CHECKSUM-VALIDATION <0|1>", 3)
-def _set_skip_checksum_validation(client: Client, args: list[bytes]) -> bytes:
+def _set_skip_checksum_validation(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Skip checksum validation for RDB files and RESTORE payloads."""
-    client.server.loader.verify_checksums = not _parse_flag(args[2])
+    server.state.verifies_checksums = not _parse_flag(args[2])
     return OK
 
 
 @subcommand("QUICKLIST-PACKED-THRESHOLD size", 3)
-def _quicklist_packed_threshold(client: Client, args: list[bytes]) -> bytes:
+def _quicklist_packed_threshold(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Accepted for compatibility. The size is validated but has no effect."""
     size = parse_memory(args[2].decode("utf-8", "surrogateescape"))
     if size is None or size > QUICKLIST_PACKED_THRESHOLD_MAX:
@@ -261,7 +262,7 @@ def _quicklist_packed_threshold(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("REPLYBUFFER <PEAK-RESET-TIME <NEVER|RESET|milliseconds>|RESIZING <0|1>>", 4)
-def _reply_buffer(client: Client, args: list[bytes]) -> bytes:
+def _reply_buffer(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Accepted for compatibility. It has no effect."""
     if args[2].lower() not in (b"peak-reset-time", b"resizing"):
         raise subcommand_error(args)
@@ -269,7 +270,7 @@ def _reply_buffer(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("STRINGMATCH-LEN count pattern", 4)
-def _stringmatch_len(client: Client, args: list[bytes]) -> bytes:
+def _stringmatch_len(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Match a string of <count> "a" characters against a glob pattern."""
     return integer(int(matches(args[3], b"a" * parse_non_negative(args[2]))))
 
@@ -278,7 +279,7 @@ def _stringmatch_len(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("SLEEP seconds", 3)
-def _sleep(client: Client, args: list[bytes]) -> bytes:
+def _sleep(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Block the server for <seconds>, which may be fractional."""
     try:
         seconds = float(args[2])
@@ -292,52 +293,52 @@ def _sleep(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("SEGFAULT", 2)
-def _segfault(client: Client, args: list[bytes]) -> bytes:
+def _segfault(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Crash the server with SIGSEGV."""
     signal.raise_signal(signal.SIGSEGV)
     return OK
 
 
 @subcommand("PAUSE-CRON <0|1>", 3)
-def _pause_cron(client: Client, args: list[bytes]) -> bytes:
+def _pause_cron(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Pause or resume the periodic jobs."""
-    client.server.cron_paused = _parse_flag(args[2])
+    server.state.is_cron_paused = _parse_flag(args[2])
     return OK
 
 
 @subcommand("DROP-CLUSTER-PACKET-FILTER packet-type", 3)
-def _drop_cluster_packet_filter(client: Client, args: list[bytes]) -> bytes:
+def _drop_cluster_packet_filter(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Drop incoming cluster bus messages of a Redis packet type (0 is PING). -1 drops none, and -2 drops all."""
-    client.server.cluster.bus.filtered = _PACKET_TYPES.get(parse_integer(args[2]), frozenset())
+    server.cluster.bus.filtered = _PACKET_TYPES.get(parse_integer(args[2]), frozenset())
     return OK
 
 
 @subcommand("REPLICATE command [arg ...]", 3, ARGUMENTS_MAX)
-def _replicate(client: Client, args: list[bytes]) -> bytes:
+def _replicate(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Append a command to the replication stream without executing it."""
-    client.server.journal.append(client.db.index, args[2:])
+    server.journal.append(client.db.index, args[2:])
     return OK
 
 
 @subcommand("COLLECT-GARBAGE", 2)
-def _collect_garbage(client: Client, args: list[bytes]) -> bytes:
+def _collect_garbage(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Run the cycle collector, blocking the server, and return the number of unreachable objects."""
-    return integer(client.server.garbage_collector.collect())
+    return integer(server.garbage_collector.collect())
 
 
 @subcommand("CHANGE-REPL-ID", 2)
-def _change_repl_id(client: Client, args: list[bytes]) -> bytes:
+def _change_repl_id(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Change the replication ID, which forces replicas to do a full synchronization."""
     log.info("Changing replication IDs after receiving DEBUG change-repl-id")
-    client.server.replication.identity.renew()
+    server.replication.identity.renew()
     return OK
 
 
 @subcommand("JMAP", 2)
-def _jmap(client: Client, args: list[bytes]) -> bytes:
+def _jmap(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return the number of keys with each encoding."""
     counts: dict[bytes, int] = {}
-    for database in client.server.keyspace.databases:
+    for database in client.db.keyspace.databases:
         for name in database.keys():  # noqa: SIM118 - a database isn't a mapping
             value = database.get_raw(name)
             kind = encoding(value)
@@ -346,7 +347,7 @@ def _jmap(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("CONFIG-REWRITE-FORCE-ALL", 2)
-def _config_rewrite_force_all(client: Client, args: list[bytes]) -> bytes:
+def _config_rewrite_force_all(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Like CONFIG REWRITE, but also write directives that have their default values."""
     config = client.config
     if config.path is None:
@@ -359,7 +360,7 @@ def _config_rewrite_force_all(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("LOG message", 3)
-def _log(client: Client, args: list[bytes]) -> bytes:
+def _log(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Write a message to the log."""
     log.warning("DEBUG LOG: %s", args[2].decode("utf-8", "replace"))
     return OK
@@ -369,13 +370,13 @@ def _log(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("ERROR text", 3)
-def _error(client: Client, args: list[bytes]) -> bytes:
+def _error(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return an error reply with the given text."""
     return b"-%b\r\n" % args[2].replace(b"\r", b" ").replace(b"\n", b" ")
 
 
 @subcommand(f"PROTOCOL <{_PROTOCOL_TYPES}>", 3)
-def _protocol(client: Client, args: list[bytes]) -> bytes:
+def _protocol(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return an example of the given reply type."""
     resp = client.resp
     numbers = [integer(number) for number in range(3)]
@@ -410,59 +411,59 @@ def _protocol(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("FAIL-NEXT command error [count]", 4, 5)
-def _fail_next(client: Client, args: list[bytes]) -> bytes:
+def _fail_next(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Fail the next <count> calls of a command or `command|subcommand` with <error>, without running them."""
-    command = client.server.dispatcher.table.resolve(args[2].split(b"|"))
+    command = server.dispatcher.table.resolve(args[2].split(b"|"))
     code, _, message = as_text(args[3]).partition(" ")
     if not (code.isupper() and message):
         code, message = DEFAULT_ERROR_CODE, as_text(args[3])
     count = parse_non_negative(args[4]) if len(args) > 4 else 1
-    client.server.faults.fail_next(command, CommandError(message, code), count)
+    server.faults.fail_next(command, CommandError(message, code), count)
     return OK
 
 
 @subcommand("FAILING", 2)
-def _failing(client: Client, args: list[bytes]) -> bytes:
+def _failing(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return each command that FAIL-NEXT has yet to fail, and the number of calls left."""
-    unused = client.server.faults.unused_failures()
+    unused = server.faults.unused_failures()
     return array([array([bulk(name.encode()), integer(count)]) for name, count in unused.items()])
 
 
 @subcommand("FULL-MEMORY <0|1>", 3)
-def _full_memory(client: Client, args: list[bytes]) -> bytes:
+def _full_memory(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Reject commands that may allocate memory, as if maxmemory were reached and nothing could be evicted."""
-    client.server.faults.fill_memory(full=_parse_flag(args[2]))
+    server.faults.fill_memory(full=_parse_flag(args[2]))
     return OK
 
 
 @subcommand("DELAY milliseconds", 3)
-def _delay(client: Client, args: list[bytes]) -> bytes:
+def _delay(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Delay each data command without blocking other clients. 0 turns the delay off."""
-    client.server.faults.delay(parse_non_negative(args[2]))
+    server.faults.delay(parse_non_negative(args[2]))
     return OK
 
 
 @subcommand("CUT-OFF [INBOUND|OUTBOUND] [port ...]", 2, ARGUMENTS_MAX)
-def _cut_off(client: Client, args: list[bytes]) -> bytes:
+def _cut_off(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Drop all traffic with the nodes on these ports, or one direction of it. Without ports, drop nothing."""
     direction = args[2].upper() if len(args) > 2 else b""
     inbound, outbound = direction != b"OUTBOUND", direction != b"INBOUND"
     ports = args[2:] if inbound and outbound else args[3:]
-    client.server.faults.cut_off(map(parse_non_negative, ports), inbound=inbound, outbound=outbound)
+    server.faults.cut_off(map(parse_non_negative, ports), inbound=inbound, outbound=outbound)
     return OK
 
 
 @subcommand("ELAPSE milliseconds", 3)
-def _elapse(client: Client, args: list[bytes]) -> bytes:
+def _elapse(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Shorten all TTLs as if the time had passed. This is not propagated, so run it on replicas too."""
     elapsed_ms = parse_non_negative(args[2])
-    for database in client.server.keyspace.databases:
+    for database in client.db.keyspace.databases:
         shift_expiry_times(database, -elapsed_ms)
     return OK
 
 
 @subcommand("EXPIRE key [key ...]", 3, ARGUMENTS_MAX)
-def _expire(client: Client, args: list[bytes]) -> bytes:
+def _expire(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Expire keys immediately and return the number that existed."""
     found = [key for key in args[2:] if client.db.get_raw(key) is not None]
     for key in found:
@@ -471,22 +472,21 @@ def _expire(client: Client, args: list[bytes]) -> bytes:
 
 
 @subcommand("RECORD count", 3)
-def _record(client: Client, args: list[bytes]) -> bytes:
+def _record(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Start a new recording of other clients' last <count> commands for DEBUG RECORDED. 0 stops recording."""
-    client.server.observation.recorder.record(parse_non_negative(args[2]), client)
+    server.observation.recorder.record(parse_non_negative(args[2]), client)
     return OK
 
 
 @subcommand("RECORDED", 2)
-def _recorded(client: Client, args: list[bytes]) -> bytes:
+def _recorded(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return each recorded command's time in microseconds and its arguments."""
-    return array([*client.server.observation.recorder.entries])
+    return array([*server.observation.recorder.entries])
 
 
 @subcommand("EMPTY", 2)
-def _empty(client: Client, args: list[bytes]) -> bytes:
+def _empty(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Reset data, functions, scripts, faults and statistics. Return the names of the commands that had been run."""
-    server = client.server
     keyspace, scripting = server.keyspace, server.scripting
     commands_run = [command.name.encode() for command in server.dispatcher.table.original.values() if command.calls]
     before = keyspace.dirty
@@ -501,7 +501,7 @@ def _empty(client: Client, args: list[bytes]) -> bytes:
     scripting.functions.deleted_names.clear()
     if len(scripting.scripts):
         scripting.scripts.flush()
-    if server.is_replica:
+    if server.state.is_replica:
         keyspace.dirty = before
     else:
         keyspace.dirty += 1

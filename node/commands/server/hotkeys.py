@@ -16,6 +16,7 @@ from ...errors import CommandError
 from ...observability.heavy_hitters import HeavyHitters
 from ...observability.hot_keys import HotKeys, Plan
 from ...resp.reply import OK, array, bulk, integer
+from ...server import Server
 
 SPECIAL_REQUEST = "request_policy:special"
 FLAGS = "admin noscript"
@@ -73,13 +74,12 @@ def _parse_metrics(args: list[bytes]) -> list[bytes]:
 
 
 @command("hotkeys|start", arity=-2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
-def hotkeys_start(client: Client, args: list[bytes]) -> bytes:
+def hotkeys_start(server: Server, client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]] -> OK
 
     Starts tracking the keys that use the most CPU time or network traffic.
     Complexity: O(1)
     """  # noqa: E501
-    server = client.server
     session = server.observation.hot_keys
     if session is not None and session.active:
         raise CommandError("hotkey tracking session already in progress")
@@ -106,36 +106,36 @@ def hotkeys_start(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("hotkeys|stop", arity=2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
-def hotkeys_stop(client: Client, args: list[bytes]) -> bytes:
+def hotkeys_stop(server: Server, client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS STOP -> OK | null
 
     Stops tracking and keeps the results.
     Complexity: O(1)
     """
-    return OK if client.server.observation.stop_hot_keys() else client.resp.null
+    return OK if server.observation.stop_hot_keys() else client.resp.null
 
 
 @command("hotkeys|reset", arity=2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
-def hotkeys_reset(client: Client, args: list[bytes]) -> bytes:
+def hotkeys_reset(server: Server, client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS RESET -> OK
 
     Discards the results. Tracking must be stopped first.
     Complexity: O(1)
     """
-    observation = client.server.observation
+    observation = server.observation
     if observation.hot_keys is not None and observation.hot_keys.active:
         raise CommandError("hotkey tracking session in progress, stop tracking first")
     observation.hot_keys = None
     return OK
 
 
-def _selected_slots(client: Client, session: HotKeys) -> bytes:
+def _selected_slots(server: Server, client: Client, session: HotKeys) -> bytes:
     """Encode the tracked slot ranges, each as [first, last] or [slot]."""
     mask = slot_set.ALL_SLOTS
     if session.plan.slots is not None:
         mask = slot_set.mask_of(session.plan.slots)
     elif client.config.cluster_enabled:
-        mask = client.server.cluster.core.myself.owned
+        mask = server.cluster.core.myself.owned
     return array([array([*map(integer, dict.fromkeys(each))]) for each in slot_set.ranges(mask)])
 
 
@@ -153,20 +153,20 @@ def _top_keys(found: HeavyHitters, session: HotKeys, unit: int) -> bytes:
     group=GROUP,
     tips=("nondeterministic_output", SPECIAL_REQUEST, "response_policy:special"),
 )
-def hotkeys_get(client: Client, args: list[bytes]) -> bytes:
+def hotkeys_get(server: Server, client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS GET -> array with a map | null
 
     Returns the keys that used the most CPU time and network traffic, and the session's totals.
     Complexity: O(K) where K is the number of hotkeys returned.
     """
-    session = client.server.observation.hot_keys
+    session = server.observation.hot_keys
     if session is None:
         return client.resp.null
     plan = session.plan
     fields: dict[str, bytes] = {}
     fields["tracking-active"] = integer(session.active)
     fields["sample-ratio"] = integer(plan.sample_ratio)
-    fields["selected-slots"] = _selected_slots(client, session)
+    fields["selected-slots"] = _selected_slots(server, client, session)
     parts = {"sampled-commands-selected-slots": session.sampled} if plan.slots and plan.sample_ratio > 1 else {}
     parts |= {"all-commands-selected-slots": session.selected} if plan.slots else {}
     parts["all-commands-all-slots"] = session.all

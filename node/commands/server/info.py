@@ -7,6 +7,7 @@ from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...lifecycle.shutdown import FAILED, ShutdownOptions
 from ...resp.reply import OK, bulk_array
+from ...server import Server
 
 GROUP = "server"
 
@@ -20,14 +21,14 @@ GROUP = "server"
     categories="dangerous",
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
 )
-def info(client: Client, args: list[bytes]) -> bytes:
+def info(server: Server, client: Client, args: list[bytes]) -> bytes:
     """INFO [section [section ...]] -> text
 
     Returns information and statistics about the server. `all` and `everything` select all sections.
     Complexity: O(1), or O(N) for N keys if keysizes is named
     """
     names = [arg.decode("utf-8", "surrogateescape") for arg in args[1:]]
-    text = client.server.info.text(names)
+    text = server.info.text(names)
     if client.origin.backend is not None:
         text = text.replace("\nredis_mode:cluster", "\nredis_mode:standalone")
         text = text.replace("\ncluster_enabled:1", "\ncluster_enabled:0")
@@ -35,20 +36,19 @@ def info(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("time", arity=1, flags="loading stale fast", since="2.6.0", group=GROUP, tips=("nondeterministic_output",))
-def time(client: Client, args: list[bytes]) -> bytes:
+def time(server: Server, client: Client, args: list[bytes]) -> bytes:
     """TIME -> array
 
     Returns the server's Unix time as seconds and microseconds. A script gets its start time until it is busy.
     Complexity: O(1)
     """
-    server = client.server
     running = server.scripting.running if client.flags & CLIENT_SCRIPT else None
     microseconds = server.clock.uncached_unix_us() if running is None or running.is_busy else running.started_us
     return bulk_array([b"%d" % (microseconds // 1_000_000), b"%d" % (microseconds % 1_000_000)])
 
 
 @command("shutdown", arity=-1, flags="admin noscript loading stale no_multi allow_busy", since="1.0.0", group=GROUP)
-def shutdown(client: Client, args: list[bytes]) -> bytes:
+def shutdown(server: Server, client: Client, args: list[bytes]) -> bytes:
     """SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT] -> nothing, or an error
 
     Shuts down the server. It first fails over if FAILOVER is given, waits for replicas, and saves if save points are
@@ -56,7 +56,7 @@ def shutdown(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) when saving, where N is the number of keys, else O(1)
     """
     options = ShutdownOptions.parse(args, 1)
-    controller = client.server.shutdown
+    controller = server.shutdown
     if options.abort:
         if options.save or options.no_save or options.now or options.force or options.failover:
             raise SyntaxError_
@@ -65,7 +65,7 @@ def shutdown(client: Client, args: list[bytes]) -> bytes:
         return OK
     if options.failover and not client.config.cluster_enabled:
         raise CommandError("SHUTDOWN FAILOVER is only supported in cluster mode.")
-    busy = client.server.scripting.running
+    busy = server.scripting.running
     if busy is not None and not options.no_save:
         raise busy.busy_error
     if not controller.request(options):

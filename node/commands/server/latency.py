@@ -8,6 +8,7 @@ from ...dispatch.docs import container_help
 from ...dispatch.histogram import cumulative_us
 from ...errors import CommandError, as_text
 from ...observability.latency_report import doctor_report, graph
+from ...process.latency import LatencyMonitor
 from ...resp.reply import array, bulk, integer
 
 ADMIN = "admin noscript loading stale"
@@ -21,13 +22,13 @@ def _now_s(client: Client) -> int:
 
 
 @command("latency|latest", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
-def latency_latest(client: Client, args: list[bytes]) -> bytes:
+def latency_latest(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY LATEST -> array
 
     Returns the latest and the maximum latency of each event.
     Complexity: O(1)
     """
-    events = client.server.observation.latency.events
+    events = latency.events
     return array(
         [
             array([bulk(name.encode()), *map(integer, (*event.samples[-1], event.worst_ms))])
@@ -37,51 +38,48 @@ def latency_latest(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("latency|history", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
-def latency_history(client: Client, args: list[bytes]) -> bytes:
+def latency_history(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY HISTORY event -> array
 
     Returns the timestamp and latency samples of an event.
     Complexity: O(1)
     """
-    event = client.server.observation.latency.events.get(as_text(args[2]))
+    event = latency.events.get(as_text(args[2]))
     return array([array([*map(integer, sample)]) for sample in event.samples] if event is not None else [])
 
 
 @command("latency|reset", arity=-2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SUM_TIPS)
-def latency_reset(client: Client, args: list[bytes]) -> bytes:
+def latency_reset(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY RESET [event [event ...]] -> integer
 
     Resets the latency data of the given events, or of all events.
     Complexity: O(1)
     """
-    return integer(client.server.observation.latency.reset([*map(as_text, args[2:])]))
+    return integer(latency.reset([*map(as_text, args[2:])]))
 
 
 @command("latency|graph", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
-def latency_graph(client: Client, args: list[bytes]) -> bytes:
+def latency_graph(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY GRAPH event -> text
 
     Returns a latency graph for an event.
     Complexity: O(1)
     """
     name = as_text(args[2])
-    event = client.server.observation.latency.events.get(name)
+    event = latency.events.get(name)
     if event is None:
         raise CommandError(f"No samples available for event '{name}'")
     return client.resp.verbatim(graph(name, event, _now_s(client)).encode())
 
 
 @command("latency|doctor", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
-def latency_doctor(client: Client, args: list[bytes]) -> bytes:
+def latency_doctor(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY DOCTOR -> text
 
     Returns a human-readable latency analysis report.
     Complexity: O(1)
     """
-    server = client.server
-    return client.resp.verbatim(
-        doctor_report(server.observation.latency.events, server.config, _now_s(client)).encode()
-    )
+    return client.resp.verbatim(doctor_report(latency.events, client.config, _now_s(client)).encode())
 
 
 def _distribution(client: Client, found: Command) -> list[bytes]:
@@ -98,7 +96,7 @@ def _find_commands(client: Client, name: bytes) -> list[Command]:
     """Return the command with this full name and its subcommands, or an empty list."""
     container, _, sub = name.partition(b"|")
     try:
-        found = client.server.dispatcher.table.resolve([container, sub] if sub else [container])
+        found = client.dispatcher.table.resolve([container, sub] if sub else [container])
     except CommandError:
         return []
     return [found, *subcommands_of(found)]
@@ -111,7 +109,7 @@ def latency_histogram(client: Client, args: list[bytes]) -> bytes:
     Returns the cumulative latency distribution of commands, in power-of-two microsecond buckets.
     Complexity: O(N) where N is the number of commands with latency information being retrieved.
     """
-    table = client.server.dispatcher.table
+    table = client.dispatcher.table
     chosen = [found for name in args[2:] for found in _find_commands(client, name)] if len(args) > 2 else table.each()
     return client.resp.map([part for found in chosen for part in _distribution(client, found)])
 

@@ -16,6 +16,7 @@ from ...observability.memory_report import doctor_report
 from ...process.allocated import allocator_stats, malloc_stats
 from ...process.memory import resident_bytes
 from ...resp.reply import OK, bulk, integer
+from ...server import Server
 
 GROUP = "server"
 SAMPLES_DEFAULT = 5
@@ -50,14 +51,14 @@ def memory_usage(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("memory|stats", arity=2, flags="", since="4.0.0", group=GROUP, tips=FROM_EACH_SHARD)
-def memory_stats(client: Client, args: list[bytes]) -> bytes:
+def memory_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
     """MEMORY STATS -> map
 
     Returns details about memory usage.
     Complexity: O(N) where N is the number of connections
     """
-    server, resp = client.server, client.resp
-    server.reclaimer.free_now()
+    resp = client.resp
+    server.lazy_free.free_now()
     used = server.info.update_peak()
     peak = server.info.peak_bytes
     resident = resident_bytes()
@@ -86,13 +87,13 @@ def memory_stats(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("memory|purge", arity=2, flags="", since="4.0.0", group=GROUP, tips=ALL_SHARDS)
-def memory_purge(client: Client, args: list[bytes]) -> bytes:
+def memory_purge(server: Server, client: Client, args: list[bytes]) -> bytes:
     """MEMORY PURGE -> OK
 
     Returns free memory to the operating system immediately instead of gradually.
     Complexity: O(N) where N is the memory to give back
     """
-    client.server.heap.purge()
+    server.heap.purge()
     return OK
 
 
@@ -104,13 +105,13 @@ def memory_purge(client: Client, args: list[bytes]) -> bytes:
     group=GROUP,
     tips=("nondeterministic_output", *ALL_SHARDS[:1], "response_policy:special"),
 )
-def memory_malloc_stats(client: Client, args: list[bytes]) -> bytes:
+def memory_malloc_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
     """MEMORY MALLOC-STATS -> text
 
     Returns the allocator's statistics.
     Complexity: O(N) where N is the memory in use
     """
-    allocated = client.server.allocated
+    allocated = server.allocated
     if allocated.is_current:
         fields = {"allocated_bytes": allocated.measure(), **allocator_stats()._asdict()}
         return client.resp.verbatim("".join(f"{name}: {value}\n" for name, value in fields.items()).encode())
@@ -120,13 +121,13 @@ def memory_malloc_stats(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("memory|doctor", arity=2, flags="", since="4.0.0", group=GROUP, tips=FROM_EACH_SHARD)
-def memory_doctor(client: Client, args: list[bytes]) -> bytes:
+def memory_doctor(server: Server, client: Client, args: list[bytes]) -> bytes:
     """MEMORY DOCTOR -> text
 
     Returns a report on memory problems, with advice.
     Complexity: O(N) where N is the number of connections
     """
-    return client.resp.verbatim(doctor_report(client.server).encode())
+    return client.resp.verbatim(doctor_report(server).encode())
 
 
 @command("memory|help", arity=2, flags="loading stale", since="4.0.0", group=GROUP)

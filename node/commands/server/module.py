@@ -8,20 +8,12 @@ from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, as_text
 from ...modules.importing import ModuleError
-from ...modules.replies import encode_reply
+from ...modules.loader import list_modules
 from ...resp.reply import OK
 from ...security.protected import NOT_ALLOWED, is_allowed
+from ...server import Server
 
 LOADING = "admin noscript no_async_loading"
-
-
-def list_modules(client: Client) -> bytes:
-    """Encode the loaded modules for MODULE LIST and HELLO."""
-    entries = [
-        {"name": each.module.name, "ver": each.module.version, "path": each.source, "args": []}
-        for each in client.server.modules
-    ]
-    return encode_reply(entries, client.resp)
 
 
 @command(
@@ -32,13 +24,13 @@ def list_modules(client: Client) -> bytes:
     group="server",
     tips=("nondeterministic_output_order",),
 )
-def module_list(client: Client, args: list[bytes]) -> bytes:
+def module_list(server: Server, client: Client, args: list[bytes]) -> bytes:
     """MODULE LIST -> an array of maps
 
     Returns all loaded modules.
     Complexity: O(N) where N is the number of loaded modules
     """
-    return list_modules(client)
+    return list_modules(server.modules, client)
 
 
 def _require_enabled(client: Client) -> None:
@@ -46,16 +38,16 @@ def _require_enabled(client: Client) -> None:
         raise CommandError(NOT_ALLOWED.format("MODULE", "enable-module-command"))
 
 
-def _load(client: Client, source: bytes, settings: list[tuple[str, str]]) -> bytes:
+def _load(server: Server, client: Client, source: bytes, settings: list[tuple[str, str]]) -> bytes:
     try:
-        client.server.modules.load(as_text(source), settings)
+        server.modules.load(as_text(source), settings)
     except ModuleError as error:
         raise CommandError(f"Error loading the extension: {error}") from None
     return OK
 
 
 @command("module|load", arity=-3, flags=LOADING, since="4.0.0", group="server")
-def module_load(client: Client, args: list[bytes]) -> bytes:
+def module_load(server: Server, client: Client, args: list[bytes]) -> bytes:
     """MODULE LOAD path -> OK
 
     Loads a module from a Python file or an import path.
@@ -64,7 +56,7 @@ def module_load(client: Client, args: list[bytes]) -> bytes:
     _require_enabled(client)
     if len(args) > 3:
         raise CommandError("Modules take no arguments. Set their directives with MODULE LOADEX instead.")
-    return _load(client, args[2], [])
+    return _load(server, client, args[2], [])
 
 
 class _LoadOptions(Options):
@@ -72,25 +64,24 @@ class _LoadOptions(Options):
 
 
 @command("module|loadex", arity=-3, flags=LOADING, since="7.0.0", group="server")
-def module_loadex(client: Client, args: list[bytes]) -> bytes:
+def module_loadex(server: Server, client: Client, args: list[bytes]) -> bytes:
     """MODULE LOADEX path [CONFIG name value [CONFIG name value ...]] -> OK
 
     Loads a module and sets its directives.
     Complexity: O(1)
     """
     _require_enabled(client)
-    return _load(client, args[2], [*_LoadOptions.parse(args, 3).settings])
+    return _load(server, client, args[2], [*_LoadOptions.parse(args, 3).settings])
 
 
 @command("module|unload", arity=3, flags=LOADING, since="4.0.0", group="server")
-def module_unload(client: Client, args: list[bytes]) -> bytes:
+def module_unload(server: Server, client: Client, args: list[bytes]) -> bytes:
     """MODULE UNLOAD name -> OK
 
     Unloads a module that has no value types.
     Complexity: O(1)
     """
     _require_enabled(client)
-    server = client.server
     try:
         if (loaded := server.modules.find(as_text(args[2]))) is None:
             raise ModuleError("no such module with that name")

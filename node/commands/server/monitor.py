@@ -5,11 +5,12 @@ from __future__ import annotations
 from ...dispatch.client import CLIENT_MONITOR, CLIENT_REPLICA, Client
 from ...dispatch.command import command
 from ...errors import CommandError
+from ...observability.observation import Observation
 from ...resp.reply import NO_REPLY, OK
 
 
 @command("monitor", arity=1, flags="admin noscript loading stale", since="1.0.0", group="server")
-def monitor(client: Client, args: list[bytes]) -> bytes:
+def monitor(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """MONITOR -> OK, and then every command that the server runs
 
     Streams the commands of all clients until the connection is closed or RESET.
@@ -19,5 +20,5 @@ def monitor(client: Client, args: list[bytes]) -> bytes:
         return NO_REPLY
     if not client.may_block:
         raise CommandError("MONITOR isn't allowed for DENY BLOCKING client")
-    client.server.observation.monitors.add(client)
+    observation.monitors.add(client)
     return OK

@@ -7,20 +7,21 @@ from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...persistence.snapshots import ChildActiveError
 from ...resp.reply import OK, integer, simple
+from ...server import Server
 
 _IN_PROGRESS = CommandError("Background save already in progress")
 _FAILED = CommandError("Failed to write the RDB file. Check the server log for details.")
 
 
 @command("save", arity=1, flags="admin noscript no_async_loading no_multi", since="1.0.0", group="server")
-def save(client: Client, args: list[bytes]) -> bytes:
+def save(server: Server, client: Client, args: list[bytes]) -> bytes:
     """SAVE -> OK
 
     Synchronously saves the dataset to the RDB file, blocking all clients.
 
     Complexity: O(n) in the number of keys of all databases.
     """
-    persistence = client.server.persistence
+    persistence = server.persistence
     if persistence.child_active:
         raise _IN_PROGRESS
     if not persistence.save():
@@ -29,7 +30,7 @@ def save(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("bgsave", arity=-1, flags="admin noscript no_async_loading", since="1.0.0", group="server")
-def bgsave(client: Client, args: list[bytes]) -> bytes:
+def bgsave(server: Server, client: Client, args: list[bytes]) -> bytes:
     """BGSAVE [SCHEDULE] -> simple string
 
     Saves the dataset to the RDB file in a forked process. Inside a transaction, the save is scheduled for later.
@@ -38,7 +39,7 @@ def bgsave(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
         raise SyntaxError_
-    persistence = client.server.persistence
+    persistence = server.persistence
     if persistence.child_active:
         raise _IN_PROGRESS
     if client.transaction is not None:
@@ -54,17 +55,17 @@ def bgsave(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("bgrewriteaof", arity=1, flags="admin noscript no_async_loading", since="1.0.0", group="server")
-def bgrewriteaof(client: Client, args: list[bytes]) -> bytes:
+def bgrewriteaof(server: Server, client: Client, args: list[bytes]) -> bytes:
     """BGREWRITEAOF -> simple string
 
     Compacts the append-only file by rewriting it in a forked process.
 
     Complexity: O(1).
     """
-    persistence, rewriting = client.server.persistence, client.server.append_only.rewriting
+    persistence, rewriting = server.persistence, server.append_only.rewriting
     if rewriting.active:
         raise CommandError("Background append only file rewriting already in progress")
-    if persistence.child_active or client.server.journal.held is not None:
+    if persistence.child_active or server.journal.held is not None:
         rewriting.schedule()
         return simple(b"Background append only file rewriting scheduled")
     try:
@@ -85,11 +86,11 @@ def bgrewriteaof(client: Client, args: list[bytes]) -> bytes:
     group="server",
     tips=("nondeterministic_output",),
 )
-def lastsave(client: Client, args: list[bytes]) -> bytes:
+def lastsave(server: Server, client: Client, args: list[bytes]) -> bytes:
     """LASTSAVE -> integer
 
     Returns the Unix time of the last successful save, or of startup if there was none.
 
     Complexity: O(1).
     """
-    return integer(client.server.persistence.last_save.unix_ms // 1000)
+    return integer(server.persistence.last_save.unix_ms // 1000)

@@ -19,6 +19,7 @@ from ...replication.replica_link import SyncState
 from ...replication.restart_guard import ASSIGNED, SYNCED
 from ...resp.quoting import split_args
 from ...resp.reply import NO_REPLY, OK, array, bulk, integer, simple
+from ...server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -29,8 +30,7 @@ ACK_DIGITS_MAX = 19
 """The digits of a 64-bit offset. Longer offsets in REPLCONF ACK are truncated before parsing."""
 
 
-def _replicaof(client: Client, args: list[bytes]) -> bytes:
-    server = client.server
+def _replicaof(server: Server, client: Client, args: list[bytes]) -> bytes:
     if server.config.cluster_enabled:
         raise CommandError("REPLICAOF not allowed in cluster mode.")
     replication = server.replication
@@ -54,24 +54,24 @@ def _replicaof(client: Client, args: list[bytes]) -> bytes:
 
 @command("replicaof", arity=3, flags="admin noscript stale no_async_loading", since="5.0.0", group="server",
          categories="dangerous")  # fmt: skip
-def replicaof(client: Client, args: list[bytes]) -> bytes:
+def replicaof(server: Server, client: Client, args: list[bytes]) -> bytes:
     """REPLICAOF <host port | NO ONE> -> OK
 
     Configures a server as replica of another, or promotes it to a master.
     Complexity: O(1)
     """
-    return _replicaof(client, args)
+    return _replicaof(server, client, args)
 
 
 @command("slaveof", arity=3, flags="admin noscript stale no_async_loading", since="1.0.0", group="server",
          categories="dangerous")  # fmt: skip
-def slaveof(client: Client, args: list[bytes]) -> bytes:
+def slaveof(server: Server, client: Client, args: list[bytes]) -> bytes:
     """SLAVEOF <host port | NO ONE> -> OK
 
     Sets a Redis server as a replica of another, or promotes it to being a master.
     Complexity: O(1)
     """
-    return _replicaof(client, args)
+    return _replicaof(server, client, args)
 
 
 def _parse_timeout_ms(arg: bytes) -> int:
@@ -93,13 +93,12 @@ class _FailoverOptions(Options):
 
 @command("failover", arity=-1, flags="admin noscript stale", since="6.2.0", group="server",
          categories="dangerous")  # fmt: skip
-def failover(client: Client, args: list[bytes]) -> bytes:
+def failover(server: Server, client: Client, args: list[bytes]) -> bytes:
     """FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds] -> OK
 
     Starts a coordinated failover from a server to one of its replicas.
     Complexity: O(1)
     """
-    server = client.server
     if server.config.cluster_enabled:
         raise CommandError("FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.")
     failover = server.replication.failover
@@ -113,8 +112,8 @@ def failover(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-def _check_can_sync(client: Client) -> None:
-    replication = client.server.replication
+def _check_can_sync(server: Server, client: Client) -> None:
+    replication = server.replication
     if replication.failover.state is not FailoverState.NONE:
         raise CommandError("Can't SYNC while failing over", "NOMASTERLINK")
     if client.out:
@@ -123,11 +122,10 @@ def _check_can_sync(client: Client) -> None:
         raise CommandError("Can't SYNC while not connected with my master", "NOMASTERLINK")
 
 
-def _take_over(client: Client, replid: str) -> None:
+def _take_over(server: Server, client: Client, replid: str) -> None:
     """Handle PSYNC FAILOVER, with which this node's primary asks to swap roles."""
-    server = client.server
     log.info("Failover request received from %s for replid %s.", client.peer.decode(), replid)
-    if not server.is_replica:
+    if not server.state.is_replica:
         raise CommandError("PSYNC FAILOVER can't be sent to a master.")
     if server.config.cluster_enabled:
         raise CommandError("PSYNC FAILOVER is not allowed in cluster mode.")
@@ -138,7 +136,7 @@ def _take_over(client: Client, replid: str) -> None:
 
 @command("psync", arity=-3, flags="admin noscript no_async_loading no_multi", since="2.8.0", group="server",
          categories="dangerous")  # fmt: skip
-def psync(client: Client, args: list[bytes]) -> bytes:
+def psync(server: Server, client: Client, args: list[bytes]) -> bytes:
     """PSYNC replicationid offset -> the stream
 
     An internal command used in replication.
@@ -147,20 +145,20 @@ def psync(client: Client, args: list[bytes]) -> bytes:
     if client.connection is None or client.flags & (CLIENT_PRIMARY | CLIENT_REPLICA):
         return NO_REPLY
     if len(args) > 3 and args[3].lower() == b"failover":
-        _take_over(client, args[1].decode("ascii", "replace"))
-    _check_can_sync(client)
+        _take_over(server, client, args[1].decode("ascii", "replace"))
+    _check_can_sync(server, client)
     try:
         offset = parse_integer(args[2])
     except CommandError:
         log.warning("Replica %s asks for synchronization but with a wrong offset", client.peer.decode())
         raise
     log.info("Replica %s asks for synchronization", client.peer.decode())
-    return client.server.replication.primary.psync(client, args[1].decode("ascii", "replace"), offset)
+    return server.replication.primary.psync(client, args[1].decode("ascii", "replace"), offset)
 
 
 @command("sync", arity=1, flags="admin noscript no_async_loading no_multi", since="1.0.0", group="server",
          categories="dangerous")  # fmt: skip
-def sync(client: Client, args: list[bytes]) -> bytes:
+def sync(server: Server, client: Client, args: list[bytes]) -> bytes:
     """SYNC -> the snapshot and the stream
 
     An internal command used in replication.
@@ -168,9 +166,9 @@ def sync(client: Client, args: list[bytes]) -> bytes:
     """
     if client.connection is None or client.flags & CLIENT_PRIMARY:
         return NO_REPLY
-    _check_can_sync(client)
+    _check_can_sync(server, client)
     log.info("Replica %s asks for synchronization", client.peer.decode())
-    return client.server.replication.primary.sync(client)
+    return server.replication.primary.sync(client)
 
 
 def _parse_announced_ip(address: bytes) -> bytes:
@@ -222,7 +220,7 @@ class _ReplconfOptions(Options):
 
 @command("replconf", arity=-1, flags="admin noscript loading stale allow_busy", since="3.0.0", group="server",
          categories="dangerous")  # fmt: skip
-def replconf(client: Client, args: list[bytes]) -> bytes:
+def replconf(server: Server, client: Client, args: list[bytes]) -> bytes:
     """REPLCONF [option value ...] -> OK, or nothing for ACK
 
     An internal configuration command for replication.
@@ -233,15 +231,15 @@ def replconf(client: Client, args: list[bytes]) -> bytes:
     if client.flags & CLIENT_PRIMARY or client.connection is None:
         return NO_REPLY
     if len(args) > 1 and args[1] == b"ACK":  # Under synchronous replication this follows every batch of writes.
-        return _acknowledge(client, args[2:])
+        return _acknowledge(server, client, args[2:])
     options = _ReplconfOptions.parse(args, 1)
-    link = client.server.replication.primary.link_of(client)
+    link = server.replication.primary.link_of(client)
     if options.acknowledged:
-        return _acknowledge(client, options.acknowledged)
+        return _acknowledge(server, client, options.acknowledged)
     if options.getack:
         return NO_REPLY
     if options.node_id is not None:
-        _require_node(client, options.node_id)
+        _require_node(server, client, options.node_id)
     if options.listening_port is not None:
         link.listening_port = options.listening_port
     if options.ip_address is not None:
@@ -257,13 +255,12 @@ def replconf(client: Client, args: list[bytes]) -> bytes:
     link.claim = next((each for each in (SYNCED, ASSIGNED) if each in options.capabilities), link.claim)
     if options.introduction is None:
         return OK
-    durability = client.server.cluster.durability
+    durability = server.cluster.durability
     link.node_id, link.incarnation, epoch = options.introduction
     return durability.admit_replica(client, args, link.node_id, epoch)
 
 
-def _acknowledge(client: Client, args: Sequence[bytes]) -> bytes:
-    server = client.server
+def _acknowledge(server: Server, client: Client, args: Sequence[bytes]) -> bytes:
     if args[0].isdigit():
         offset, *more = args
         synced = more[1] if len(more) == 2 and more[0].upper() == b"FACK" and more[1].isdigit() else b"0"
@@ -275,8 +272,7 @@ def _acknowledge(client: Client, args: Sequence[bytes]) -> bytes:
     return NO_REPLY
 
 
-def _require_node(client: Client, node_id: bytes) -> None:
-    server = client.server
+def _require_node(server: Server, client: Client, node_id: bytes) -> None:
     my_id = server.cluster.my_id.encode() if server.config.cluster_enabled else b""
     if node_id != my_id:
         raise CommandError(f"Node ID mismatch: this node is '{my_id.decode()}'")
@@ -284,13 +280,13 @@ def _require_node(client: Client, node_id: bytes) -> None:
 
 @command("role", arity=1, flags="noscript loading stale fast", since="2.8.12", group="server",
          categories="admin dangerous")  # fmt: skip
-def role(client: Client, args: list[bytes]) -> bytes:
+def role(server: Server, client: Client, args: list[bytes]) -> bytes:
     """ROLE -> array
 
     Returns the replication role.
     Complexity: O(1)
     """
-    replication = client.server.replication
+    replication = server.replication
     link = replication.link
     if link is not None:
         offset = replication.offset if link.state is LinkState.CONNECTED else -1

@@ -40,7 +40,7 @@ def mark_metadata_modified(client: Client, name: bytes, event: Event) -> None:
     database: Database = client.db
     database.keyspace.dirty += 1
     if database.listener is not None and event:
-        client.server.keyspace_events.publish(database, name, event)
+        client.db.keyspace.publish_event(database, name, event)
 
 
 def entries_array(entries: Entries) -> bytes:

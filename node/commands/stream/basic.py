@@ -179,12 +179,12 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
     if not options.is_basic:
         return _add_extended(client, args, options)
     name = args[1]
-    db, server = client.db, client.server
+    db = client.db
     stream = db.lookup_write(name)
     if type(stream) is Stream:
-        config = server.config
+        config = client.config
         entry_id = options.id is None and stream.add(
-            args, first, server.clock.unix_ms, config.stream_node_max_entries, config.stream_node_max_bytes
+            args, first, client.clock.unix_ms, config.stream_node_max_entries, config.stream_node_max_bytes
         )
         if not entry_id:
             entry_id = _add(client, stream, args, options)
@@ -201,7 +201,7 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
     if trimming.threshold_at and trimming.trim(client, stream):
         db.notify(name, b"xtrim")
     formatted_id = format_id(entry_id)
-    if server.journal.active:
+    if client.dispatcher.journal.active:
         propagated = [*trimming.propagated(args, stream)]
         propagated[first - 1] = formatted_id
         client.propagated = [propagated]

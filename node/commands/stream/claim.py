@@ -72,7 +72,7 @@ class _Claims:
         group = self._group
         if group.pending[entry_id][0] is group.released:
             self.propagated.append([b"XACK", *self._names, format_id(entry_id)])
-        elif self._client.server.journal.active:
+        elif self._client.dispatcher.journal.active:
             self.propagated.append(claim_command(*self._names, group, entry_id, group.last_id))
 
     def drop_if_deleted(self, entry_id: int) -> bool:

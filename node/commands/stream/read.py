@@ -309,7 +309,7 @@ def _read_live(
     entries = _read_new(client, stream, group, consumer, request, count)
     if entries is None:
         return array(claims) if claims else None
-    if client.server.journal.active:
+    if client.dispatcher.journal.active:
         if request.needs_ack:
             propagated += [claim_command(name, request.group, group, entry_id, entry_id) for entry_id in entries[0]]
         # On a Redis replica, XCLAIM does not advance `entries-read`. SETID does, but only up to `entries-added`.
@@ -339,7 +339,7 @@ def _read_history(
             replies.append(b"*2\r\n%b%b" % (bulk(format_id(entry_id)), client.resp.null_array))
         else:
             group.deliver(entry_id, consumer, now_ms, min(group.pending[entry_id][2] + 1, DELIVERIES_MAX))
-            if client.server.journal.active:
+            if client.dispatcher.journal.active:
                 propagated.append(claim_command(name, request.group, group, entry_id, group.last_id))
             replies.append(format_entries([entry_id], [entry]))
         if len(replies) == request.count:
@@ -389,7 +389,7 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
         elif (reply := _read_live(client, name, stream, group, consumer, request, effects)) is not None:
             found.append((name, reply))
         propagated += with_new_consumer(effects, name, request.group, consumer.name) if is_new else effects
-    if client.server.journal.active and client.db.keyspace.dirty != before:
+    if client.dispatcher.journal.active and client.db.keyspace.dirty != before:
         client.propagated = propagated
     if found:
         return _reply(client, found)

@@ -30,7 +30,7 @@ def make_writable(client: Client, value: bytes | bytearray | None, size: int) ->
         CommandError: If growing it would exceed maxmemory.
     """
     if (more := size - len(value or b"")) > 0:
-        client.server.eviction.admit(client, size, more)
+        client.dispatcher.admit_growth(client, size, more)
     if type(value) is not bytearray:
         value = bytearray(value) if value else bytearray(size)
     if len(value) < size:

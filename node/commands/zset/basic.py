@@ -500,7 +500,7 @@ def _random_member(client: Client, name: bytes) -> bytes:
     zset = read_ranking(client, name)
     if zset is None:
         return client.resp.null
-    rng = client.server.keyspace.rng
+    rng = client.db.keyspace.rng
     if isinstance(zset, SortedSet):
         return bulk(zset.random_member(rng))
     rank = int(rng.random() * length_of(zset))
@@ -509,7 +509,7 @@ def _random_member(client: Client, name: bytes) -> bytes:
 
 def _sample(client: Client, zset: SortedSet, count: int) -> list[bytes]:
     """Pick `abs(count)` members uniformly: distinct ones if `count` is positive, with repetition if it is negative."""
-    rng = client.server.keyspace.rng
+    rng = client.db.keyspace.rng
     size = len(zset)
     if count < 0:
         if -count > size:
@@ -553,7 +553,7 @@ def zrandmember(client: Client, args: list[bytes]) -> bytes:
     zset = read_sorted_set(client, args[1])
     if zset is None:
         return EMPTY_ARRAY
-    client.server.output_limits.admit_repeats(client, -count)
+    client.admit_repeats(-count)
     members = _sample(client, zset, count)
     if with_scores:
         return pairs_reply(client, members, [zset.scores[member] for member in members])

@@ -40,7 +40,7 @@
     X("networking.traffic", Stats, stats, STATS_SLOTS) \
     X("dispatch.replay", Replayer, replayer, REPLAYER_SLOTS) \
     X("values.table", Table, table, TABLE_SLOTS) \
-    X("security.user", User, user, USER_SLOTS) \
+    X("dispatch.user", User, user, USER_SLOTS) \
     X("dispatch.client", Transaction, transaction, NO_SLOTS) \
     X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
     X("pubsub.tracking", Tracking, tracking, NO_SLOTS)

@@ -17,7 +17,7 @@ def replication_fields(server: Server) -> Fields:
     """Return INFO replication."""
     replication, config = server.replication, server.config
     primary, identity = replication.primary, replication.identity
-    fields: Fields = {"role": "slave" if replication.is_replica else "master"}
+    fields: Fields = {"role": "slave" if server.state.is_replica else "master"}
     if replication.link is not None:
         fields |= _link_fields(server, replication.link)
     fields["connected_slaves"] = len(primary.links)

@@ -147,7 +147,7 @@ def _script_fields(server: Server) -> Fields:
 def memory_fields(server: Server) -> Fields:
     """Return INFO memory."""
     config = server.config
-    server.reclaimer.free_now()
+    server.lazy_free.free_now()
     used = server.info.update_peak()
     peak = server.info.peak_bytes
     resident = resident_bytes()
@@ -198,8 +198,8 @@ def memory_fields(server: Server) -> Fields:
         "mem_aof_buffer": overhead["aof.buffer"],
         "mem_overhead_db_hashtable_rehashing": 0,
         "mem_allocator": "pyredis" if server.allocated.is_current else "python",
-        "lazyfree_pending_objects": server.reclaimer.lazy_free.pending,
-        "lazyfreed_objects": server.reclaimer.lazy_free.freed,
+        "lazyfree_pending_objects": server.lazy_free.pending,
+        "lazyfreed_objects": server.lazy_free.freed,
     }
 
 

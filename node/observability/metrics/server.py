@@ -9,7 +9,6 @@ from __future__ import annotations
 import importlib
 import logging
 import socket
-from functools import partial
 from http import HTTPStatus
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from ...networking.fairness import serve_fairly
-from ...networking.listeners import is_allowed_by_protected_mode, listen
+from ...networking.listeners import listen
 
 if TYPE_CHECKING:
     import h11
@@ -54,7 +53,7 @@ class MetricsServer:
         log.info("Serving metrics on port %d", config.metrics_port)
 
     async def run(self) -> None:
-        is_allowed = partial(is_allowed_by_protected_mode, self._server)
+        is_allowed = self._server.users.allows_host
         await serve_fairly(map(trio.socket.from_stdlib_socket, self._sockets), self._serve, CONNECTIONS_MAX, is_allowed)
 
     async def _serve(self, stream: trio.SocketStream) -> None:

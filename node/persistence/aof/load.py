@@ -14,7 +14,6 @@ from pathlib import Path
 from time import perf_counter
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from ...dispatch.client import CLIENT_PRIMARY, Client
 from ...dispatch.replay import UNKNOWN, Replayer, ReplayError
 from ...encodings.errors import LoadError, RdbFormatError
 from ...errors import is_internal_error
@@ -120,7 +119,7 @@ class AofLoad:
             server.config,
             # Expired keys are deleted by a command in an incremental file, or by normal expiry.
             expired_before_ms=None,
-            verify_checksum=server.config.rdbchecksum and server.loader.verify_checksums,
+            verify_checksum=server.config.rdbchecksum and server.state.verifies_checksums,
         )
 
     def _read_snapshot(self, load: FileLoad, file: BinaryIO, name: str) -> Iterator[int]:
@@ -176,10 +175,8 @@ class _CommandReader:
         self._name = name
         self._parser = RequestParser(BULK_MAX_BYTES)
         self._parser.allows_inline = False
-        self._client = Client(server, next(server.client_ids))
-        self._client.flags |= CLIENT_PRIMARY
-        self._client.user = server.users.superuser
-        self._stream = Replayer(server, self._client, self._on_command_error)
+        self._client = server.create_replay_client()
+        self._stream = Replayer(self._client, self._on_command_error)
         self._read_offset = start
         self.applied = start
         """The file offset up to which commands were applied. While a transaction is open, only a lower bound."""
@@ -255,10 +252,9 @@ class _CommandReader:
             command = reply.partition(b"'")[2].partition(b"'")[0].decode("utf-8", "backslashreplace")
             raise ReplayError(f"Unknown command '{command}' reading the append only file {self._name}")
         reason = user_data(reply[1:-2].decode(errors="replace"))
-        server = self._client.server
         loads_functions = name in ("function|load", "function|restore")
-        may_be_local = loads_functions or is_internal_error(reply) or server.modules.is_custom_command(name)
-        if may_be_local and not server.config.aof_skip_failed_commands:
+        may_be_local = loads_functions or is_internal_error(reply) or self._client.dispatcher.table.is_custom(name)
+        if may_be_local and not self._client.config.aof_skip_failed_commands:
             raise ReplayError(
                 f"The command '{name}' in the append only file {self._name} failed: {reason}. Fix that error, "
                 "for example by loading the version of the module that wrote it, or set aof-skip-failed-commands to "

@@ -208,7 +208,7 @@ class AppendOnlyFile:
     def _write(self, writer: AofWriter, *, force: bool) -> None:
         config = self._server.config
         policy = config.appendfsync
-        latency = self._server.observation.latency
+        latency = self._server.latency
         if writer.poll_sync():
             self._server.blocking.check_conditions()
         if writer.offset != self._server.journal.offset:
@@ -260,7 +260,7 @@ class AppendOnlyFile:
             # Disconnect instead of replying: an OK would promise durability for a write that may be lost.
             close_unanswered(self._server.clients, "AOF write failed")
             replication = self._server.replication
-            if replication.is_synchronous and replication.link is not None:
+            if self._server.state.is_synchronous and replication.link is not None:
                 replication.link.disconnect("AOF write failed")  # This drops the pending acknowledgement.
 
     def _update_admission_check(self) -> None:
@@ -272,9 +272,9 @@ class AppendOnlyFile:
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         # In sync mode, a read must not show an unacknowledged write that a restart would undo.
-        rejects_reads = self.is_failing_to_sync and self._server.replication.is_synchronous
+        rejects_reads = self.is_failing_to_sync and self._server.state.is_synchronous
         is_rejected = command.is_write or command.name == "ping" or (rejects_reads and command.is_data_command)
-        if not is_rejected or client.flags & CLIENT_PRIMARY or self._server.is_replica:
+        if not is_rejected or client.flags & CLIENT_PRIMARY or self._server.state.is_replica:
             return None
         return self.rejection
 
@@ -337,7 +337,7 @@ class AppendOnlyFile:
 
     def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Keep a replica that is promoted before its rewrite ends from acknowledging what a restart would not load."""
-        must_be_durable = self._server.config.appendfsync == "always" and not self._server.is_replica
+        must_be_durable = self._server.config.appendfsync == "always" and not self._server.state.is_replica
         return _REBUILDING if must_be_durable and command.is_write else None
 
     def cron(self) -> None:

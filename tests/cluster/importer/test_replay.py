@@ -18,7 +18,7 @@ from pyredis_cluster.importer.modules import TargetCommands
 from pyredis_cluster.importer.refetch import UncertainKeys
 from pyredis_cluster.importer.replay import Replayer
 from pyredis_cluster.importer.stream import StreamEntry
-from pyredis_cluster.node.dispatch.command import discover
+from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.node import Node

@@ -18,7 +18,7 @@ from pyredis_cluster.gossip.model.member import NodeRecord
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY, Client
-from pyredis_cluster.node.server import Server
+from pyredis_cluster.node.main import create_server
 
 from tests.support.processes import free_port
 
@@ -32,14 +32,16 @@ class ClusterNode:
 
     def __init__(self, directory: Path, **values: str) -> None:
         path = str(directory / "nodes.conf")
-        self.server = Server(Config(cluster_enabled="yes", port=str(free_port()), cluster_config_file=path, **values))
+        self.server = create_server(
+            Config(cluster_enabled="yes", port=str(free_port()), cluster_config_file=path, **values)
+        )
         self.cluster = self.server.cluster
         self.core = self.cluster.core
         self.core.merge(NodeRecord(OTHER, 1, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 2, THEIRS, 0))
         self.core.merge(NodeRecord(REPLICA, 1, "127.0.0.3", 7002, 17002, "", "", "b" * 40, OTHER))
         self.core.change_self(ip="127.0.0.1", slots=MINE, config_epoch=1)
         self.cluster.bus.apply_effects()
-        self.client = Client(self.server, 1)
+        self.client = self.server.create_client()
 
     def ask(self, *args: bytes | str | int, client: Client | None = None) -> Any:
         client = client or self.client
@@ -158,7 +160,7 @@ def test_a_transaction_of_a_demoted_primary_is_redirected_not_aborted(node: Clus
     other = NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 9, slot_set.ALL_SLOTS, 0)
     node.core.merge(other)
     node.cluster.bus.apply_effects()
-    assert node.server.is_replica
+    assert node.server.state.is_replica
     assert node.error("EXEC") == f"MOVED {HERE_SLOT} 127.0.0.2:7001"
 
 
@@ -218,7 +220,7 @@ def test_queued_commands_are_routed_in_the_database_that_they_will_use(multi_dat
 
 
 def test_queued_select_is_subject_to_the_acl(multi_database_node: ClusterNode) -> None:
-    node, admin_client = multi_database_node, Client(multi_database_node.server, 2)
+    node, admin_client = multi_database_node, multi_database_node.server.create_client()
     node.ask("ACL", "SETUSER", "app", "on", "nopass", "+@all", "~*", f"db={LOCAL_DATABASE}", client=admin_client)
     node.ask("AUTH", "app", "any")
     assert [node.ask(*each) for each in (["MULTI"], ["SELECT", LOCAL_DATABASE], ["SET", "a", 1])][-1] == b"QUEUED"
@@ -308,7 +310,7 @@ def test_any_command_consumes_asking(node: ClusterNode) -> None:
 
 def test_blocked_client_that_sent_asking_is_served(node: ClusterNode) -> None:
     assert node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER) == b"OK"
-    waiting = Client(node.server, 2)
+    waiting = node.server.create_client()
     node.ask("ASKING", client=waiting)
     node.ask("BLPOP", THERE, 0, client=waiting)
     assert waiting.blocked is not None
@@ -330,7 +332,7 @@ def test_unreleased_slot_allows_reads_but_not_writes(node: ClusterNode) -> None:
     assert node.ask("GET", THERE) is None
     assert node.error("SET", THERE, "x") == "CLUSTERDOWN Hash slot not served"
     node.ask("CLIENT", "PAUSE", 1000, "WRITE")
-    waiting = Client(node.server, 2)
+    waiting = node.server.create_client()
     node.server.dispatcher.run(waiting, [[b"SET", THERE.encode(), b"x"]])
     assert (waiting.out, waiting.blocked is not None) == (b"", True)
     node.core.merge(NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "", "", "b" * 40, "", 2, THEIRS & ~(1 << slot), 0))
@@ -430,8 +432,8 @@ def test_invalid_arguments_give_redis_errors(node: ClusterNode, args: tuple[str,
 
 
 def test_cluster_commands_fail_without_cluster_mode() -> None:
-    server = Server(Config())
-    client = Client(server, 1)
+    server = create_server(Config())
+    client = server.create_client()
     for command in ([b"CLUSTER", b"INFO"], [b"ASKING"], [b"READONLY"]):
         client.out.clear()
         server.dispatcher.run(client, [command])

@@ -53,7 +53,7 @@ def test_large_array_is_rewritten_in_batches_and_freed_lazily(node: Node, remova
     assert max(map(len, commands)) == 2 + ELEMENTS_MAX
     assert commands[-1] == [b"ARSEEK", b"a", b"5000"]
     node.ask(*removal)
-    assert node.server.reclaimer.lazy_free.is_busy
+    assert node.server.lazy_free.is_busy
 
 
 @pytest.mark.parametrize(

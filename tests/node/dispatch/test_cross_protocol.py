@@ -32,7 +32,7 @@ def test_http_request_closes_connection_without_running_commands(plane: type, na
 
 def test_one_attempt_a_minute_is_logged_with_its_address(caplog: pytest.LogCaptureFixture) -> None:
     with in_process_node() as node:
-        client, clock, flags = node.connection.client, node.server.clock, node.server.http_requests
+        client, clock, flags = node.connection.client, node.server.clock, node.server.dispatcher._http_requests
         for wait_ms, logged in ((0, 1), (LOG_INTERVAL_MS - 1, 1), (1, 2)):
             clock.monotonic_ms += wait_ms
             flags.abort(client)

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from random import Random
 
+from pyredis_cluster.node.dispatch.acl_rules import Permission, permission_for
 from pyredis_cluster.node.dispatch.command import Command
 from pyredis_cluster.node.dispatch.syntax import Argument, parse_syntax
-from pyredis_cluster.node.security.rules import Permission, permission_for
 
 from tests.support.node import Node
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.node.dispatch.categories import acl_categories
 from pyredis_cluster.node.dispatch.client import Client
-from pyredis_cluster.node.dispatch.command import Command, CommandTable, KeySpec, discover
+from pyredis_cluster.node.dispatch.command import Command, CommandTable, KeySpec
 from pyredis_cluster.node.dispatch.docs import arguments_of, legacy_range, subcommands_of
 from pyredis_cluster.node.dispatch.syntax import Argument, parse_syntax
 from pyredis_cluster.node.resp.reply import OK

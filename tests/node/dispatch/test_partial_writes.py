@@ -65,7 +65,7 @@ def test_replica_stays_identical_wherever_a_write_fails(
     rng, workload, replica = Random(seed), RandomCommands(["t"]), Node()
     link = replica.connect()
     link.flags |= CLIENT_PRIMARY
-    replayer = Replayer(replica.server, link, lambda reply, name: pytest.fail(f"{name}: {reply!r}"))
+    replayer = Replayer(link, lambda reply, name: pytest.fail(f"{name}: {reply!r}"))
     journal: list[list[bytes]] = []
     node.server.journal.subscribe(Mock(journal_entry=lambda data, offset, database, args: journal.append(args)))
     failures = 0

@@ -10,7 +10,6 @@ from pyredis_cluster.node.dispatch.admission import Admission
 from pyredis_cluster.node.dispatch.client import Client
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.keyspace.digest import dataset_digest
-from pyredis_cluster.node.memory.reclaiming import Reclaimer
 from pyredis_cluster.node.replication.primary_link import LinkState, PrimaryLink
 
 Node = Any
@@ -80,7 +79,7 @@ def test_replica_matches_after_random_transactions_with_short_ttls(make_node: An
         for command in [[b"MULTI"], *commands, [b"EXEC"]] if in_transaction else commands:
             primary.run(*command)
         primary.advance(rng.choice((0, 0, 1, 3)))
-    while Reclaimer(primary.server)._expire(lambda: True):
+    while primary.server.reclaimer._expire(lambda: True):
         pass
     assert dataset_digest(replica.server.keyspace) == dataset_digest(primary.server.keyspace)
 

@@ -17,7 +17,7 @@ def lagging(node: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def ended(node: Any) -> bool:
-    return bool(node.server.stopping)
+    return bool(node.server.state.is_stopping)
 
 
 def cron(node: Any) -> None:

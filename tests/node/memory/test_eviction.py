@@ -33,8 +33,8 @@ class FakeMemory:
 def full(node: Node) -> Node:
     """A node with ten equal keys, accessed in order, and capacity for one more. The even ones have a TTL."""
     database = node.client.db
-    node.server.started = node.server.clock.instant()
-    node.server.allocated = FakeMemory(lambda: KEY_BYTES * len(database))  # type: ignore[assignment]
+    node.server.eviction._started_ms = node.server.clock.unix_ms
+    node.server.allocated = node.server.eviction.allocated = FakeMemory(lambda: KEY_BYTES * len(database))  # type: ignore[assignment]
     node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     for number in range(KEYS):
         node.advance(1000)
@@ -122,7 +122,7 @@ def test_short_requests_for_large_values_stay_within_the_limit(processes: Proces
 
 
 def test_large_value_is_not_rejected_on_an_outdated_measurement(node: Node) -> None:
-    node.server.allocated = memory = FakeMemory(lambda: 0)  # type: ignore[assignment]
+    node.server.allocated = node.server.eviction.allocated = memory = FakeMemory(lambda: 0)  # type: ignore[assignment]
     node.ask("CONFIG", "SET", "maxmemory", 4 << 20)
     memory.latest = lambda: 3 << 20
     assert node.ask("SETRANGE", "k", (2 << 20) - 1, "v") == 2 << 20
@@ -165,7 +165,7 @@ def test_recreated_key_does_not_inherit_frequency(node: Node, ending: tuple[str,
 
 
 def test_frequency_decays_and_is_not_misread_as_idle_time(node: Node) -> None:
-    node.server.started = node.server.clock.instant()
+    node.server.eviction._started_ms = node.server.clock.unix_ms
     node.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
     node.ask("SET", "k", "v")
     node.advance(180_000)

@@ -73,7 +73,7 @@ def test_step_continues_until_its_time_is_up() -> None:
 def test_commands_leave_large_values_to_the_reclaimer_and_count_as_in_redis(
     node: Any, command: bytes, counted: int
 ) -> None:
-    lazy_free = node.server.reclaimer.lazy_free
+    lazy_free = node.server.lazy_free
     members = [b"%d" % number for number in range(5_000)]
     node.run(b"SADD", b"set", *members)
     partitions = node.server.keyspace.databases[0].get_raw(b"set").entries._partitions
@@ -96,7 +96,7 @@ def test_overwritten_large_value_is_freed_lazily(node: Any, command: bytes) -> N
     node.ask("SADD", "other", "m")
     partitions = node.server.keyspace.databases[0].get_raw(b"set").entries._partitions
     node.run(*command.split())
-    lazy_free = node.server.reclaimer.lazy_free
+    lazy_free = node.server.lazy_free
     assert sum(map(len, {id(each): each for each in partitions}.values())) == 5_000
     while lazy_free.step(lambda: False):
         pass

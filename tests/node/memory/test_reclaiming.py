@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
 import trio.testing
 from pyredis_cluster.node.keyspace.database import ExpiryPolicy
-from pyredis_cluster.node.memory.reclaiming import KEYS_PER_CHECK, SLICE_NS, Reclaimer
+from pyredis_cluster.node.memory.reclaiming import KEYS_PER_CHECK, SLICE_NS
 
 if TYPE_CHECKING:
     from tests.support.node import Node
@@ -52,7 +53,7 @@ def test_due_fields_of_hashes_are_deleted_and_propagated_in_steps(node: Node) ->
     node.client.db.pack(b"h")
     node.propagated()
     node.advance(1000)
-    reclaimer = Reclaimer(node.server, ticking(SLICE_NS))
+    reclaimer = replace(node.server.reclaimer, counter_ns=ticking(SLICE_NS))
     assert reclaimer.slice()
     assert node.ask("HLEN", "h") == 2 * KEYS_PER_CHECK + 1
     while reclaimer.slice():
@@ -65,7 +66,7 @@ def test_due_fields_of_hashes_are_deleted_and_propagated_in_steps(node: Node) ->
 
 
 def test_slice_ends_on_time_and_reports_remaining_work(node: Node) -> None:
-    reclaimer = Reclaimer(node.server, ticking(SLICE_NS // 10))
+    reclaimer = replace(node.server.reclaimer, counter_ns=ticking(SLICE_NS // 10))
     expiring(node, 100 * KEYS_PER_CHECK)
     node.advance(1000)
     assert reclaimer.slice()
@@ -78,7 +79,7 @@ def test_slice_ends_on_time_and_reports_remaining_work(node: Node) -> None:
 
 
 def test_databases_are_served_round_robin(node: Node) -> None:
-    reclaimer = Reclaimer(node.server, ticking(SLICE_NS))
+    reclaimer = replace(node.server.reclaimer, counter_ns=ticking(SLICE_NS))
     for database in node.server.keyspace.databases[:3]:
         database.set(b"k", b"v")
         database.set_expiry(b"k", 1)
@@ -113,7 +114,7 @@ def test_nothing_expires_while_it_is_switched_off_or_paused(node: Node) -> None:
 
 
 async def test_slices_follow_immediately_while_work_remains(node: Node, autojump_clock: trio.testing.MockClock) -> None:
-    reclaimer = Reclaimer(node.server, ticking(SLICE_NS // 2))
+    reclaimer = replace(node.server.reclaimer, counter_ns=ticking(SLICE_NS // 2))
     expiring(node, 200 * KEYS_PER_CHECK, in_ms=-10_000)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reclaimer.run)

@@ -215,12 +215,11 @@ class ScriptedSource:
     """The peer of a `SlotImport`, connected to a node as a client."""
 
     def __init__(self, server: Server) -> None:
-        from pyredis_cluster.node.dispatch.connection import Connection
 
         self.sock, theirs = socket.socketpair()
         theirs.setblocking(False)
         self.server = server
-        self.connection = Connection(server, theirs, next(server.client_ids))
+        self.connection = server.create_connection(theirs)
         server.accept(self.connection, b"test")
         self._reader = hiredis.Reader()
 

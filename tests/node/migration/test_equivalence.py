@@ -17,7 +17,6 @@ import pytest
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.datatypes import rewrite
 from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY
-from pyredis_cluster.node.dispatch.connection import Connection
 from pyredis_cluster.node.dispatch.replay import Replayer
 from pyredis_cluster.node.keyspace.digest import value_digest
 from pyredis_cluster.node.migration import export, snapshot
@@ -136,7 +135,7 @@ def migrate(source: Node, target: Node, extra_rounds: int, max_bytes_per_s: int 
         job = source.server.migrations.start(SLOTS, OTHER, max_bytes_per_s)
         sock, _ = listener.accept()
     sock.setblocking(False)
-    connection = Connection(target.server, sock, next(target.server.client_ids))
+    connection = target.server.create_connection(sock)
     target.server.accept(connection, b"source")
     deadline = time.monotonic() + 30
     while job.state is not JobState.CLEANUP:
@@ -181,7 +180,7 @@ def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.Monk
 
     errors: list[tuple[bytes, str]] = []
     replica.client.flags = CLIENT_PRIMARY
-    replay = Replayer(replica.server, replica.client, lambda reply, name: errors.append((reply, name)))
+    replay = Replayer(replica.client, lambda reply, name: errors.append((reply, name)))
     replay.apply(journal)
     expected = contents(source, SLOTS)
     assert len(expected) > 30

@@ -352,7 +352,7 @@ def test_a_snapshot_child_that_dies_fails_the_job(node: Node, begin: Any) -> Non
     os.kill(child.pid, signal.SIGKILL)
     child.wait()
     assert target.job.message == "the snapshot failed: terminated by signal 9"
-    assert not node.server.persistence.shares_memory
+    assert not node.server.state.shares_memory
 
 
 def test_handoff_waits_for_a_failover(node: Node, cluster: FakeCluster, begin: Any) -> None:

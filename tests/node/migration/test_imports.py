@@ -391,9 +391,9 @@ def test_regained_slot_keeps_its_keys(node: Node, cluster: FakeCluster) -> None:
 def test_nothing_is_purged_while_the_dataset_is_loading(node: Node, cluster: FakeCluster) -> None:
     node.run(b"HSET", b"{a}k", b"loaded first", b"1")
     node.server.migrations.purge.add([SLOT])
-    node.server.loader.loading = Mock()
+    node.server.loader._set_loading(Mock())
     purge(node)
-    node.server.loader.loading = None
+    node.server.loader._set_loading(None)
     assert node.ask("HLEN", "{a}k") == 1
     purge(node)
     assert node.ask("HLEN", "{a}k") == 0

@@ -23,7 +23,7 @@ def replay(source: Node, target: Node) -> None:
     client = target.connect()
     client.flags |= CLIENT_PRIMARY
     commands, source.recorder.commands = source.recorder.commands, []
-    Replayer(target.server, client, lambda reply, name: pytest.fail(f"{name}: {reply!r}")).apply(commands)
+    Replayer(client, lambda reply, name: pytest.fail(f"{name}: {reply!r}")).apply(commands)
 
 
 def random_request(rng: Random) -> list[str]:
@@ -323,6 +323,6 @@ def test_value_larger_than_maxmemory_is_not_stored(node: Node, monkeypatch: pyte
 @pytest.mark.parametrize("is_read_only", ["yes", "no"])
 def test_command_that_fails_on_a_replica_counts_as_partly_applied(is_read_only: str) -> None:
     replica = Node(SAMPLE, replica_read_only=is_read_only)
-    replica.client.flags |= CLIENT_PRIMARY
+    replica.server.replication.follow("127.0.0.1", 1, connect=False)
     with pytest.raises(PartialTransactionError):
-        Replayer(replica.server, replica.client).apply([[b"TALLY.ADD-IN-PLACE", b"k", b"1", b"crash"]])
+        replica.server.replication.link._stream.apply([[b"TALLY.ADD-IN-PLACE", b"k", b"1", b"crash"]])

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
+from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.server import Server
 
 from tests.node.modules.conftest import SAMPLE
@@ -32,7 +33,7 @@ def start(tmp_path: Path, text: str) -> Server:
     (tmp_path / "redis.conf").write_text(text)
     config = Config()
     config.load_file(tmp_path / "redis.conf")
-    server = Server(config)
+    server = create_server(config)
     Node.pollers.append(server.reactor._poller)
     return server
 

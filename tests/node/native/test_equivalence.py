@@ -22,7 +22,6 @@ from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.dispatch.replay import Replayer
 from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database, ExpiryPolicy
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
@@ -645,7 +644,7 @@ def test_applying_a_replication_stream_matches(caplog: pytest.LogCaptureFixture)
             server = node.server
             server.replication.follow("127.0.0.1", 1, connect=False)
             assert server.replication.link is not None
-            stream = Replayer(server, server.replication.link.client)
+            stream = server.replication.link._stream
             stream.apply(APPLIED)
             found.append([
                 stream.ack_wanted,

@@ -10,7 +10,7 @@ from contextlib import contextmanager, nullcontext
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
-from pyredis_cluster.node.dispatch.connection import MESSAGE_COPIED_MAX_BYTES, Connection
+from pyredis_cluster.node.dispatch.connection import MESSAGE_COPIED_MAX_BYTES
 
 from tests.bench.inprocess import InProcessNode, in_process_node
 
@@ -44,7 +44,7 @@ def subscribers(node: InProcessNode) -> Iterator[list[socket.socket]]:
     for version in (2, 3):
         near, far = socket.socketpair()
         near.setblocking(False)
-        connection = Connection(node.server, near, next(node.server.client_ids))
+        connection = node.server.create_connection(near)
         node.server.accept(connection, b"in-process:0")
         far.sendall(encode_commands([[b"HELLO", b"%d" % version], [b"PSUBSCRIBE", b"__key*"], [b"SUBSCRIBE", b"news"]]))
         node.run_once()

@@ -212,7 +212,7 @@ def test_reactor_does_not_linger_while_loading(make_node: Any, monkeypatch: pyte
         raise RdbFormatError("no more", 0)
 
     monkeypatch.setattr(FileLoad, "steps", steps)
-    server.loader.loading = server.loader._file_load()
+    server.loader._set_loading(server.loader._file_load())
     with pytest.raises(LoadError):
         trio.run(server.loader.load)
     assert [*seen, server.reactor.linger_ms] == [0, LINGER_MS]

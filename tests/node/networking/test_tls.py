@@ -202,7 +202,7 @@ def test_stalled_handshake_times_out(make_node: Any, certificates: Any, caplog: 
     server = in_process(make_node, certificates)
     ours, theirs = socket.socketpair()
     with theirs:
-        server.handshakes.begin(ours, b"10.1.1.1:5")
+        server.handshakes.begin(ours, b"10.1.1.1:5", server._serve)
         server.clock.monotonic_ms += handshakes.HANDSHAKE_MAX_MS - 1
         server.handshakes.cron()
         assert len(server.handshakes) == 1

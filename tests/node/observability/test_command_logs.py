@@ -105,7 +105,7 @@ def test_replica_logs_replicated_commands(node: Any) -> None:
     log_all(node)
     link = node.connect()
     link.peer = b"10.1.1.1:6379"
-    Replayer(node.server, link).apply([[b"SET", b"k", b"v"], [b"INCR", b"n"]])
+    Replayer(link, lambda reply, name: None).apply([[b"SET", b"k", b"v"], [b"INCR", b"n"]])
     entries = node.ask("SLOWLOG", "GET")[:2]
     assert [(entry[3], entry[4]) for entry in entries] == [
         ([b"INCR", b"n"], b"10.1.1.1:6379"),

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.dispatch.client import Client
-from pyredis_cluster.node.dispatch.connection import Connection
 
 pytestmark = pytest.mark.usefixtures("plane")
 
@@ -21,7 +20,7 @@ class Watching:
         ours, self.socket = socket.socketpair()
         ours.setblocking(False)
         self.socket.setblocking(False)
-        connection = Connection(node.server, ours, next(node.server.client_ids))
+        connection = node.server.create_connection(ours)
         node.server.accept(connection, b"127.0.0.1:9")
         self.client: Client = connection.client
         self.node = node

@@ -62,7 +62,7 @@ def test_network_bytes_cover_commands_transactions_and_scripts(connected: Any) -
 
 def test_a_blocked_command_counts_once(connected: Any) -> None:
     connected.call("CONFIG", "SET", "cluster-slot-stats-enabled", "yes")
-    other = type(connected.server.clients[1])(connected.server, 99)
+    other = connected.server.create_client()
     connected.server.dispatcher.run(other, [[b"BLPOP", b"key", b"0"]])
     connected.call("LPUSH", "key", "value")
     assert used(connected) == {SLOT: (31 + 35, 24 + 4)}

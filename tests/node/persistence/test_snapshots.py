@@ -345,7 +345,7 @@ def test_data_commands_are_rejected_while_loading(node: Any) -> None:
             node.server.loader.prepare()
             nursery.start_soon(node.server.loader.load)
             await trio.testing.wait_all_tasks_blocked()
-            assert node.server.loading
+            assert node.server.state.is_loading
             assert node.error("GET", "a") == "LOADING Redis is loading the dataset in memory"
             assert node.error("SAVE").startswith("LOADING")
             info = node.server.persistence.info()
@@ -354,7 +354,7 @@ def test_data_commands_are_rejected_while_loading(node: Any) -> None:
             assert node.server.persistence.prepare_shutdown(True)
 
     trio.run(load_and_ask, clock=trio.testing.MockClock(autojump_threshold=0.01))
-    assert not node.server.loading
+    assert not node.server.state.is_loading
     assert node.ask("GET", "a") == b"1"
 
 

@@ -90,13 +90,15 @@ def test_lazy_and_active_expiry_publish_expired(node: Any, heard: Events) -> Non
 def test_replica_publishes_events_for_replicated_commands(node: Any, heard: Events) -> None:
     link = node.connect()
     with node.server.expiry_rule.applying():
-        Replayer(node.server, link).apply([[b"SET", b"k", b"v", b"PXAT", b"1700000000100"], [b"INCR", b"n"]])
+        Replayer(link, lambda reply, name: None).apply(
+            [[b"SET", b"k", b"v", b"PXAT", b"1700000000100"], [b"INCR", b"n"]]
+        )
     assert heard() == ["new k", "set k", "expire k", "new n", "incrby n"]
     node.advance(1000)
     node.server.keyspace.expiry_policy = ExpiryPolicy.HIDE
     node.ask("GET", "k")
     assert heard() == ["keymiss k"]
-    Replayer(node.server, link).apply([[b"DEL", b"k"]])
+    Replayer(link, lambda reply, name: None).apply([[b"DEL", b"k"]])
     assert heard() == ["del k"]
 
 

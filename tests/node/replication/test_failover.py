@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.dispatch.connection import Connection
 
 Node = Any
 
@@ -23,7 +22,7 @@ class Caller:
         self.server = node.server
         self.sock, theirs = socket.socketpair()
         theirs.setblocking(False)
-        self.connection = Connection(self.server, theirs, next(self.server.client_ids))
+        self.connection = self.server.create_connection(theirs)
         self.server.accept(self.connection, b"127.0.0.1:5")
 
     def tell(self, *command: bytes) -> None:
@@ -255,9 +254,9 @@ def test_psync_failover_promotes_a_replica(node: Node) -> None:
     replication.primary.open_backlog()
     replication.follow("127.0.0.1", 1, connect=False)
     assert failover_option(node, NEW_ID) == b"-ERR PSYNC FAILOVER replid must match my replid.\r\n"
-    assert replication.is_replica
+    assert node.server.state.is_replica
     replid = replication.identity.replid
     assert failover_option(node, replid) == b"+CONTINUE\r\n"
-    assert not replication.is_replica
+    assert not node.server.state.is_replica
     assert replication.identity.replid2 == replid
     assert node.ask("SET", "k", "v") == b"OK"

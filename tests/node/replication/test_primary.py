@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.dispatch.client import Client
 from pyredis_cluster.node.replication.replica_link import STREAM_OUTPUT_HIGH_BYTES, ReplicaLink, SyncState
 
 SET = encode_command([b"SET", b"k", b"v"])
@@ -24,7 +23,8 @@ class Wire:
         self.over_soft_since_ms = 0
         self.writing = False
         self.fd = -1
-        self.client = Client(server, next(server.client_ids), self)  # type: ignore[arg-type]
+        self.client = server.create_client()
+        self.client.connection = self  # type: ignore[assignment]
         self.client.peer = b"127.0.0.1:5"
         self.messages: list[bytes] = []
         server.clients[self.client.id] = self.client

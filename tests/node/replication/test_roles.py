@@ -136,7 +136,7 @@ def test_link_to_the_wrong_node_is_closed_before_any_data_arrives(node: Any) -> 
 
 def test_node_starts_as_a_replica_if_configured(make_node: Any) -> None:
     server = make_node(replicaof="127.0.0.1 1").server
-    assert server.is_replica
+    assert server.state.is_replica
     assert server.keyspace.expiry_policy is ExpiryPolicy.HIDE
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from pyredis_cluster.node.dispatch.command import CommandTable, discover
-from pyredis_cluster.node.security.rules import Reason, RuleError, merge_selector_args
-from pyredis_cluster.node.security.user import User
+from pyredis_cluster.node.commands.table import discover
+from pyredis_cluster.node.dispatch.acl_rules import Reason, RuleError, merge_selector_args
+from pyredis_cluster.node.dispatch.command import CommandTable
+from pyredis_cluster.node.dispatch.user import User
 
 
 @pytest.fixture(scope="module")

@@ -11,8 +11,8 @@ import hiredis
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.dispatch.client import Client
+from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.security.failed_logins import FREE_FAILURES
-from pyredis_cluster.node.server import Server
 
 pytestmark = pytest.mark.usefixtures("plane")
 
@@ -176,7 +176,7 @@ def test_errors_do_not_reveal_passwords(node: Any, tmp_path: Path) -> None:
     config = Config()
     config.load_file(path)
     with pytest.raises(ConfigFileError, match="Error loading ACL rule '#\\(redacted\\)' for the user named 'alice'"):
-        Server(config)
+        create_server(config)
 
 
 def test_correct_password_is_also_delayed_after_ten_failures(node: Any) -> None:
@@ -226,7 +226,7 @@ def test_users_persist_in_the_acl_file_or_redis_conf(tmp_path: Path, make_node: 
     path.write_text("port 7000\nuser alice on >x ~a\nuser default on nopass ~* +@all\n")
     config = Config()
     config.load_file(path)
-    node.server = Server(config)
+    node.server = create_server(config)
     node.client = node.connect()
     node.ask("ACL", "DELUSER", "alice")
     assert node.ask("CONFIG", "REWRITE") == b"OK"

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.dispatch.client import Client
-from pyredis_cluster.node.dispatch.connection import Connection
 
 
 class Peers:
@@ -27,7 +26,7 @@ class Peers:
         self.sockets.append(theirs)
         self.port += 1
         server = self.node.server
-        connection = Connection(server, ours, next(server.client_ids))
+        connection = server.create_connection(ours)
         server.accept(connection, b"127.0.0.1:%d" % self.port)
         return connection.client
 

@@ -52,7 +52,7 @@ def test_lazyfree_lazy_user_del_makes_del_an_unlink(node: Node) -> None:
     node.ask("RPUSH", "k", *map(str, range(1000)))
     node.server.config.lazyfree_lazy_user_del = True
     assert node.ask("DEL", "k") == 1
-    assert node.server.reclaimer.lazy_free.pending == 1
+    assert node.server.lazy_free.pending == 1
 
 
 def test_exists_and_touch_count_duplicate_keys(node: Node) -> None:

@@ -144,7 +144,7 @@ def test_flush_options_are_checked_first(node: Node) -> None:
 def test_lazy_flush_is_freed_in_steps(node: Node) -> None:
     node.ask("MSET", *[text for n in range(5000) for text in (f"k{n}", "v")])
     node.ask("FLUSHALL", "ASYNC")
-    lazy_free = node.server.reclaimer.lazy_free
+    lazy_free = node.server.lazy_free
     assert lazy_free.pending
     steps = 0
     while lazy_free.step(lambda: False):

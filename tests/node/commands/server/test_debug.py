@@ -95,7 +95,7 @@ def test_switches(debug: Any) -> None:
     debug.ask("DEBUG", "SET-ACTIVE-EXPIRE", 0)
     debug.ask("DEBUG", "PAUSE-CRON", 1)
     assert not debug.server.reclaimer.active_expiry
-    assert debug.server.cron_paused
+    assert debug.server.state.is_cron_paused
     before = debug.server.replication.identity.replid
     debug.ask("DEBUG", "CHANGE-REPL-ID")
     assert debug.server.replication.identity.replid != before

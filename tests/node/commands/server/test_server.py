@@ -187,15 +187,15 @@ def test_shutdown_rejects_conflicting_options(node: Any, words: tuple[str, ...])
 def test_shutdown_stops_the_node(node: Any) -> None:
     assert node.error("SHUTDOWN", "ABORT") == "ERR No shutdown in progress."
     assert node.run(b"SHUTDOWN", b"NOSAVE") == b""
-    assert node.server.stopping
+    assert node.server.state.is_stopping
 
 
 def test_shutdown_that_cannot_save_is_rejected_unless_forced(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node.server.persistence, "prepare_shutdown", lambda save: False)
     assert node.error("SHUTDOWN") == "ERR Errors trying to SHUTDOWN. Check logs."
-    assert not node.server.stopping
+    assert not node.server.state.is_stopping
     assert node.run(b"SHUTDOWN", b"FORCE") == b""
-    assert node.server.stopping
+    assert node.server.state.is_stopping
 
 
 def test_memory_usage_grows_with_the_value(node: Any) -> None:

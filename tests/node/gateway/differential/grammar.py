@@ -12,7 +12,8 @@ from functools import cache
 from hashlib import sha1
 
 from hypothesis import strategies as st
-from pyredis_cluster.node.dispatch.command import Command, discover
+from pyredis_cluster.node.commands.table import discover
+from pyredis_cluster.node.dispatch.command import Command
 from pyredis_cluster.node.dispatch.syntax import Argument, parse_syntax
 
 TABLE = discover()

@@ -186,7 +186,7 @@ def test_primary_does_not_shut_down_with_unwritten_data(start: Start, monkeypatc
     failing(monkeypatch, "write", errno.ENOSPC)
     write(node, "SET", "a", "1")
     assert node.error("SHUTDOWN", "NOSAVE").startswith("ERR Errors trying to SHUTDOWN")
-    assert not node.server.stopping
+    assert not node.server.state.is_stopping
 
 
 def test_sync_mode_hides_a_write_that_is_not_on_disk(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -194,7 +194,7 @@ def test_sync_mode_hides_a_write_that_is_not_on_disk(start: Start, monkeypatch: 
     with monkeypatch.context() as patch:
         failing(patch, "write", errno.ENOSPC)
         write(node, "SET", "a", "1")
-    node.server.replication.is_synchronous = True
+    node.server.state.is_synchronous = True
     assert node.error("GET", "a").startswith("MISCONF")
     assert b"aof_last_write_status:err" in node.ask("INFO", "persistence")
 
@@ -285,7 +285,7 @@ def test_node_serves_nothing_after_a_failed_load(start: Start, file: str, monkey
     with pytest.raises(LoadError, match="Engine 'lua' not found"):
         start(restarted.append, appendonly=appendonly)
     assert restarted[0].error("SET", "a", 1).startswith("LOADING")
-    assert restarted[0].server.loading
+    assert restarted[0].server.state.is_loading
 
 
 @pytest.mark.parametrize("appendonly", ["yes", "no"])
@@ -531,7 +531,7 @@ def test_no_output_is_sent_before_the_fsync(start: Start, monkeypatch: pytest.Mo
         def connect(*commands: list[bytes]) -> tuple[Connection, socket.socket]:
             ours, theirs = map(stack.enter_context, socket.socketpair())
             ours.setblocking(False)
-            connection = Connection(server, ours, next(server.client_ids))
+            connection = server.create_connection(ours)
             server.accept(connection, b"127.0.0.1:1")
             stack.callback(connection.close, "end of test")
             theirs.sendall(b"".join(map(encode_command, commands)))

@@ -11,10 +11,8 @@ import re
 from hashlib import sha256
 
 from ..arguments.glob import matches
-from ..dispatch.command import Command, CommandTable
 from ..native.binding import overridden_in_c
-from .database_rules import names_databases
-from .rules import (
+from .acl_rules import (
     CHANNEL_COMMANDS,
     Denial,
     Permission,
@@ -22,6 +20,8 @@ from .rules import (
     Selector,
     parse_selector,
 )
+from .command import Command, CommandTable
+from .database_rules import names_databases
 
 _HASH = re.compile(rb"[0-9a-f]{64}")
 _FULL = Permission.READ | Permission.WRITE

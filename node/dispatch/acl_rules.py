@@ -11,9 +11,9 @@ from enum import IntEnum, IntFlag
 from functools import lru_cache
 
 from ..arguments.glob import matches
-from ..dispatch.categories import acl_categories, all_categories
-from ..dispatch.command import WRITING_KEY_FLAGS, Command, CommandTable, KeyAccess
 from ..resp.quoting import split_args
+from .categories import acl_categories, all_categories
+from .command import WRITING_KEY_FLAGS, Command, CommandTable, KeyAccess
 from .database_rules import databases_used, parse_databases
 
 BLANKS = b" \t\n\v\f\r\0"

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from ..arguments.numbers import INT_MAX, integer_or_none
-from ..dispatch.command import DATABASE_POSITIONS, Command
+from .command import DATABASE_POSITIONS, Command
 
 ALL_DATABASES = -1
 """Stands for all databases. A user with any `db=` restriction is denied it."""
