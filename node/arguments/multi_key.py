@@ -38,7 +38,7 @@ def parse_multi_pop(
     Returns:
         The keys, whether the first of `sides` was given, and the count.
     """
-    number = _positive(args[at], message="numkeys should be greater than 0")
+    number = parse_integer_between(args[at], 1, INT64_MAX, "numkeys should be greater than 0")
     side_at = at + 1 + number
     if side_at >= len(args):
         raise SyntaxError_

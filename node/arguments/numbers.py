@@ -52,6 +52,12 @@ def integer_or_none(string: bytes | bytearray) -> int | None:
     return None
 
 
+@overridden_in_c("format_integer")
+def format_integer(number: int) -> bytes:
+    """Return the decimal form of a signed 64-bit integer."""
+    return b"%d" % number
+
+
 @overridden_in_c("parse_short_float")
 def parse_short_float(string: bytes) -> float | None:
     """Parse a short unsigned decimal. This is a fast path: if it returns None, use `float_or_none`."""

@@ -8,18 +8,19 @@
 
     options = _SortOptions.parse(args, 2)
 
-As in Redis, arguments are read from left to right and the first invalid one determines the error. `_SortOptions()`
-holds the defaults, so a call without options can skip parsing.
+As in Redis, arguments are read from left to right and the first invalid one determines the error.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from inspect import isfunction
 from typing import Any, ClassVar, Self, TypeVar, cast
 
 from ..errors import CommandError, SyntaxError_
+from ..native.binding import overridden_in_c
 
 T = TypeVar("T")
 D = TypeVar("D")
@@ -43,7 +44,7 @@ class _Declaration:
     """An option as declared. `Options.__init_subclass__` replaces it with its default."""
 
     words: Mapping[str, Any]
-    """Maps each keyword to the value that it sets if it takes no arguments."""
+    """Maps each keyword to the value that it sets if it takes no arguments, and otherwise to its tag or None."""
     default: Any
     parse: Callable[..., Any] = bytes
     takes: Takes = 0
@@ -53,10 +54,7 @@ class _Declaration:
 
 
 _Keyword = tuple[str, Any, Callable[..., Any], Takes, bool, int, int]
-"""(attribute, value, parse, takes, repeats, the option's bit, the bits of conflicting options).
-
-It is a tuple for speed: one is unpacked for every option of every call.
-"""
+"""(attribute, value or tag, parse, takes, repeats, the keyword's bit, the bits of conflicting keywords)."""
 
 
 def flag(word: str, *, group: str = "", once: bool = False) -> bool:
@@ -82,9 +80,39 @@ def option(
     return cast("T | D", _Declaration({word: None}, default, parse, takes, group=group, once=once))
 
 
+def one_of(
+    tags: Mapping[str, T], *, group: str, once: bool = False, check: Callable[[T, bytes], bytes] | None = None
+) -> tuple[T, bytes] | None:
+    """Declare mutually exclusive keywords with one argument each, such as EX and PX. The value is (tag, argument).
+
+    `check` receives both, and returns the argument or raises CommandError.
+    """
+    return cast(None, _Declaration(tags, None, check or bytes, 1, group=group, once=once))
+
+
 def repeated(word: str, parse: Callable[..., T], *, takes: Takes = 1) -> Sequence[T]:
     """Declare an option that collects one value each time it is given."""
     return cast("Sequence[T]", _Declaration({word: None}, (), parse, takes, repeats=True))
+
+
+@overridden_in_c("parse_options")
+def _parse_into(options: Options, words: dict[bytes, _Keyword], args: list[bytes], at: int) -> int:
+    """Set the options that start at position `at`, and return the position after them."""
+    given, end = 0, len(args)
+    while at < end and (keyword := words.get(args[at].upper())):
+        attribute, value, parse, takes, repeats, bit, conflicts = keyword
+        if given & conflicts:
+            break
+        stop = at + 1 + (takes if isinstance(takes, int) else takes(args, at + 1))
+        if stop > end:
+            break
+        if takes:
+            parsed = parse(*args[at + 1 : stop])
+            value = parsed if value is None else (value, parsed)
+        setattr(options, attribute, [*getattr(options, attribute), value] if repeats else value)
+        given |= bit
+        at = stop
+    return at
 
 
 class Options:
@@ -93,8 +121,6 @@ class Options:
     _declared: ClassVar[dict[str, _Declaration]] = {}
     _words: ClassVar[dict[bytes, _Keyword]] = {}
     """Each keyword in upper and lower case."""
-    _single_flag: ClassVar[dict[bytes, Any]] = {}
-    """Precomputed, shared results for calls with exactly one flag."""
 
     def __init_subclass__(cls) -> None:
         own = {name: each for name, each in vars(cls).items() if isinstance(each, _Declaration)}
@@ -103,31 +129,27 @@ class Options:
         for name, each in own.items():
             # Without staticmethod, a function default would be bound as a method.
             setattr(cls, name, staticmethod(each.default) if isfunction(each.default) else each.default)
-        bits = {name: 1 << index for index, name in enumerate(cls._declared)}
+        keywords = [(name, each, word) for name, each in cls._declared.items() for word in each.words]
         cls._words = {}
-        cls._single_flag = {}
-        for name, each in cls._declared.items():
-            exclusive = {
-                other for other, declaration in cls._declared.items() if each.group and declaration.group == each.group
-            }
-            exclusive = exclusive | {name} if each.once else exclusive - {name}
-            conflicts = sum(bits[other] for other in exclusive)
-            for word, value in each.words.items():
-                keyword = (name, value, each.parse, each.takes, each.repeats, bits[name], conflicts)
-                for spelling in (word.upper().encode(), word.lower().encode()):
-                    cls._words[spelling] = keyword
-                    if not each.takes:
-                        cls._single_flag[spelling], _ = cls.leading([spelling], 0)
+        for index, (name, each, word) in enumerate(keywords):
+            conflicts = 0
+            for other_index, (other_name, other, other_word) in enumerate(keywords):
+                is_repetition = other_name == name and (other_word == word or not each.takes)
+                if each.once if is_repetition else each.group and other.group == each.group:
+                    conflicts |= 1 << other_index
+            tag = each.words[word]
+            parse = each.parse if tag is None or each.parse is bytes else partial(each.parse, tag)
+            keyword = (name, tag, parse, each.takes, each.repeats, 1 << index, conflicts)
+            cls._words[word.upper().encode()] = cls._words[word.lower().encode()] = keyword
 
     @classmethod
     def parse(cls, args: list[bytes], first: int) -> Self:
         """Parse all of `args[first:]`. Raise the result of `rejection` at the first argument that is not an option."""
-        if len(args) == first + 1 and (single := cls._single_flag.get(args[first])) is not None:
-            return cast(Self, single)
-        found, stopped = cls.leading(args, first)
+        options = cls()
+        stopped = _parse_into(options, cls._words, args, first)
         if stopped < len(args):
             raise cls.rejection(args[stopped])
-        return found
+        return options
 
     @classmethod
     def leading(cls, args: list[bytes], first: int) -> tuple[Self, int]:
@@ -135,34 +157,8 @@ class Options:
 
         Parsing also stops at a keyword that lacks arguments or conflicts with an earlier option.
         """
-        words = cls._words
-        found = cls()
-        given = 0
-        end = len(args)
-        at = first
-        while at < end:
-            word = words.get(args[at]) or words.get(args[at].upper())
-            if word is None:
-                break
-            attribute, value, parse, takes, repeats, bit, conflicts = word
-            if given & conflicts:
-                break
-            stop = at + 1
-            if takes == 1:
-                if stop == end:
-                    break
-                value = args[stop] if parse is bytes else parse(args[stop])
-                stop += 1
-            elif takes:
-                start = stop
-                stop += takes if isinstance(takes, int) else takes(args, start)
-                if stop > end:
-                    break
-                value = parse(*args[start:stop])
-            setattr(found, attribute, [*getattr(found, attribute), value] if repeats else value)
-            given |= bit
-            at = stop
-        return found, at
+        options = cls()
+        return options, _parse_into(options, cls._words, args, first)
 
     @classmethod
     def locate(cls, args: Sequence[bytes], first: int, *attributes: str) -> list[int]:

@@ -13,16 +13,14 @@ from math import inf
 from ..arguments.numbers import UINT64_MAX, integer_or_none, parse_integer
 from ..dispatch.client import CLIENT_TRUSTED, Client
 from ..dispatch.command import KeySpec, command, key, keys
-from ..errors import CommandError, SyntaxError_, WrongTypeError
+from ..errors import CommandError, SyntaxError_
+from ..operations import strings
 from ..resp.reply import MINUS_ONE, ONE, ZERO, array, integer
 from ..values.bits import OPERATIONS, combine_bits, count_ones, find_bit, read_field, write_field
-from .string.basic import make_writable, read_string
+from .string.basic import make_writable
 
 BAD_OFFSET = "bit offset is not an integer or out of range"
 BAD_BIT = "bit is not an integer or out of range"
-
-SAFE_OFFSET_BITS = 1 << 23
-"""Offsets below this fit in a string under the smallest allowed proto-max-bulk-len."""
 
 BAD_TYPE = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
 
@@ -57,7 +55,7 @@ def getbit(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     offset = parse_offset(client, args[2])
-    value = read_string(client, args[1])
+    value = strings.lookup_read(client.db, args[1])
     at = offset >> 3
     return ONE if value is not None and at < len(value) and value[at] & 128 >> (offset & 7) else ZERO
 
@@ -69,34 +67,22 @@ def setbit(client: Client, args: list[bytes]) -> bytes:
     Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist.
     Complexity: O(1)
     """
-    name = args[1]
-    offset = integer_or_none(args[2])
-    if offset is None or not 0 <= offset < SAFE_OFFSET_BITS:
-        offset = parse_offset(client, args[2])
-    on = args[3] == b"1"
-    if not on and args[3] != b"0":
+    offset = parse_offset(client, args[2])
+    is_set = args[3] == b"1"
+    if not is_set and args[3] != b"0":
         raise CommandError(BAD_BIT)
-    db = client.db
-    found = db.lookup_write(name)
-    if found is not None and type(found) is not bytearray and type(found) is not bytes:
-        raise WrongTypeError
-    at = offset >> 3
-    mask = 128 >> (offset & 7)
-    before = ZERO
-    if found is not None and at < len(found):
-        before = ONE if found[at] & mask else ZERO
-        if on is (before is ONE):
-            return before
-    value = found if type(found) is bytearray and at < len(found) else make_writable(client, found, at + 1)
-    if on:
-        value[at] |= mask
+    value = strings.lookup_write(client.db, args[1])
+    at, mask = offset >> 3, 128 >> (offset & 7)
+    if value is None or at >= len(value):
+        value = make_writable(client, value, at + 1)
+    elif is_set is (value[at] & mask != 0):
+        return ONE if is_set else ZERO
     else:
-        value[at] &= ~mask
-    if value is found:
-        db.mark_modified(name)
-    else:
-        db.put(name, value)
-    return before
+        value = strings.mutable(value)
+    before = value[at]
+    value[at] = before | mask if is_set else before & ~mask
+    client.db.put(args[1], value)
+    return ONE if before & mask else ZERO
 
 
 # BITCOUNT and BITPOS
@@ -114,7 +100,7 @@ def _bit_range(start: int, end: int, size: int, *, in_bits: bool) -> tuple[int, 
     total = size * 8 if in_bits else size
     start = max(0, start + total) if start < 0 else start
     end = max(0, end + total) if end < 0 else end
-    end = min(end, total - 1)
+    end = end if end < total else total - 1
     return (start, end + 1) if in_bits else (start * 8, (end + 1) * 8)
 
 
@@ -126,13 +112,13 @@ def bitcount(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N)
     """
     if len(args) == 2:
-        value = read_string(client, args[1])
+        value = strings.lookup_read(client.db, args[1])
         return ZERO if value is None else integer(count_ones(value))
     if len(args) not in (4, 5):
         raise SyntaxError_
     start, end = parse_integer(args[2]), parse_integer(args[3])
     in_bits = len(args) == 5 and _unit_is_bit(args[4])
-    value = read_string(client, args[1])
+    value = strings.lookup_read(client.db, args[1])
     if value is None:
         return ZERO
     if start < 0 and end < 0 and start > end:
@@ -163,7 +149,7 @@ def bitpos(client: Client, args: list[bytes]) -> bytes:
     start = parse_integer(args[3]) if len(args) > 3 else 0
     in_bits = len(args) == 6 and _unit_is_bit(args[5])
     end = parse_integer(args[4]) if len(args) > 4 else None
-    value = read_string(client, args[1])
+    value = strings.lookup_read(client.db, args[1])
     if value is None:
         return MINUS_ONE if bit else ZERO
     start, stop = _bit_range(start, len(value) if end is None else end, len(value), in_bits=in_bits)
@@ -202,7 +188,7 @@ def bitop(client: Client, args: list[bytes]) -> bytes:
         raise CommandError("BITOP NOT must be called with a single source key.")
     if operation in _MULTI_SOURCE_OPERATIONS and len(args) < 5:
         raise CommandError(f"BITOP {operation.decode().upper()} must be called with at least two source keys.")
-    values = [read_string(client, name) or b"" for name in args[3:]]
+    values = [strings.lookup_read(client.db, name) or b"" for name in args[3:]]
     size = max(map(len, values))
     db = client.db
     if not size:
@@ -310,9 +296,7 @@ def bitfield(client: Client, args: list[bytes]) -> bytes:
     if not size:
         return _read_fields(client, args[1], operations)
     db = client.db
-    found = db.lookup_write(args[1])
-    if found is not None and type(found) is not bytes and type(found) is not bytearray:
-        raise WrongTypeError
+    found = strings.lookup_write(db, args[1])
     grows = found is None or len(found) < size
     value = found if found is not None else b""
     replies = []
@@ -330,24 +314,20 @@ def bitfield(client: Client, args: list[bytes]) -> bytes:
             continue
         replies.append(integer(before if name == b"set" else number))
         if grows or number != before:
-            if grows or type(value) is not bytearray:
-                value = make_writable(client, value, size)
+            value = make_writable(client, value, size) if grows else strings.mutable(value)
             write_field(value, offset, bits, number)
             changes += 1
     event = None
     if grows and not changes:  # As in Redis, even writes that fail extend the string.
         value, changes, event = make_writable(client, value, size), 1, b""
     if changes:
-        if value is found:
-            db.mark_modified(args[1], event)
-        else:
-            db.put(args[1], value, event)
+        db.put(args[1], value, event)
         db.keyspace.dirty += changes - 1
     return array(replies)
 
 
 def _read_fields(client: Client, name: bytes, operations: list[_Operation]) -> bytes:
-    value = read_string(client, name) or b""
+    value = strings.lookup_read(client.db, name) or b""
     return array(
         [integer(read_field(value, offset, bits, least < 0)) for _, (bits, least, _), offset, _, _ in operations]
     )

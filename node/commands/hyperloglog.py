@@ -10,6 +10,7 @@ from collections.abc import Callable
 from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import command, key, keys
 from ..errors import CommandError, WrongTypeError, as_text
+from ..operations import strings
 from ..resp.reply import OK, ONE, ZERO, array, bulk, integer, simple
 from ..values import hyperloglog as hll
 
@@ -20,15 +21,11 @@ _SELF_TEST_ERRORS = 6
 
 def _require_hll(value: object) -> bytes | bytearray:
     """Return the value, or raise an error if it is not a HyperLogLog."""
-    if type(value) is not bytes and type(value) is not bytearray:
+    if not isinstance(value, strings.CLASSES):
         raise WrongTypeError
     if not hll.is_valid(value):
         raise CommandError("Key is not a valid HyperLogLog string value.", "WRONGTYPE")
     return value
-
-
-def _corruption_error() -> CommandError:
-    return CommandError("Corrupted HLL object detected", "INVALIDOBJ")
 
 
 @command("pfadd", arity=-2, flags="write denyoom fast", keys=key("RW insert"), since="2.8.9", group="hyperloglog")
@@ -40,48 +37,14 @@ def pfadd(client: Client, args: list[bytes]) -> bytes:
     """
     db = client.db
     found = db.lookup_write(args[1])
-    sparse_max_bytes = client.config.hll_sparse_max_bytes
-    if len(args) == 3 and type(found) is bytearray:
-        register, number = hll.register_of(args[2])
-        raised = hll.raise_in_place(found, register, number, sparse_max_bytes)
-        if raised is not None:
-            if raised:
-                hll.touch(found)
-                db.mark_modified(args[1])
-            return ONE if raised else ZERO
-    changes = 0
-    if found is None:
-        value = bytearray(hll.EMPTY)
-        changes = 1
-    else:
-        _require_hll(found)
-        # A sparse value may turn out to be corrupt after the first element was added, so work on a copy.
-        in_place = type(found) is bytearray and (len(args) == 3 or hll.is_dense(found))
-        value = found if in_place else bytearray(found)
-    for register, number in map(hll.register_of, args[2:]):
-        try:
-            larger = hll.raise_register(value, register, number, sparse_max_bytes)
-        except hll.CorruptedError:
-            raise _corruption_error() from None
-        if larger is not None:
-            value = larger
-            changes += 1
+    value = strings.mutable(hll.EMPTY if found is None else _require_hll(found))
+    changes = (found is None) + hll.add(value, args[2:], client.config.hll_sparse_max_bytes)
     if not changes:
         return ZERO
     hll.touch(value)
-    if value is found:
-        db.mark_modified(args[1])
-    else:
-        db.put(args[1], value)
+    db.put(args[1], value)
     db.keyspace.dirty += changes - 1
     return ONE
-
-
-def _registers(value: bytes | bytearray) -> bytes:
-    try:
-        return hll.registers(value)
-    except hll.CorruptedError:
-        raise _corruption_error() from None
 
 
 def _merge_registers(client: Client, names: list[bytes]) -> tuple[bytes, bool]:
@@ -93,7 +56,7 @@ def _merge_registers(client: Client, names: list[bytes]) -> tuple[bytes, bool]:
         if found is not None:
             value = _require_hll(found)
             dense = dense or hll.is_dense(value)
-            merged = hll.union(merged, _registers(value))
+            merged = hll.union(merged, hll.registers(value))
     return merged, dense
 
 
@@ -121,13 +84,10 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
     value = _require_hll(found)
     count = hll.cached_count(value)
     if count is None:
-        try:
-            count = hll.cardinality(value)
-        except hll.CorruptedError:
-            raise _corruption_error() from None
+        count = hll.cardinality(value)
         # The cache is part of the string, so a replica that filled it by itself would differ from its primary.
         if client.flags & CLIENT_PRIMARY or not client.dispatcher.state.is_replica:
-            updated = bytearray(value)
+            updated = strings.mutable(value)
             hll.cache_count(updated, count)
             client.db.put(args[1], updated, b"")
     return integer(count)
@@ -161,7 +121,7 @@ def pfmerge(client: Client, args: list[bytes]) -> bytes:
 
 
 def _get_registers(client: Client, name: bytes, value: bytes | bytearray) -> bytes:
-    numbers = _registers(value)
+    numbers = hll.registers(value)
     _to_dense(client, name, value)
     return array([integer(number) for number in numbers])
 
@@ -169,10 +129,7 @@ def _get_registers(client: Client, name: bytes, value: bytes | bytearray) -> byt
 def _decode(client: Client, name: bytes, value: bytes | bytearray) -> bytes:
     if hll.is_dense(value):
         raise CommandError("HLL encoding is not sparse")
-    try:
-        runs = [*hll.runs(value)]
-    except hll.CorruptedError:
-        raise _corruption_error() from None
+    runs = [*hll.runs(value)]
     texts = [f"v:{number},{length}" if number else f"{'zZ'[size - 1]}:{length}" for number, length, size in runs]
     return bulk(" ".join(texts).encode())
 
@@ -184,10 +141,7 @@ def _encoding(client: Client, name: bytes, value: bytes | bytearray) -> bytes:
 def _to_dense(client: Client, name: bytes, value: bytes | bytearray) -> bytes:
     if hll.is_dense(value):
         return ZERO
-    try:
-        converted = hll.dense(value)
-    except hll.CorruptedError:
-        raise _corruption_error() from None
+    converted = hll.dense(value)
     if type(value) is bytearray:
         value[:] = converted  # converting in place does not fail WATCH
         client.db.keyspace.dirty += 1
@@ -249,7 +203,7 @@ def pfselftest(client: Client, args: list[bytes]) -> bytes:
     for number in range(1, _SELF_TEST_ELEMENTS + 1):
         register, rank = hll.register_of((number ^ seed).to_bytes(8, "little"))
         hll.raise_register(dense, register, rank, 0)
-        sparse = hll.raise_register(sparse, register, rank, client.config.hll_sparse_max_bytes) or sparse
+        hll.raise_register(sparse, register, rank, client.config.hll_sparse_max_bytes)
         if number == checkpoint:
             _check_estimate(dense, sparse, number)
             checkpoint *= 10

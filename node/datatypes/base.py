@@ -6,7 +6,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, Generic, Protocol, TypeVar
 
+from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
+from ..native.binding import overridden_in_c
 from ..values.hash import HashLimits
 from ..values.packed import Packed, encoding_of, kind_of, unpacked
 from ..values.set import SetLimits
@@ -154,6 +156,17 @@ def copy_value(value: Any) -> Any:
 def encode_value(value: Any) -> Encoded:
     """Encode a value for an RDB file or DUMP."""
     return type_of(value).save(unpacked(value))
+
+
+@overridden_in_c("rdb_entry")
+def encode_entry(key: bytes | None, value: bytes | Packed, expiry_ms: int | None) -> bytes:
+    """Return the RDB entry of a value without field TTLs or, if `key` is None, the body of its DUMP payload.
+
+    An entry is not compressed, so that the size of a batch bounds the work of storing it.
+    """
+    rdb_type, pieces = encode_value(value)
+    expiry = b"" if expiry_ms is None else b"%c%b" % (rdb.OPCODE_EXPIRETIME_MS, rdb.INT64.pack(expiry_ms))
+    return b"%b%c%b%b" % (expiry, rdb_type, b"" if key is None else rdb.encode_string(key), b"".join(pieces))
 
 
 def read_value(rdb_type: int, buffer: bytes, position: int, limits: Limits) -> tuple[Any | PartsReader | None, int]:

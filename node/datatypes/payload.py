@@ -7,7 +7,8 @@ from typing import Any, Final
 from ..encodings import rdb
 from ..encodings.crc64 import crc64
 from ..encodings.errors import RdbFormatError
-from .base import Limits, encode_value, read_value
+from ..values.packed import Packed, has_field_ttls
+from .base import Limits, encode_entry, encode_value, read_value
 from .readers import PartsReader
 
 _FOOTER_BYTES: Final = 10
@@ -19,6 +20,8 @@ class PayloadFooterError(RdbFormatError):
 
 def dump_value(value: Any) -> bytes:
     """Return the DUMP payload of a value. O(n)."""
+    if type(value) is Packed and not has_field_ttls(value):
+        return seal(encode_entry(None, value, None))
     rdb_type, chunks = encode_value(value)
     version = rdb.VERSION_WRITTEN if rdb_type < rdb.TYPE_FOREIGN_MIN else rdb.VERSION_WITH_FIELD_TTLS
     if rdb_type == rdb.TYPE_ARRAY:

@@ -58,6 +58,7 @@ TEMPORARY_COPY_MAX_BYTES = 512
 
 SLOTS_PER_STEP = 1024
 """The number of slots that `drop_empty_slots` visits between two yields."""
+_LOCAL = ExpiryPolicy.LOCAL  # Looking up an enum member takes as long as a call.
 _NO_KEYS: Mapping[Value] = CompactDict()
 """The shared, read-only placeholder for empty slots."""
 
@@ -157,7 +158,7 @@ class Database(PackedValues):
         slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
         value = self.slots[slot].get(key)
         if value is None or (self.expires.count and self._expire_if_due(key)):
-            if value is not None and self.keyspace.expiry_policy is ExpiryPolicy.LOCAL:
+            if value is not None and self.keyspace.expiry_policy is _LOCAL:
                 self.expire(key)
             return None
         if self.accesses is not None:
@@ -465,10 +466,14 @@ class Database(PackedValues):
         """Return the key's expiry time in Unix milliseconds, or None."""
         return self.expires.get(key)
 
+    def has_passed(self, when_ms: int) -> bool:
+        """Return whether setting this expiry time deletes at once. Replicas and loading nodes wait for a deletion."""
+        return when_ms <= self.keyspace.clock.unix_ms and self.keyspace.expiry_policy is ExpiryPolicy.DELETE
+
     def set_expiry(self, key: bytes, when_ms: int) -> None:
         """Set the expiry time of an existing key. The caller must also call `mark_modified`."""
         self.expires.set(key, when_ms)
-        if self.keyspace.expiry_policy is ExpiryPolicy.LOCAL:
+        if self.keyspace.expiry_policy is _LOCAL:
             self.keyspace.locally_expiring[self.index, key] = None
 
     def clear_expiry(self, key: bytes) -> bool:

@@ -232,6 +232,11 @@ def has_ttls(value: Found) -> bool:
     return has_field_ttls(value)
 
 
+def has_ttl(value: Found, field: bytes) -> bool:
+    """Return whether a field has a TTL, even one that has passed."""
+    return (expiry_in(value, field) if isinstance(value, Packed) else value.expiry_ms(field)) >= 0
+
+
 def expiry_times(db: Database, key: bytes, fields: list[bytes], value: Found) -> list[int]:
     """Return each field's expiry time in Unix milliseconds, `NO_TTL` or `NO_FIELD`."""
     if isinstance(value, Packed):

@@ -157,13 +157,13 @@ class Resp3(Resp2):
         return b"%%%d\r\n%b" % (len(items) // 2, b"".join(items))
 
     def bulk_map(self, items: Sequence[bytes | bytearray]) -> bytes:
-        return self.map([bulk(item) for item in items])
+        return b"%%%d\r%b" % (len(items) // 2, bulk_array(items).partition(b"\r")[2])
 
     def set(self, items: Sequence[bytes]) -> bytes:
         return b"~%d\r\n%b" % (len(items), b"".join(items))
 
     def bulk_set(self, values: Sequence[bytes | bytearray]) -> bytes:
-        return self.set([bulk(value) for value in values])
+        return b"~" + bulk_array(values)[1:]
 
     def push(self, items: Sequence[bytes]) -> bytes:
         return b">%d\r\n%b" % (len(items), b"".join(items))

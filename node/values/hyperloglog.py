@@ -8,10 +8,12 @@ per register. The sparse one has runs: 00xxxxxx (x+1 zeros), 01xxxxxx yyyyyyyy (
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
+from itertools import compress
 from math import inf, sqrt
+from operator import gt
 
+from ..errors import CommandError
 from ..native.binding import overridden_in_c
 
 MAGIC = b"HYLL"
@@ -36,9 +38,6 @@ _FACTOR = 0xC6A4A7935BD1E995
 _SPARSE_VALUE_MAX = 32
 _ZERO_RUN_MAX = 64
 _VALUE_RUN_MAX = 4
-_SPLIT_MAX_BYTES = 5
-"""The most bytes that splitting a run can produce, before neighboring runs are merged."""
-
 _MERGE_RUNS = 5
 """The number of runs that are checked for merging after a change."""
 
@@ -48,12 +47,13 @@ _ALPHA = 0.721347520444481703680
 
 
 _OCTAL = [f"{number:02o}" for number in range(64)]
-_NOT_ZERO = re.compile(rb"[^\0]")
-_RUNS = re.compile(rb"\0+|([^\0])\1{0,%d}" % (_VALUE_RUN_MAX - 1), re.DOTALL)
 
 
-class CorruptedError(Exception):
+class CorruptedError(CommandError):
     """The runs of a sparse value do not add up to 16,384 registers."""
+
+    code = "INVALIDOBJ"
+    message = "Corrupted HLL object detected"
 
 
 def is_valid(value: bytes | bytearray) -> bool:
@@ -163,21 +163,6 @@ def packed_registers(all_registers: bytes) -> bytes:
     return int(digits, 8).to_bytes(DENSE_BYTES - HEADER_BYTES, "little")
 
 
-def sparse(all_registers: bytes) -> bytearray | None:
-    """Encode registers as a sparse value, or return None if one is too large for that.
-
-    The bytes are the same as after setting the registers in ascending order.
-    """
-    result = bytearray(EMPTY[:HEADER_BYTES])
-    for run in _RUNS.finditer(all_registers):
-        first, stop = run.span()
-        number = all_registers[first]
-        if number > _SPARSE_VALUE_MAX:
-            return None
-        result += _values(number, stop - first) if number else _zeros(stop - first)
-    return result
-
-
 def _raise_dense(value: bytearray, register: int, number: int) -> bool:
     """Increase a register of a dense value to `number`, and return whether it was lower."""
     bit = register * 6
@@ -259,17 +244,27 @@ def raise_in_place(value: bytearray, register: int, number: int, sparse_max_byte
     return _raise_sparse(value, register, number, sparse_max_bytes) if number <= _SPARSE_VALUE_MAX else None
 
 
-def raise_register(value: bytearray, register: int, number: int, sparse_max_bytes: int) -> bytearray | None:
-    """Like `raise_in_place`, but return the value, or a dense one in its place, or None if nothing changed.
-
-    Raises:
-        CorruptedError: If `value` is an invalid sparse value.
-    """
+def raise_register(value: bytearray, register: int, number: int, sparse_max_bytes: int) -> bool:
+    """Like `raise_in_place`, but make the value dense if necessary. Raise `CorruptedError` if it is invalid."""
     raised = raise_in_place(value, register, number, sparse_max_bytes)
     if raised is None:
-        value = dense(value)
+        value[:] = dense(value)
         _raise_dense(value, register, number)
-    return None if raised is False else value
+    return raised is not False
+
+
+def add(value: bytearray, elements: list[bytes], sparse_max_bytes: int) -> int:
+    """Add elements and return how many raised a register. `CorruptedError` leaves the value unchanged."""
+    backup = bytes(value) if len(elements) > 1 and not is_dense(value) else value
+    raised = 0
+    try:
+        for element in elements:
+            register, number = register_of(element)
+            raised += raise_register(value, register, number, sparse_max_bytes)
+    except CorruptedError:
+        value[:] = backup
+        raise
+    return raised
 
 
 def _merge_runs(value: bytearray, at: int) -> None:
@@ -290,26 +285,24 @@ def _merge_runs(value: bytearray, at: int) -> None:
 
 
 def merge_registers(value: bytes | bytearray, all_registers: bytes, sparse_max_bytes: int, *, dense: bool) -> bytearray:
-    """Return a new value whose registers are the maxima of `value` and `all_registers`.
+    """Return a new value with `all_registers`, none of which may be lower than in `value`.
 
     With `dense`, the result is always dense. Like Redis, this sets the registers in ascending order.
     """
-    present = registers(value)
     if dense or is_dense(value):
         result = bytearray(value[:HEADER_BYTES])
         result[_ENCODING_AT] = DENSE
-        return result + packed_registers(union(present, all_registers))
-    if value[HEADER_BYTES:] == EMPTY[HEADER_BYTES:]:
-        sparse_result = sparse(all_registers)
-        if sparse_result is not None and len(sparse_result) + _SPLIT_MAX_BYTES <= sparse_max_bytes:
-            sparse_result[:HEADER_BYTES] = value[:HEADER_BYTES]
-            return sparse_result
-    found = bytearray(value)
-    larger = int.from_bytes(present, "big") ^ int.from_bytes(union(present, all_registers), "big")
-    for differing in _NOT_ZERO.finditer(larger.to_bytes(REGISTERS, "big")):
-        register = differing.start()
-        found = raise_register(found, register, all_registers[register], sparse_max_bytes) or found
-    return found
+        return result + packed_registers(all_registers)
+    result = bytearray(value)
+    for register in _higher_registers(all_registers, registers(value)):
+        raise_register(result, register, all_registers[register], sparse_max_bytes)
+    return result
+
+
+@overridden_in_c("higher_registers")
+def _higher_registers(first: bytes, second: bytes) -> list[int]:
+    """Return the registers that are higher in `first`."""
+    return [*compress(range(REGISTERS), map(gt, first, second))]
 
 
 @overridden_in_c("register_union")

@@ -14,12 +14,10 @@ from ...encodings.errors import RdbFormatError
 from ...encodings.rdb import ENCODING_NAMES
 from ...errors import CommandError
 from ...keyspace.accesses import AccessMetric
-from ...keyspace.expiry_rule import ExpiryPolicy
 from ...keyspace.sizes import value_bytes
 from ...memory.eviction import Eviction
 from ...process.logging import VERBOSE
 from ...resp.reply import OK, bulk
-from ...values.packed import packed
 
 log = logging.getLogger("pyredis")
 
@@ -85,7 +83,7 @@ def _set_access_metadata(eviction: Eviction, client: Client, name: bytes, option
 def _restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     database = client.db
     name = args[1]
-    options = _RestoreOptions.parse(args, 4) if len(args) > 4 else _RestoreOptions()
+    options = _RestoreOptions.parse(args, 4)
     if not options.replace and database.lookup_write(name) is not None:
         raise CommandError("Target key name already exists.", "BUSYKEY")
     ttl_ms = parse_integer(args[2])
@@ -104,21 +102,18 @@ def _restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     if client.config.maxmemory:  # the value may be much larger than its compressed payload
         size_bytes = value_bytes(name, value, SIZE_SAMPLES)
         client.dispatcher.admit_growth(client, size_bytes, 0)
-    if not ttl_ms:
-        database.replace(name, packed(value))
-        _set_access_metadata(eviction, client, name, options)
-        return OK
-    now_ms = client.clock.unix_ms
-    when_ms = ttl_ms if options.absolute else min(ttl_ms + now_ms, INT64_MAX)
-    if when_ms <= now_ms and database.keyspace.expiry_policy is ExpiryPolicy.DELETE:
+    when_ms = ttl_ms if options.absolute else min(ttl_ms + client.clock.unix_ms, INT64_MAX)
+    if ttl_ms and database.has_passed(when_ms):
         if options.replace and database.lookup_write(name) is not None:
             database.drop(name)
             client.propagate_as([b"UNLINK" if client.config.lazyfree_lazy_server_del else b"DEL", name])
         return OK
-    database.replace(name, packed(value))
-    database.set_expiry(name, when_ms)
+    database.replace(name, value)
+    database.pack(name)
+    if ttl_ms:
+        database.set_expiry(name, when_ms)
     _set_access_metadata(eviction, client, name, options)
-    if not options.absolute:
+    if ttl_ms and not options.absolute:
         client.propagate_as([*args[:2], b"%d" % when_ms, *args[3:], b"ABSTTL"])
     return OK
 

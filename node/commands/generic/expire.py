@@ -5,51 +5,36 @@ Expiry times are propagated as PEXPIREAT, or as a deletion if they are in the pa
 
 from __future__ import annotations
 
-from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none
-from ...arguments.options import Options, flag, option
+from ...arguments.numbers import INT64_MAX, INT64_MIN, format_integer, integer_or_none
+from ...arguments.options import Options, flag
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NotIntegerError, as_text
-from ...keyspace.expiry_rule import ExpiryPolicy
 from ...resp.reply import MINUS_ONE, MINUS_TWO, ONE, ZERO, integer
 
+TimeUnit = tuple[int, bool]
+"""The milliseconds per unit, and whether the time is relative to now."""
 
-def _invalid_time(client: Client) -> CommandError:
+Time = tuple[TimeUnit, bytes]
+
+TIME_UNITS: dict[str, TimeUnit] = {"EX": (1000, True), "PX": (1, True), "EXAT": (1000, False), "PXAT": (1, False)}
+
+
+def invalid_time(client: Client) -> CommandError:
     assert client.command is not None
     return CommandError(f"invalid expire time in '{client.command.name}' command")
 
 
-def expiry_ms(client: Client, arg: bytes, unit_ms: int, relative: bool) -> int:
+def expiry_ms(client: Client, time: Time) -> int:
     """Parse the positive time of SET and related commands into Unix ms (Redis: getExpireMillisecondsOrReply)."""
+    (unit_ms, is_relative), arg = time
     when = integer_or_none(arg)
     if when is None:
         raise NotIntegerError
-    when_ms = when * unit_ms
-    if 0 < when_ms <= INT64_MAX:
-        if relative:
-            when_ms += client.clock.unix_ms
-        if when_ms <= INT64_MAX:
-            return when_ms
-    raise _invalid_time(client)
-
-
-class TimeOptions(Options):
-    """One of EX, PX, EXAT and PXAT. If it is repeated, the last value wins."""
-
-    ex: bytes | None = option("EX", bytes, None, group="time")
-    px: bytes | None = option("PX", bytes, None, group="time")
-    exat: bytes | None = option("EXAT", bytes, None, group="time")
-    pxat: bytes | None = option("PXAT", bytes, None, group="time")
-
-    def when_ms(self, client: Client) -> int | None:
-        """Parse the given expiry time into Unix milliseconds, or return None if there is none."""
-        if self.px is not None:
-            return expiry_ms(client, self.px, 1, relative=True)
-        if self.ex is not None:
-            return expiry_ms(client, self.ex, 1000, relative=True)
-        if self.pxat is not None:
-            return expiry_ms(client, self.pxat, 1, relative=False)
-        return None if self.exat is None else expiry_ms(client, self.exat, 1000, relative=False)
+    when_ms = when * unit_ms + (client.clock.unix_ms if is_relative else 0)
+    if when <= 0 or when_ms > INT64_MAX:
+        raise invalid_time(client)
+    return when_ms
 
 
 def expire_at(client: Client, name: bytes, when_ms: int) -> None:
@@ -59,13 +44,13 @@ def expire_at(client: Client, name: bytes, when_ms: int) -> None:
     as PEXPIREAT, DEL or UNLINK.
     """
     db = client.db
-    if when_ms <= client.clock.unix_ms and db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
+    if db.has_passed(when_ms):
         db.drop(name)
         client.propagate_as([b"UNLINK" if client.config.lazyfree_lazy_expire else b"DEL", name])
         return
     db.set_expiry(name, when_ms)
     db.mark_modified(name)
-    client.propagated = [[b"PEXPIREAT", name, b"%d" % when_ms]]
+    client.propagated = [[b"PEXPIREAT", name, format_integer(when_ms)]]
 
 
 class Conditions(Options):
@@ -105,7 +90,7 @@ def _expire(client: Client, args: list[bytes], unit_ms: int, base_ms: int) -> by
         raise NotIntegerError
     when_ms = when * unit_ms
     if not INT64_MIN <= when_ms <= INT64_MAX - base_ms:
-        raise _invalid_time(client)
+        raise invalid_time(client)
     when_ms += base_ms
     name = args[1]
     db = client.db
@@ -199,7 +184,7 @@ def _ttl(client: Client, name: bytes, unit_ms: int, since_ms: int) -> bytes:
     when_ms = db.expiry_ms(name)
     if when_ms is None:
         return MINUS_ONE
-    left_ms = max(0, when_ms - since_ms)
+    left_ms = when_ms - since_ms if when_ms > since_ms else 0
     return integer(left_ms if unit_ms == 1 else (left_ms + 500) // 1000)
 
 

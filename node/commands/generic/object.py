@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from ...datatypes.string import encoding_under
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
@@ -12,10 +10,6 @@ from ...errors import CommandError
 from ...keyspace.accesses import AccessMetric
 from ...memory.eviction import Eviction
 from ...resp.reply import ONE, bulk, integer
-
-
-def _lookup(client: Client, args: list[bytes]) -> Any:
-    return client.db.lookup_notouch(args[2])
 
 
 @command("object", arity=-2, flags="", since="2.2.3", group="generic")
@@ -44,7 +38,7 @@ def object_encoding(client: Client, args: list[bytes]) -> bytes:
     Returns the internal encoding of a Redis object.
     Complexity: O(1)
     """
-    value = _lookup(client, args)
+    value = client.db.lookup_notouch(args[2])
     return client.resp.null if value is None else bulk(encoding_under(args[2], value))
 
 
@@ -64,7 +58,7 @@ def object_refcount(client: Client, args: list[bytes]) -> bytes:
     Returns the reference count of a value, which is always 1.
     Complexity: O(1)
     """
-    return client.resp.null if _lookup(client, args) is None else ONE
+    return client.resp.null if client.db.lookup_notouch(args[2]) is None else ONE
 
 
 @command(
@@ -84,7 +78,7 @@ def object_idletime(eviction: Eviction, client: Client, args: list[bytes]) -> by
     policy or this command first needs it; keys not accessed since then report the server's uptime.
     Complexity: O(1)
     """
-    if _lookup(client, args) is None:
+    if client.db.lookup_notouch(args[2]) is None:
         return client.resp.null
     accesses = eviction.access_metadata()
     if accesses.metric is AccessMetric.FREQUENCY:
@@ -111,7 +105,7 @@ def object_freq(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     Returns the logarithmic access frequency counter of a Redis object, from 0 to 255. Only with an LFU policy.
     Complexity: O(1)
     """
-    if _lookup(client, args) is None:
+    if client.db.lookup_notouch(args[2]) is None:
         return client.resp.null
     accesses = eviction.accesses
     if accesses is not None and accesses.metric is AccessMetric.FREQUENCY:

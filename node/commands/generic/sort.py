@@ -98,7 +98,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
     Sorts the elements in a list, a set, or a sorted set, optionally storing the result.
     Complexity: O(N*log(N)) where N is the number of elements, or O(N) if BY disables sorting.
     """  # noqa: E501
-    options = SortOptions.parse(args, 2) if len(args) > 2 else SortOptions()
+    options = SortOptions.parse(args, 2)
     found = _run_sort(client, args, options, storing=options.store is not None)
     if options.store is None:
         return client.resp.bulks(found) if options.get else bulk_array(found)  # type: ignore[arg-type]
@@ -129,7 +129,7 @@ def sort_ro(client: Client, args: list[bytes]) -> bytes:
     Returns the sorted elements of a list, a set, or a sorted set.
     Complexity: O(N*log(N)) where N is the number of elements, or O(N) if BY disables sorting.
     """  # noqa: E501
-    options = _Options.parse(args, 2) if len(args) > 2 else _Options()
+    options = _Options.parse(args, 2)
     return client.resp.bulks(_run_sort(client, args, options, storing=False))
 
 

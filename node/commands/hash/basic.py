@@ -10,6 +10,7 @@ from ...arguments.long_double import add_decimals, parse_long_double
 from ...arguments.numbers import (
     INT64_MAX,
     INT64_MIN,
+    format_integer,
     integer_or_none,
     parse_cursor,
     parse_integer,
@@ -100,7 +101,7 @@ def hincrby(client: Client, args: list[bytes]) -> bytes:
     number += delta
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError("increment or decrement would overflow")
-    hashes.put(db, name, [field, b"%d" % number], hashes.KEEP_TTL, value)
+    hashes.put(db, name, [field, format_integer(number)], hashes.KEEP_TTL, value)
     return integer(number)
 
 
@@ -130,7 +131,7 @@ def hincrbyfloat(client: Client, args: list[bytes]) -> bytes:
         raise NotFloatError("hash value is not a float") from None
     if string is None:
         raise CommandError("increment would produce NaN or Infinity")
-    has_ttl = hashes.has_ttls(value) and hashes.expiry_times(db, name, [field], value)[0] >= 0
+    has_ttl = hashes.has_ttl(value, field)
     hashes.put(db, name, [field, string], hashes.KEEP_TTL, value)
     if has_ttl:
         client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, string])

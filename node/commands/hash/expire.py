@@ -6,18 +6,18 @@ writes that involve no TTL as HSET or HDEL, which Redis 7 also understands.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import ClassVar
 
-from ...arguments.numbers import INT_MAX, integer_or_none, parse_integer
-from ...arguments.options import Options, choice, flag, option
+from ...arguments.numbers import INT_MAX, format_integer, integer_or_none, parse_integer
+from ...arguments.options import Options, choice, flag, one_of, option
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, as_text
-from ...keyspace.expiry_rule import ExpiryPolicy
 from ...operations import hashes
 from ...resp.reply import ONE, ZERO, array, integer
 from ...values.hash import NO_FIELD, NO_TTL
-from ..generic.expire import Conditions
+from ..generic.expire import TIME_UNITS, Conditions, Time, TimeUnit, invalid_time
 
 TIME_MAX_MS = (1 << 46) - 1
 """The latest allowed expiry time (Redis: HFE_MAX_ABS_TIME_MSEC)."""
@@ -27,8 +27,6 @@ CONDITION_NOT_MET, TTL_SET, DELETED = map(integer, (0, 1, 2))
 
 _CONDITIONS = frozenset((b"FNX", b"FXX"))
 _TTL_KEYWORDS = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
-_Time = tuple[int, int, bool]
-"""(time, unit in ms, is relative)."""
 
 
 def parse_fields(args: list[bytes], first: int) -> list[bytes]:
@@ -97,7 +95,7 @@ class _ExpireOptions(Conditions):
             raise CommandError("missing FIELDS argument")
 
 
-def parse_time(arg: bytes) -> int:
+def _parse_time(arg: bytes) -> int:
     """Parse a non-negative time in any unit."""
     when = parse_integer(arg)
     if when < 0:
@@ -105,22 +103,13 @@ def parse_time(arg: bytes) -> int:
     return when
 
 
-def field_expiry_ms(client: Client, when: int, unit_ms: int, *, relative: bool) -> int:
-    """Convert a time to Unix milliseconds, or raise CommandError if it is too large."""
-    when_ms = when * unit_ms + (client.clock.unix_ms if relative else 0)
+def _expiry_ms(client: Client, time: Time) -> int:
+    """Parse a time into Unix milliseconds."""
+    (unit_ms, is_relative), arg = time
+    when_ms = _parse_time(arg) * unit_ms + (client.clock.unix_ms if is_relative else 0)
     if when_ms > TIME_MAX_MS:
-        assert client.command is not None
-        raise _time_too_large(client.command.name)
+        raise invalid_time(client)
     return when_ms
-
-
-def _time_too_large(name: str) -> CommandError:
-    return CommandError(f"invalid expire time in '{name}' command")
-
-
-def has_passed(client: Client, when_ms: int) -> bool:
-    """Return whether this expiry time deletes a field immediately. Replicas and loading nodes wait for an HDEL."""
-    return when_ms <= client.clock.unix_ms and client.db.keyspace.expiry_policy is ExpiryPolicy.DELETE
 
 
 def _delete_fields(client: Client, name: bytes, fields: list[bytes], value: hashes.Found | None = None) -> None:
@@ -131,12 +120,14 @@ def _delete_fields(client: Client, name: bytes, fields: list[bytes], value: hash
 
 def _expire_fields(client: Client, name: bytes, fields: list[bytes], when_ms: int, value: hashes.Found) -> None:
     """Set the expiry time of distinct, existing fields, or delete them if it has passed."""
-    if has_passed(client, when_ms):
+    if client.db.has_passed(when_ms):
         _delete_fields(client, name, fields, value)
     elif fields:
         hashes.set_expiry(client.db, name, fields, when_ms, value)
         client.db.keyspace.dirty += len(fields) - 1
-        client.propagated = [[b"HPEXPIREAT", name, b"%d" % when_ms, b"FIELDS", b"%d" % len(fields), *fields]]
+        client.propagated = [
+            [b"HPEXPIREAT", name, format_integer(when_ms), b"FIELDS", format_integer(len(fields)), *fields]
+        ]
 
 
 def _persist_fields(client: Client, name: bytes, fields: list[bytes], value: hashes.Found) -> list[bytes]:
@@ -151,7 +142,7 @@ def _persist_fields(client: Client, name: bytes, fields: list[bytes], value: has
             replies.append(ONE)
     if persisted:
         hashes.set_expiry(client.db, name, [*persisted], NO_TTL, value)
-        selection = [b"FIELDS", b"%d" % len(persisted), *persisted]
+        selection = [b"FIELDS", format_integer(len(persisted)), *persisted]
         client.propagated = [[b"HPERSIST", name, *selection]]
         # A migration or an import can apply this after the expiry time. A Redis replica would then ignore it.
         if min(persisted.values()) <= client.clock.unix_ms:
@@ -159,13 +150,13 @@ def _persist_fields(client: Client, name: bytes, fields: list[bytes], value: has
     return replies
 
 
-def _expire(client: Client, args: list[bytes], unit_ms: int, *, relative: bool) -> bytes:
+def _expire(client: Client, args: list[bytes], unit: TimeUnit) -> bytes:
     name = args[1]
     value = hashes.lookup_write(client.db, name)
-    when_ms = field_expiry_ms(client, parse_time(args[2]), unit_ms, relative=relative)
+    when_ms = _expiry_ms(client, (unit, args[2]))
     options = _ExpireOptions.parse(args, 3)
     options.check()
-    passed = has_passed(client, when_ms)
+    passed = client.db.has_passed(when_ms)
     chosen: dict[bytes, int] = {}
     replies = []
     for at, stored_ms in enumerate(hashes.expiry_times(client.db, name, options.fields, value)):
@@ -189,7 +180,7 @@ def hexpire(client: Client, args: list[bytes]) -> bytes:
     Sets the time to live of hash fields in seconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _expire(client, args, 1000, relative=True)
+    return _expire(client, args, TIME_UNITS["EX"])
 
 
 @command("hpexpire", arity=-6, flags="write fast", keys=key("RW update"), since="7.4.0", group="hash", event="hexpire")
@@ -199,7 +190,7 @@ def hpexpire(client: Client, args: list[bytes]) -> bytes:
     Sets the time to live of hash fields in milliseconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _expire(client, args, 1, relative=True)
+    return _expire(client, args, TIME_UNITS["PX"])
 
 
 @command("hexpireat", arity=-6, flags="write fast", keys=key("RW update"), since="7.4.0", group="hash", event="hexpire")
@@ -209,7 +200,7 @@ def hexpireat(client: Client, args: list[bytes]) -> bytes:
     Sets when hash fields expire, as a Unix timestamp in seconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _expire(client, args, 1000, relative=False)
+    return _expire(client, args, TIME_UNITS["EXAT"])
 
 
 @command(
@@ -227,7 +218,7 @@ def hpexpireat(client: Client, args: list[bytes]) -> bytes:
     Sets when hash fields expire, as a Unix timestamp in milliseconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _expire(client, args, 1, relative=False)
+    return _expire(client, args, TIME_UNITS["PXAT"])
 
 
 def _field_ttls(client: Client, args: list[bytes], unit_ms: int, since_ms: int) -> bytes:
@@ -306,28 +297,17 @@ def hpersist(client: Client, args: list[bytes]) -> bytes:
 # HGETEX, HGETDEL and HSETEX
 
 
-def _time_option(name: str, word: str) -> _Time | None:
-    """Declare EX, PX, EXAT or PXAT for the command `name`."""
-    unit_ms, relative = 1000 if word.startswith("EX") else 1, not word.endswith("AT")
-
-    def parse(arg: bytes) -> _Time:
-        when = parse_time(arg)
-        if when * unit_ms > TIME_MAX_MS:
-            raise _time_too_large(name)
-        return when, unit_ms, relative
-
-    return option(word, parse, None, group="time", once=True)
+def _check_time(name: str, unit: TimeUnit, arg: bytes) -> bytes:
+    """Reject an invalid time of the command `name` before any later argument is read."""
+    if _parse_time(arg) * unit[0] > TIME_MAX_MS:
+        raise CommandError(f"invalid expire time in '{name}' command")
+    return arg
 
 
 class _TimeOptions(Options):
     """At most one of EX, PX, EXAT, PXAT and the subclass's `alternative` keyword."""
 
     alternative: ClassVar[str]
-
-    ex: _Time | None
-    px: _Time | None
-    exat: _Time | None
-    pxat: _Time | None
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:
@@ -338,18 +318,10 @@ class _TimeOptions(Options):
             return CommandError(f"Only one of EX, PX, EXAT, PXAT or {cls.alternative} arguments can be specified")
         return _option_error(word)
 
-    def when_ms(self, client: Client) -> int | None:
-        """Return the given expiry time in Unix milliseconds, or None."""
-        given = self.ex or self.px or self.exat or self.pxat
-        if given is None:
-            return None
-        when, unit_ms, relative = given
-        return field_expiry_ms(client, when, unit_ms, relative=relative)
-
 
 class _GetOptions(_TimeOptions):
     alternative = "PERSIST"
-    ex, px, exat, pxat = (_time_option("hgetex", word) for word in ("EX", "PX", "EXAT", "PXAT"))
+    time: Time | None = one_of(TIME_UNITS, group="time", once=True, check=partial(_check_time, "hgetex"))
     persist: bool = flag("PERSIST", group="time", once=True)
     fields: list[bytes] = fields_option(
         "invalid number of fields", "wrong number of arguments for 'hgetex' command", arguments_min=1
@@ -358,7 +330,7 @@ class _GetOptions(_TimeOptions):
 
 class _SetOptions(_TimeOptions):
     alternative = "KEEPTTL"
-    ex, px, exat, pxat = (_time_option("hsetex", word) for word in ("EX", "PX", "EXAT", "PXAT"))
+    time: Time | None = one_of(TIME_UNITS, group="time", once=True, check=partial(_check_time, "hsetex"))
     keep_ttl: bool = flag("KEEPTTL", group="time", once=True)
     present: bool | None = choice({"FNX": False, "FXX": True}, None, group="condition", once=True)
     """True if all fields must exist, False if none may."""
@@ -386,11 +358,11 @@ def hgetex(client: Client, args: list[bytes]) -> bytes:
     name = args[1]
     value = hashes.lookup_write(client.db, name)
     options = _GetOptions.parse(args, 2)
-    when_ms = options.when_ms(client)
+    when_ms = options.time and _expiry_ms(client, options.time)
     fields = options.fields
     if not fields:
         raise CommandError("missing FIELDS argument")
-    if when_ms is not None and has_passed(client, when_ms):
+    if when_ms is not None and client.db.has_passed(when_ms):
         return _get_and_delete(client, name, fields, value)
     strings = hashes.get_many(client.db, name, fields, value)
     if when_ms is not None:
@@ -447,7 +419,7 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of fields being set.
     """  # noqa: E501
     options = _SetOptions.parse(args, 2)
-    when_ms = options.when_ms(client)
+    when_ms = options.time and _expiry_ms(client, options.time)
     pairs = options.fields
     if not pairs:
         raise CommandError("missing FIELDS argument")
@@ -457,14 +429,14 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
         strings = hashes.get_many(db, name, pairs[::2], value)
         if any((string is None) is options.present for string in strings):
             return ZERO
-    selection = [b"FIELDS", b"%d" % (len(pairs) // 2), *pairs]
+    selection = [b"FIELDS", format_integer(len(pairs) // 2), *pairs]
     if options.keep_ttl and hashes.has_ttls(value):
         hashes.put(db, name, pairs, hashes.KEEP_TTL, value)
         client.propagated = [[b"HSETEX", name, b"KEEPTTL", *selection]]
     elif when_ms is None:
         hashes.put(db, name, pairs, NO_TTL, value)
         client.propagated = [[b"HSET", name, *pairs]]
-    elif has_passed(client, when_ms):
+    elif client.db.has_passed(when_ms):
         hashes.put(db, name, pairs, NO_TTL, value)
         fields = [*dict.fromkeys(pairs[::2])]
         _delete_fields(client, name, fields)
@@ -472,5 +444,5 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
     else:
         hashes.put(db, name, pairs, when_ms, value)
         db.notify(name, b"hexpire")
-        client.propagated = [[b"HSETEX", name, b"PXAT", b"%d" % when_ms, *selection]]
+        client.propagated = [[b"HSETEX", name, b"PXAT", format_integer(when_ms), *selection]]
     return ONE

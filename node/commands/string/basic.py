@@ -1,48 +1,25 @@
-"""Basic string commands: GET, MSET, SETEX, APPEND, GETRANGE and others (Redis: t_string.c).
-
-A string that was modified in place is a `bytearray`, which must never be shared between keys.
-"""
+"""Basic string commands: GET, MSET, SETEX, APPEND, GETRANGE and others (Redis: t_string.c)."""
 
 from __future__ import annotations
 
-from typing import Any
-
-from ...arguments.numbers import parse_integer
+from ...arguments.numbers import format_integer, parse_integer
 from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key, keys
 from ...errors import CommandError, WrongTypeError
-from ...resp.reply import EMPTY_BULK, ONE, ZERO, bulk, integer
-from ..generic.expire import expiry_ms
-
-
-def read_string(client: Client, name: bytes) -> bytes | bytearray | None:
-    """Look up a string for reading. Return None if the key is missing, or raise WrongTypeError."""
-    value = client.db.lookup_read(name)
-    if value is None or type(value) is bytes or type(value) is bytearray:
-        return value
-    raise WrongTypeError
+from ...operations import strings
+from ...resp.reply import EMPTY_BULK, OK, ONE, ZERO, bulk, integer
+from ..generic.expire import TIME_UNITS, expiry_ms
 
 
 def make_writable(client: Client, value: bytes | bytearray | None, size: int) -> bytearray:
-    """Return the value as a `bytearray` of at least `size` bytes, growing it in place if it already is one.
+    """Like `strings.mutable`, within the memory limit.
 
     Raises:
         CommandError: If growing it would exceed maxmemory.
     """
     if (more := size - len(value or b"")) > 0:
         client.dispatcher.admit_growth(client, size, more)
-    if type(value) is not bytearray:
-        value = bytearray(value) if value else bytearray(size)
-    if len(value) < size:
-        value += bytes(size - len(value))
-    return value
-
-
-def _require_string(value: Any) -> Any:
-    """Return the value, or raise WrongTypeError if it is not a string."""
-    if type(value) is bytes or type(value) is bytearray:
-        return value
-    raise WrongTypeError
+    return strings.mutable(value, size)
 
 
 @command("get", arity=2, flags="readonly fast", keys=key("RO access"), since="1.0.0", group="string")
@@ -55,7 +32,7 @@ def get(client: Client, args: list[bytes]) -> bytes:
     value = client.db.lookup_read(args[1])
     if value is None:
         return client.resp.null
-    if type(value) is bytes or type(value) is bytearray:
+    if type(value) in strings.CLASSES:
         return bulk(value)
     raise WrongTypeError
 
@@ -124,8 +101,8 @@ def setnx(client: Client, args: list[bytes]) -> bytes:
     return ONE
 
 
-def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int, word: bytes = b"PXAT") -> bytes:
-    """Set a key with an expiry time and return OK. Propagate as SET with PXAT, spelled as `word`."""
+def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int) -> bytes:
+    """Set a key with an expiry time and return OK. Propagate as SET with PXAT."""
     db = client.db
     if db.listener is not None or db.accesses is not None:
         db.lookup_write(name)  # as in `Database.set`
@@ -133,8 +110,8 @@ def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int, word: 
     db.set_expiry(name, when_ms)
     if db.listener is not None:
         db.notify(name, b"expire")
-    client.propagated = [[b"SET", name, value, word, b"%d" % when_ms]]
-    return b"+OK\r\n"
+    client.propagated = [[b"SET", name, value, b"PXAT", format_integer(when_ms)]]
+    return OK
 
 
 @command("setex", arity=4, flags="write denyoom", keys=key("OW update"), since="2.0.0", group="string", event="set")
@@ -144,7 +121,7 @@ def setex(client: Client, args: list[bytes]) -> bytes:
     Sets the string value and expiration time of a key. Creates the key if it doesn't exist.
     Complexity: O(1)
     """
-    return set_expiring(client, args[1], args[3], expiry_ms(client, args[2], 1000, relative=True))
+    return set_expiring(client, args[1], args[3], expiry_ms(client, (TIME_UNITS["EX"], args[2])))
 
 
 @command("psetex", arity=4, flags="write denyoom", keys=key("OW update"), since="2.6.0", group="string", event="set")
@@ -155,7 +132,7 @@ def psetex(client: Client, args: list[bytes]) -> bytes:
     exist.
     Complexity: O(1)
     """
-    return set_expiring(client, args[1], args[3], expiry_ms(client, args[2], 1, relative=True))
+    return set_expiring(client, args[1], args[3], expiry_ms(client, (TIME_UNITS["PX"], args[2])))
 
 
 @command(
@@ -201,7 +178,7 @@ def mset(client: Client, args: list[bytes]) -> bytes:
     _require_pairs(client, args)
     for _ in map(client.db.set, args[1::2], args[2::2]):
         pass
-    return b"+OK\r\n"
+    return OK
 
 
 @command(
@@ -235,7 +212,7 @@ def strlen(client: Client, args: list[bytes]) -> bytes:
     Returns the length of a string value.
     Complexity: O(1)
     """
-    return integer(len(read_string(client, args[1]) or b""))
+    return integer(len(strings.lookup_read(client.db, args[1]) or b""))
 
 
 def _check_length(client: Client, length: int) -> None:
@@ -252,18 +229,14 @@ def append(client: Client, args: list[bytes]) -> bytes:
     """
     name, added = args[1], args[2]
     db = client.db
-    value = db.lookup_write(name)
+    value = strings.lookup_write(db, name)
     if value is None:
         db.put(name, added)
         return integer(len(added))
-    _check_length(client, len(_require_string(value)) + len(added))
-    if type(value) is bytearray:
-        value += added
-        db.mark_modified(name)
-    else:
-        value = bytearray(value)
-        value += added
-        db.put(name, value)
+    _check_length(client, len(value) + len(added))
+    value = strings.mutable(value)
+    value += added
+    db.put(name, value)
     return integer(len(value))
 
 
@@ -279,19 +252,14 @@ def setrange(client: Client, args: list[bytes]) -> bytes:
     if offset < 0:
         raise CommandError("offset is out of range")
     db = client.db
-    value = db.lookup_write(name)
-    if value is not None:
-        _require_string(value)
+    value = strings.lookup_write(db, name)
     if not part:
         return integer(len(value)) if value is not None else ZERO
     end = offset + len(part)
     _check_length(client, end)
-    changed = value if type(value) is bytearray and end <= len(value) else make_writable(client, value, end)
+    changed = make_writable(client, value, end)
     changed[offset:end] = part
-    if changed is value:
-        db.mark_modified(name)
-    else:
-        db.put(name, changed)
+    db.put(name, changed)
     return integer(len(changed))
 
 
@@ -304,16 +272,15 @@ def getrange(client: Client, args: list[bytes]) -> bytes:
     """
     start = parse_integer(args[2])
     end = parse_integer(args[3])
-    value = client.db.lookup_read(args[1])
+    value = strings.lookup_read(client.db, args[1])
     if value is None:
         return EMPTY_BULK
-    length = len(_require_string(value))
+    length = len(value)
     if start < 0 and end < 0 and start > end:
         return EMPTY_BULK
     start = max(0, start + length) if start < 0 else start
     end = max(0, end + length) if end < 0 else end
-    part = value[start : end + 1]
-    return bulk(part)
+    return bulk(value[start : end + 1])
 
 
 @command("substr", arity=4, flags="readonly", keys=key("RO access"), since="1.0.0", group="string")

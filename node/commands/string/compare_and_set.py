@@ -6,53 +6,41 @@ Only the effect is propagated, never the condition.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from xxhash import xxh3_64_hexdigest
 
-from ...arguments.options import Options, option
+from ...arguments.options import Options, one_of
 from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command, key
-from ...errors import CommandError, WrongTypeError
+from ...errors import CommandError
+from ...operations import strings
 from ...resp.reply import ONE, ZERO, bulk
-from .basic import read_string
 
 DIGEST_CHARS = 16
 
 
-class Comparison(Options):
-    """The IFEQ, IFNE, IFDEQ and IFDNE conditions on a value or its digest."""
+Comparison = tuple[tuple[bool, bool], bytes]
+"""((whether the operand must be equal, whether it is a digest), the operand)."""
 
-    ifeq: bytes | None = option("IFEQ", bytes, None, group="condition")
-    ifne: bytes | None = option("IFNE", bytes, None, group="condition")
-    ifdeq: bytes | None = option("IFDEQ", bytes, None, group="condition")
-    ifdne: bytes | None = option("IFDNE", bytes, None, group="condition")
+_COMPARISONS = {"IFEQ": (True, False), "IFNE": (False, False), "IFDEQ": (True, True), "IFDNE": (False, True)}
 
-    @property
-    def has_comparison(self) -> bool:
-        """Whether one of the conditions was given."""
-        return not self.ifeq is self.ifne is self.ifdeq is self.ifdne is None
 
-    def is_met_by(self, value: Any | None) -> bool:
-        """Return whether a value meets the condition. A missing key (None) is unequal to everything.
+class ComparisonOptions(Options):
+    comparison: Comparison | None = one_of(_COMPARISONS, group="condition")
 
-        Raises:
-            WrongTypeError: If the value is not a string.
-            CommandError: If the given digest has the wrong length.
-        """
-        if value is None:
-            return self.ifne is not None or self.ifdne is not None
-        if type(value) is not bytes and type(value) is not bytearray:
-            raise WrongTypeError
-        if self.ifeq is not None:
-            return bool(value == self.ifeq)
-        if self.ifne is not None:
-            return bool(value != self.ifne)
-        wanted = self.ifdeq if self.ifdeq is not None else self.ifdne
-        assert wanted is not None
-        if len(wanted) != DIGEST_CHARS:
+
+def is_met(comparison: Comparison, value: bytes | bytearray | None) -> bool:
+    """Return whether a value meets a condition. A missing key (None) is unequal to everything.
+
+    Raises:
+        CommandError: If the given digest has the wrong length.
+    """
+    (wants_equal, is_digest), operand = comparison
+    if is_digest and value is not None:
+        if len(operand) != DIGEST_CHARS:
             raise CommandError(f"must be exactly {DIGEST_CHARS} hexadecimal characters")
-        return (digest_of(value) == wanted.lower()) is (self.ifdeq is not None)
+        value, operand = digest_of(value), operand.lower()
+    return (value == operand) is wants_equal
 
 
 def has_comparison_word(words: Sequence[bytes]) -> bool:
@@ -72,7 +60,7 @@ def digest(client: Client, args: list[bytes]) -> bytes:
     Returns the XXH3 hash of a string value.
     Complexity: O(N) where N is the length of the string value.
     """
-    value = read_string(client, args[1])
+    value = strings.lookup_read(client.db, args[1])
     return client.resp.null if value is None else bulk(digest_of(value))
 
 
@@ -109,12 +97,12 @@ def delex(client: Client, args: list[bytes]) -> bytes:
     value = client.db.lookup_read(args[1])
     if value is None:
         return ZERO
-    if type(value) is not bytes and type(value) is not bytearray:
+    if type(value) not in strings.CLASSES:
         raise CommandError("Key should be of string type if conditions are specified")
-    comparison, stopped = Comparison.leading(args, 2)
-    if stopped < len(args):
+    comparison = ComparisonOptions.leading(args, 2)[0].comparison
+    if comparison is None:
         raise CommandError("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
-    return _delete(client, args[1]) if comparison.is_met_by(value) else ZERO
+    return _delete(client, args[1]) if is_met(comparison, value) else ZERO
 
 
 @command("delifeq", arity=3, flags="write fast", keys=key("RM delete"), since="9.0.0", group="string", event="del")
@@ -124,6 +112,4 @@ def delifeq(client: Client, args: list[bytes]) -> bytes:
     Deletes a key if its value matches a string. This is Valkey's equivalent of DELEX with IFEQ.
     Complexity: O(N) where N is the length of the string value.
     """
-    comparison = Comparison()
-    comparison.ifeq = args[2]
-    return _delete(client, args[1]) if comparison.is_met_by(client.db.lookup_write(args[1])) else ZERO
+    return _delete(client, args[1]) if strings.lookup_write(client.db, args[1]) == args[2] else ZERO

@@ -3,31 +3,12 @@
 from __future__ import annotations
 
 from ...arguments.long_double import add_decimals
-from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none, parse_integer
-from ...datatypes.string import SHARED_COUNT, SHARED_INTEGERS
+from ...arguments.numbers import INT64_MIN, parse_integer
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
-from ...errors import CommandError, NotIntegerError, WrongTypeError
+from ...errors import CommandError
+from ...operations import strings
 from ...resp.reply import bulk, integer
-
-
-def _increment(client: Client, name: bytes, delta: int) -> bytes:
-    db = client.db
-    value = db.lookup_write(name)
-    if value is None:
-        number = delta
-    else:
-        if type(value) is not bytes and type(value) is not bytearray:
-            raise WrongTypeError
-        before = integer_or_none(value)  # saves a call to parse_integer on this hot path
-        if before is None:
-            raise NotIntegerError
-        number = before + delta
-        if not INT64_MIN <= number <= INT64_MAX:
-            raise CommandError("increment or decrement would overflow")
-    string = SHARED_INTEGERS[number] if 0 <= number < SHARED_COUNT else b"%d" % number
-    db.put(name, string)
-    return integer(number)
 
 
 @command(
@@ -45,7 +26,7 @@ def incr(client: Client, args: list[bytes]) -> bytes:
     Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.
     Complexity: O(1)
     """
-    return _increment(client, args[1], 1)
+    return integer(strings.increment(client.db, args[1], 1))
 
 
 @command(
@@ -63,7 +44,7 @@ def decr(client: Client, args: list[bytes]) -> bytes:
     Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.
     Complexity: O(1)
     """
-    return _increment(client, args[1], -1)
+    return integer(strings.increment(client.db, args[1], -1))
 
 
 @command("incrby", arity=3, flags="write denyoom fast", keys=key("RW access update"), since="1.0.0", group="string")
@@ -73,7 +54,7 @@ def incrby(client: Client, args: list[bytes]) -> bytes:
     Increments the integer value of a key by a number. Uses 0 as initial value if the key doesn't exist.
     Complexity: O(1)
     """
-    return _increment(client, args[1], parse_integer(args[2]))
+    return integer(strings.increment(client.db, args[1], parse_integer(args[2])))
 
 
 @command(
@@ -94,7 +75,7 @@ def decrby(client: Client, args: list[bytes]) -> bytes:
     delta = parse_integer(args[2])
     if delta == INT64_MIN:
         raise CommandError("decrement would overflow")
-    return _increment(client, args[1], -delta)
+    return integer(strings.increment(client.db, args[1], -delta))
 
 
 @command(
@@ -112,9 +93,7 @@ def incrbyfloat(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     db = client.db
-    value = db.lookup_write(args[1])
-    if value is not None and type(value) is not bytes and type(value) is not bytearray:
-        raise WrongTypeError
+    value = strings.lookup_write(db, args[1])
     string = add_decimals(b"0" if value is None else value, args[2])
     if string is None:
         raise CommandError("increment would produce NaN or Infinity")

@@ -10,16 +10,17 @@ from dataclasses import dataclass
 from fractions import Fraction
 from functools import partial
 from math import inf
+from typing import Any
 
 from ...arguments.long_double import BITS_MAX, format_long_double, from_ratio, parse_long_double
-from ...arguments.numbers import INT64_MAX, INT64_MIN, parse_integer
-from ...arguments.options import flag, option
+from ...arguments.numbers import INT64_MAX, INT64_MIN, format_integer, parse_integer
+from ...arguments.options import Options, flag, one_of, option
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
-from ...errors import CommandError, SyntaxError_, WrongTypeError
-from ...keyspace.expiry_rule import ExpiryPolicy
+from ...errors import CommandError, SyntaxError_
+from ...operations import strings
 from ...resp.reply import array
-from ..generic.expire import TimeOptions, expire_at
+from ..generic.expire import TIME_UNITS, Time, expire_at, expiry_ms
 
 Number = int | Fraction | float
 """An exact number. Floats only represent infinities."""
@@ -36,7 +37,7 @@ class _Arithmetic:
     invalid: str
     """The end of the error message for an invalid number."""
     rounded: Callable[[Number], Number]
-    format: Callable[[Number], bytes]
+    format: Callable[[Any], bytes]
     lowest: int
     highest: int
     overflow: str
@@ -62,7 +63,7 @@ _INTEGERS = _Arithmetic(
     parse_integer,
     "not an integer or out of range",
     int,
-    b"%d".__mod__,
+    format_integer,
     INT64_MIN,
     INT64_MAX,
     "applied increment would overflow",
@@ -87,13 +88,10 @@ def _parse_increment(arithmetic: _Arithmetic, arg: bytes) -> Number:
     return delta
 
 
-class _IncrexOptions(TimeOptions):
+class _IncrexOptions(Options):
     """The options of INCREX. Unlike those of SET, none may be repeated."""
 
-    ex: bytes | None = option("EX", bytes, None, group="time", once=True)
-    px: bytes | None = option("PX", bytes, None, group="time", once=True)
-    exat: bytes | None = option("EXAT", bytes, None, group="time", once=True)
-    pxat: bytes | None = option("PXAT", bytes, None, group="time", once=True)
+    time: Time | None = one_of(TIME_UNITS, group="time", once=True)
     nx: bool = flag("NX", group="condition")
     xx: bool = flag("XX", group="condition")
     by_integer: Number = option("BYINT", partial(_parse_increment, _INTEGERS), 1, group="increment", once=True)
@@ -157,20 +155,18 @@ def increx(client: Client, args: list[bytes]) -> bytes:
         raise SyntaxError_
     arithmetic = _INTEGERS if options.by_float is None else _LONG_DOUBLES
     change = options.change(arithmetic)
-    when_ms = options.when_ms(client)
+    when_ms = options.time and expiry_ms(client, options.time)
     if options.enx and when_ms is None:
         raise CommandError("ENX flag requires an expiration")
     name = args[1]
-    value = client.db.lookup_write(name)
-    if value is not None and type(value) is not bytes and type(value) is not bytearray:
-        raise WrongTypeError
+    value = strings.lookup_write(client.db, name)
     before, after = options.result(arithmetic, value, change)
     if after is None:
         after = before
     else:
         _store(client, name, arithmetic.format(after), arithmetic.event, options, when_ms)
-    strings = [arithmetic.format(after), arithmetic.format(after - before)]
-    return array([*map(b":%b\r\n".__mod__ if options.by_float is None else client.resp.decimal, strings)])
+    numbers = [arithmetic.format(after), arithmetic.format(after - before)]
+    return array([*map(b":%b\r\n".__mod__ if options.by_float is None else client.resp.decimal, numbers)])
 
 
 def _store(
@@ -180,8 +176,7 @@ def _store(
     db = client.db
     if options.enx and db.expiry_ms(name) is not None:
         when_ms = None
-    deletes = db.keyspace.expiry_policy is ExpiryPolicy.DELETE
-    if when_ms is not None and when_ms <= client.clock.unix_ms and deletes:
+    if when_ms is not None and db.has_passed(when_ms):
         if db.exists(name):
             expire_at(client, name, when_ms)
         return
@@ -190,7 +185,7 @@ def _store(
     if when_ms is not None:
         db.set_expiry(name, when_ms)
         db.notify(name, b"expire")
-        client.propagate_as([b"SET", name, string, b"PXAT", b"%d" % when_ms])
+        client.propagate_as([b"SET", name, string, b"PXAT", format_integer(when_ms)])
     elif options.persist and db.clear_expiry(name):
         db.notify(name, b"persist")
         client.propagate_as([b"SET", name, string])

@@ -13,6 +13,7 @@ from ...arguments.options import Options, flag, option
 from ...dispatch.client import Client
 from ...dispatch.command import command, keys
 from ...errors import CommandError
+from ...operations import strings
 from ...resp.reply import array, bulk, integer
 
 CELL_BYTES = 4
@@ -33,12 +34,16 @@ def _rows(first: bytes, second: bytes) -> list[int]:
     """Compute the table. Bit j of row i is clear if LCS(first[:i], second[:j + 1]) > LCS(first[:i], second[:j])."""
     full = (1 << len(second)) - 1
     backwards = second[::-1]
-    masks = {byte: int(b"0" + backwards.translate(_ONE_AMONG_ZEROS[255 - byte : 511 - byte]), 2) for byte in set(first)}
+    masks = {
+        byte: int(backwards.translate(_ONE_AMONG_ZEROS[255 - byte : 511 - byte]), 2)
+        for byte in {*first}
+        if byte in second
+    }
     row = full
     rows = [row]
     for byte in first:
-        matched = row & masks[byte]
-        row = (row + matched | row - matched) & full
+        if byte in masks and (matched := row & masks[byte]):
+            row = (row + matched | row - matched) & full
         rows.append(row)
     return rows
 
@@ -76,10 +81,10 @@ def lcs(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N*M) where N and M are the lengths of s1 and s2, respectively
     """
     values = [client.db.lookup_read(name) for name in args[1:3]]
-    if any(value is not None and type(value) not in (bytes, bytearray) for value in values):
+    if any(value is not None and type(value) not in strings.CLASSES for value in values):
         raise CommandError("The specified keys must contain string values")
-    first, second = (bytes(value or b"") for value in values)
-    options = _LcsOptions.parse(args, 3) if len(args) > 3 else _LcsOptions()
+    first, second = bytes(values[0] or b""), bytes(values[1] or b"")
+    options = _LcsOptions.parse(args, 3)
     if options.length_only and options.indexes:
         raise CommandError("If you want both the length and indexes, please just use IDX.")
     if (len(first) + 1) * (len(second) + 1) * CELL_BYTES > client.config.proto_max_bulk_len:
@@ -90,7 +95,7 @@ def lcs(client: Client, args: list[bytes]) -> bytes:
         return integer(length)
     pairs = _backtrack(first, second, rows)
     if not options.indexes:
-        return bulk(bytes(first[i] for i, _ in pairs)[::-1])
+        return bulk(bytes([first[i] for i, _ in pairs])[::-1])
     matches = []
     for start, other, size in _ranges(pairs):
         if size >= options.match_length_min:

@@ -8,36 +8,32 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ...arguments.numbers import INT_MAX, integer_or_none
-from ...arguments.options import flag
+from ...arguments.options import Options, flag, one_of
 from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command, key
-from ...errors import CommandError, WrongTypeError
-from ...keyspace.expiry_rule import ExpiryPolicy
-from ...resp.reply import ONE, ZERO
-from ..generic.expire import TimeOptions, expire_at, expiry_ms
+from ...errors import CommandError
+from ...operations import strings
+from ...resp.reply import OK, ONE, ZERO, bulk
+from ..generic.expire import TIME_UNITS, Time, expire_at, expiry_ms
 from .basic import get, set_expiring
-from .compare_and_set import Comparison, has_comparison_word
-
-_TTL_KEYWORDS = {
-    **dict.fromkeys((b"EX", b"ex"), (1000, True)),
-    **dict.fromkeys((b"PX", b"px"), (1, True)),
-    **dict.fromkeys((b"EXAT", b"exat"), (1000, False)),
-    **dict.fromkeys((b"PXAT", b"pxat"), (1, False)),
-}
-"""Maps a TTL keyword to (unit in ms, is relative), so that the most common calls can skip the options parser."""
+from .compare_and_set import ComparisonOptions, has_comparison_word, is_met
 
 
-class _MsetexOptions(TimeOptions):
+class _TimeOptions(Options):
+    time: Time | None = one_of(TIME_UNITS, group="time")
+
+
+class _MsetexOptions(_TimeOptions):
     nx: bool = flag("NX", group="condition")
     xx: bool = flag("XX", group="condition")
     keep_ttl: bool = flag("KEEPTTL", group="time")
 
 
-class _SetOptions(_MsetexOptions, Comparison):
+class _SetOptions(_MsetexOptions, ComparisonOptions):
     get: bool = flag("GET")
 
 
-class _GetexOptions(TimeOptions):
+class _GetexOptions(_TimeOptions):
     persist: bool = flag("PERSIST", group="time")
 
 
@@ -63,46 +59,29 @@ def set_(client: Client, args: list[bytes]) -> bytes:
     """  # noqa: E501
     if len(args) == 3:
         client.db.set(args[1], args[2])
-        return b"+OK\r\n"
-    if len(args) == 5 and (ttl_format := _TTL_KEYWORDS.get(args[3])) is not None:
-        when_ms = expiry_ms(client, args[4], *ttl_format)
-        if ttl_format[1]:
-            return set_expiring(client, args[1], args[2], when_ms)
-        return _set_until(client, args[1], args[2], when_ms, args[3] if ttl_format[0] == 1 else b"PXAT")
-    return _set_with_options(client, args, _SetOptions.parse(args, 3))
-
-
-def _set_with_options(client: Client, args: list[bytes], options: _SetOptions) -> bytes:
-    name, value = args[1], args[2]
-    db = client.db
-    when_ms = options.when_ms(client)
+        return OK
+    db, name = client.db, args[1]
+    options = _SetOptions.parse(args, 3)
+    when_ms = options.time and expiry_ms(client, options.time)
     before = get(client, args) if options.get else None
     if (options.nx or options.xx) and (db.lookup_write(name) is not None) is options.nx:
-        return client.resp.null if before is None else before
-    if options.has_comparison and not options.is_met_by(db.lookup_write(name)):
-        return client.resp.null if before is None else before
+        return before or client.resp.null
+    if options.comparison and not is_met(options.comparison, strings.lookup_write(db, name)):
+        return before or client.resp.null
     if when_ms is None:
-        _set(client, name, value, None, options.keep_ttl)
-    else:
-        _set_until(client, name, value, when_ms)
-    return b"+OK\r\n" if before is None else before
-
-
-def _set_until(client: Client, name: bytes, value: bytes, when_ms: int, word: bytes = b"PXAT") -> bytes:
-    """Set a key with an expiry time. If that has passed, a primary deletes the key, as Redis 8 and Valkey 9 do."""
-    db = client.db
-    if when_ms > client.clock.unix_ms or db.keyspace.expiry_policy is not ExpiryPolicy.DELETE:
-        return set_expiring(client, name, value, when_ms, word)
-    if db.lookup_write(name) is not None:
+        _set(client, name, args[2], options.keep_ttl)
+    elif not db.has_passed(when_ms):
+        set_expiring(client, name, args[2], when_ms)
+        if args[3] == b"pxat" and len(args) == 5:  # Redis propagates this as it was spelled.
+            client.propagate_as([b"SET", *args[1:]])
+    elif db.lookup_write(name) is not None:
         expire_at(client, name, when_ms)
-    return b"+OK\r\n"
+    return before or OK
 
 
-def _set(client: Client, name: bytes, value: bytes, when_ms: int | None, keep_ttl: bool) -> None:
-    """Set a key and set, keep or clear its TTL. Propagate as an unconditional SET."""
-    if when_ms is not None:
-        set_expiring(client, name, value, when_ms)
-    elif keep_ttl:
+def _set(client: Client, name: bytes, value: bytes, keep_ttl: bool) -> None:
+    """Set a key and keep or clear its TTL. Propagate as an unconditional SET."""
+    if keep_ttl:
         client.db.lookup_write(name)
         client.db.put(name, value)
         client.propagated = [[b"SET", name, value, b"KEEPTTL"]]
@@ -134,14 +113,17 @@ def msetex(client: Client, args: list[bytes]) -> bytes:
     if stop > len(args):
         raise CommandError("wrong number of key-value pairs")
     options = _MsetexOptions.parse(args, stop)
-    when_ms = options.when_ms(client)
+    when_ms = options.time and expiry_ms(client, options.time)
     db = client.db
     names = args[2:stop:2]
     if (options.nx or options.xx) and any((db.lookup_write(name) is not None) is options.nx for name in names):
         return ZERO
     effects: list[list[bytes]] = []
     for name, value in zip(names, args[3:stop:2], strict=True):
-        _set(client, name, value, when_ms, options.keep_ttl)
+        if when_ms is None:
+            _set(client, name, value, options.keep_ttl)
+        else:
+            set_expiring(client, name, value, when_ms)
         effects += client.propagated or ()
     client.propagated = effects
     return ONE
@@ -162,23 +144,14 @@ def getex(client: Client, args: list[bytes]) -> bytes:
     Returns the string value of a key after setting its expiration time.
     Complexity: O(1)
     """  # noqa: E501
-    ttl_format = _TTL_KEYWORDS.get(args[2]) if len(args) == 4 else None
-    options = _GetexOptions.parse(args, 2) if ttl_format is None and len(args) > 2 else None
-    name = args[1]
-    db = client.db
-    value = db.lookup_read(name)
+    options = _GetexOptions.parse(args, 2)
+    db, name = client.db, args[1]
+    value = strings.lookup_read(db, name)
     if value is None:
         return client.resp.null
-    if type(value) is not bytes and type(value) is not bytearray:
-        raise WrongTypeError
-    reply = b"$%d\r\n%b\r\n" % (len(value), value)
-    if ttl_format is not None:
-        when_ms: int | None = expiry_ms(client, args[3], *ttl_format)
-    else:
-        when_ms = None if options is None else options.when_ms(client)
-    if when_ms is not None:
-        expire_at(client, name, when_ms)
-    elif options is not None and options.persist and db.clear_expiry(name):
+    if options.time:
+        expire_at(client, name, expiry_ms(client, options.time))
+    elif options.persist and db.clear_expiry(name):
         db.mark_modified(name, b"persist")
         client.propagate_as([b"PERSIST", name])
-    return reply
+    return bulk(value)

@@ -412,6 +412,9 @@ static inline Py_ssize_t native_parse_count(PyObject *argument) {
     return number;
 }
 
+/* `_parse_into` of node/arguments/options.py. */
+PyObject *native_parse_options(PyObject *module, PyObject *const *args, Py_ssize_t count);
+
 /* Parse a canonical 64-bit integer: no plus sign, no leading zeros, no "-0" (Redis: string2ll). */
 bool native_int64(const char *string, Py_ssize_t size, long long *number);
 

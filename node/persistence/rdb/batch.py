@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from ...datatypes.base import Commands, Limits, encode_value
+from ...datatypes.base import Commands, Limits, encode_entry
 from ...encodings import rdb
 from ...encodings.crc64 import crc64
 from ...encodings.errors import RdbFormatError
-from ...native.binding import overridden_in_c
 from ...values.hash import Hash
 from ...values.list.list import List
 from ...values.packed import Packed, has_field_ttls, packed
@@ -43,21 +42,13 @@ def encode_batches(entries: Iterable[Entry], rewrite: Callable[[Entry], Commands
         if not is_simple or len(key) + len(value) > FULL_BYTES:
             yield from ((args, int(index == 0)) for index, args in enumerate(rewrite(entry)))
             continue
-        body += _encode_entry(key, value, expiry_ms)
+        body += encode_entry(key, value, expiry_ms)
         keys += 1
         if len(body) >= FULL_BYTES:
             yield batch_command(body), keys
             body, keys = bytearray(), 0
     if keys:
         yield batch_command(body), keys
-
-
-@overridden_in_c("rdb_entry")
-def _encode_entry(key: bytes, value: bytes | Packed, expiry_ms: int | None) -> bytes:
-    """Return an uncompressed RDB entry, so that the size of a batch bounds the work of storing it."""
-    rdb_type, pieces = encode_value(value)
-    expiry = b"" if expiry_ms is None else b"%c%b" % (rdb.OPCODE_EXPIRETIME_MS, rdb.INT64.pack(expiry_ms))
-    return b"%b%c%b%b" % (expiry, rdb_type, rdb.encode_string(key), b"".join(pieces))
 
 
 def batch_command(body: bytes | bytearray) -> list[bytes]:

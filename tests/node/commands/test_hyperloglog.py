@@ -158,12 +158,11 @@ def test_sparse_runs_match_registers_for_any_update_order(changes: list[tuple[in
     expected = bytearray(hll.REGISTERS)
     for register, number in changes:
         raised = hll.raise_register(value, register, number, 3000)
-        assert (raised is not None) == (number > expected[register])
+        assert raised is (number > expected[register])
         expected[register] = max(expected[register], number)
     assert hll.registers(value) == expected
     assert hll.registers(hll.dense(value)) == expected
-    made = hll.sparse(bytes(expected))
-    assert made is not None
+    made = hll.merge_registers(hll.EMPTY, bytes(expected), 3000, dense=False)
     assert hll.registers(made) == expected
 
 

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.node.arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none
 from pyredis_cluster.node.encodings import intset, listpack, lzf, ziplist, zipmap
-from pyredis_cluster.node.encodings.crc64 import crc64, crc64_by_table
+from pyredis_cluster.node.encodings.crc64 import POLYNOMIAL, crc64
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 
 INT64 = st.integers(INT64_MIN, INT64_MAX)
@@ -143,4 +143,13 @@ def test_crc64_matches_redis_check_value() -> None:
 
 @given(st.binary(max_size=200), st.binary(max_size=200))
 def test_crc64_agrees_with_its_definition_and_continues(first: bytes, second: bytes) -> None:
-    assert crc64(memoryview(second), crc64(first)) == crc64_by_table(first + second) == crc64(first + second)
+    assert crc64(memoryview(second), crc64(first)) == crc64_by_bits(first + second) == crc64(first + second)
+
+
+def crc64_by_bits(data: bytes) -> int:
+    reflected, crc = int(f"{POLYNOMIAL:064b}"[::-1], 2), 0
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ (reflected if crc & 1 else 0)
+    return crc

@@ -63,7 +63,8 @@ def test_hyperloglog_bytes_match(seed: int) -> None:
     for _ in range(1500):
         element = rng.randbytes(rng.randrange(20))
         for at, module in enumerate((hyperloglog, PYTHON_HYPERLOGLOG)):
-            values[at] = module.raise_register(bytearray(values[at]), *module.register_of(element), 1000) or values[at]
+            values[at] = bytearray(values[at])
+            module.add(values[at], [element], 1000)
     assert values[0] == values[1]
     assert hyperloglog.is_dense(values[0])
     registers = hyperloglog.registers(values[0])
@@ -80,7 +81,7 @@ def test_corrupt_sparse_hyperloglog_handling_matches(runs: bytes, register: int)
         results: list[object] = []
         for call in (
             lambda m=module: m.registers(value),
-            lambda m=module: m.raise_register(value[:], register, 3, 99),
+            lambda m=module: (m.raise_register(copy := value[:], register, 3, 99), copy),
             lambda m=module: m.cardinality(value),
         ):
             try:

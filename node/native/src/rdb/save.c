@@ -151,18 +151,19 @@ PyObject *entry_writer_chunks(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     return (PyObject *)snapshot;
 }
 
-/* Encode one string or packed value for a batch (node/persistence/rdb/batch.py). */
+/* Encode one string or packed value for a batch or for DUMP (node/datatypes/base.py). */
 static PyObject *rdb_entry(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    if (count != 3 || !PyBytes_CheckExact(args[0]) || constants.OPCODE_EXPIRETIME_MS == 0) {
+    if (count != 3 || !(args[0] == Py_None || PyBytes_CheckExact(args[0])) || constants.OPCODE_EXPIRETIME_MS == 0) {
         return PyErr_Format(PyExc_TypeError, "expected rdb_entry(key, value, expiry_ms), after bind()");
     }
     long long when_ms = args[2] == Py_None ? 0 : PyLong_AsLongLong(args[2]);
     if (when_ms == -1 && PyErr_Occurred()) {
         return NULL;
     }
-    Entry entry = native_entry_of(args[0], args[1]);
+    Entry entry = {0};
+    native_describe(args[1], &entry);
     ValueWriter writer = {0};
-    Output out = {.is_uncompressed = true};
+    Output out = {.is_uncompressed = args[0] != Py_None};
     int type = native_begin_value(&writer, &entry);
     out.failed = type < 0;
     if (args[2] != Py_None) {
@@ -170,11 +171,13 @@ static PyObject *rdb_entry(PyObject *module, PyObject *const *args, Py_ssize_t c
         native_put(&out, &when_ms, sizeof when_ms);
     }
     native_put(&out, &(unsigned char){(unsigned char)type}, 1);
-    native_put_rdb_string(&out, entry.key);
+    if (args[0] != Py_None) {
+        native_put_rdb_string(&out, slice_of(args[0]));
+    }
     while (writer.write != NULL && !out.failed) {
         writer.write(&writer, &out);
     }
-    PyObject *encoded = out.failed ? PyErr_Format(PyExc_MemoryError, "cannot write a value to the batch")
+    PyObject *encoded = out.failed ? PyErr_Format(PyExc_MemoryError, "cannot encode a value")
                                    : PyBytes_FromStringAndSize(out.data, (Py_ssize_t)out.size);
     PyMem_RawFree(out.data);
     PyMem_RawFree(writer.scratch.data);

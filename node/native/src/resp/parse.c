@@ -191,6 +191,12 @@ static PyObject *parse_short_float(PyObject *module, PyObject *text) {
     return PyFloat_FromDouble(scale == 0 ? (double)number : (double)number / (double)scale);
 }
 
+static PyObject *format_integer(PyObject *module, PyObject *number) {
+    char line[NUMBER_MAX_BYTES];
+    Py_ssize_t size = native_put_number(line, ':', PyLong_AsLongLong(number));
+    return PyErr_Occurred() ? NULL : PyBytes_FromStringAndSize(line + 1, size - 1 - CRLF_BYTES);
+}
+
 #define DECIMAL_MAX_CHARS 64
 
 static bool parse_long_double(PyObject *text, long double *value) {
@@ -217,6 +223,8 @@ static PyObject *add_decimals(PyObject *module, PyObject *const *args, Py_ssize_
 
 PyMethodDef native_parse_functions[] = {
     {"add_decimals", (PyCFunction)add_decimals, METH_FASTCALL},
+    {"format_integer", format_integer, METH_O},
+    {"parse_options", (PyCFunction)native_parse_options, METH_FASTCALL},
     {"int64", int64, METH_O},
     {"parse_short_float", parse_short_float, METH_O},
     {NULL},

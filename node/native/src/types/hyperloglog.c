@@ -10,6 +10,7 @@
 #define PACKED_BYTES (REGISTERS * 6 / 8)
 #define SPARSE_VALUE_MAX 32
 #define MERGE_RUNS 5
+#define STRIDE 64 /* registers that are compared at once */
 
 static uint64_t little_endian(const unsigned char *data, Py_ssize_t size) {
     uint64_t value = 0;
@@ -227,6 +228,22 @@ static PyObject *register_union(PyObject *module, PyObject *const *args, Py_ssiz
     return united;
 }
 
+static PyObject *higher_registers(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2 || !are_registers(args[0]) || !are_registers(args[1])) {
+        return PyErr_Format(PyExc_ValueError, "expected higher_registers(registers, registers)");
+    }
+    const char *first = PyBytes_AS_STRING(args[0]), *second = PyBytes_AS_STRING(args[1]);
+    PyObject *found = PyList_New(0);
+    for (int i = 0; found != NULL && i < REGISTERS; i++) {
+        if (i % STRIDE == 0 && memcmp(first + i, second + i, STRIDE) == 0) {
+            i += STRIDE - 1;
+        } else if (first[i] > second[i] && native_append_item(found, PyLong_FromLong(i)) < 0) {
+            Py_CLEAR(found);
+        }
+    }
+    return found;
+}
+
 /* Convert a histogram to a list that ends with the highest value that occurs. */
 static PyObject *list_of_counts(const long counts[64]) {
     Py_ssize_t size = 64 - INDEX_BITS + 2;
@@ -266,6 +283,7 @@ static PyObject *run_counts(PyObject *module, PyObject *value) {
 }
 
 PyMethodDef native_hyperloglog_functions[] = {
+    {"higher_registers", (PyCFunction)higher_registers, METH_FASTCALL},
     {"packed_registers", packed_registers, METH_O},
     {"raise_in_place", (PyCFunction)raise_in_place, METH_FASTCALL},
     {"register_counts", register_counts, METH_O},
