@@ -11,8 +11,8 @@ from ..arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, 
 from ..arguments.scan_options import ScanOptions, scan_reply
 from ..dispatch.client import Client
 from ..dispatch.command import command, key, keys, numkeys
+from ..dispatch.scope import export_cursor, import_cursor
 from ..errors import CommandError, SyntaxError_
-from ..gateway.scope import export_cursor, import_cursor
 from ..operations import sets
 from ..resp.reply import ONE, ZERO, array, bulk, bulk_array, integer
 

@@ -31,6 +31,7 @@ from ..dispatch.client import (
     Transaction,
 )
 from ..dispatch.command import NO_MULTI, Command
+from ..dispatch.scope import database_slots
 from ..errors import CommandError, RedirectError
 from ..memory.eviction import Eviction
 from ..resp.reply import OK, ZERO
@@ -40,7 +41,6 @@ from .forwarder import Forwarder, is_error, scope
 from .identity import rules_digest
 from .protocol import Args, control
 from .routes import SPLITTABLE, Route, Routes, can_use_undeclared_keys, route_of, slots_of
-from .scope import database_slots
 
 BATCH_COMMANDS_MAX: Final = 512
 

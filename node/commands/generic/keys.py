@@ -13,8 +13,8 @@ from ...arguments.options import Options, flag, option
 from ...datatypes.base import copy_value, type_of
 from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import KeySpec, command, key, keys
+from ...dispatch.scope import visible_slots
 from ...errors import CommandError, NoSuchKeyError, RedirectError
-from ...gateway.scope import visible_slots
 from ...keyspace.database import Database
 from ...keyspace.slots import random_key
 from ...resp.reply import OK, ONE, ZERO, bulk, integer, simple

@@ -21,8 +21,8 @@ from ...arguments.options import flag
 from ...arguments.scan_options import ScanOptions, scan_pairs_reply, scan_reply
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
+from ...dispatch.scope import export_cursor, import_cursor
 from ...errors import CommandError, NotFloatError, SyntaxError_
-from ...gateway.scope import export_cursor, import_cursor
 from ...operations import hashes
 from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
 from ...values.hash import NO_TTL

@@ -15,8 +15,8 @@ from ...arguments.scan_options import ScanOptions, scan_reply
 from ...datatypes.base import type_of
 from ...dispatch.client import Client
 from ...dispatch.command import command
+from ...dispatch.scope import check_script_scope, scan_database, visible_slots
 from ...errors import CommandError, SyntaxError_
-from ...gateway.scope import check_script_scope, scan_database, visible_slots
 from ...keyspace.database import Database
 from ...persistence.snapshots import Persistence
 from ...resp.reply import OK, bulk_array, integer

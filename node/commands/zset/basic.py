@@ -20,8 +20,8 @@ from ...arguments.options import Options, flag
 from ...arguments.scan_options import ScanOptions, scan_pairs_reply, scan_reply
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
+from ...dispatch.scope import export_cursor, import_cursor
 from ...errors import CommandError, SyntaxError_
-from ...gateway.scope import export_cursor, import_cursor
 from ...keyspace.database import Value
 from ...resp.doubles import format_double
 from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer

@@ -1,4 +1,4 @@
-"""Keyspace-wide commands and scan cursors for gateway clients.
+"""The keys that a client's keyspace-wide commands cover, and its scan cursors.
 
 During a migration a node stores keys of slots that it does not serve, and after one a scan continues in another
 process. These helpers hide both from gateway clients. From direct clients they hide only the slots that an atomic
@@ -10,11 +10,11 @@ from __future__ import annotations
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..dispatch.client import Client
 from ..errors import CommandError
 from ..keyspace.database import Value
 from ..keyspace.slots import scan_slots
 from ..values.table import CURSOR_UNIT, DEPTH_MAX, Mapping
+from .client import Client
 
 # A position in a hash table is valid only under the same hash seed. With 15 bits, SCAN cursors stay below 2**53,
 # which JavaScript and Lua clients need.
@@ -77,7 +77,7 @@ def export_cursor(client: Client, position: int) -> int:
 
 def import_cursor(client: Client, cursor: int) -> int:
     """Undo `export_cursor`. A foreign cursor restarts the table, which repeats elements but misses none."""
-    if client.origin.backend is None:
+    if not cursor or client.origin.backend is None:
         return cursor
     tag, position = divmod(cursor, 1 << DEPTH_MAX)
     return position * CURSOR_UNIT if tag == _SEED_TAG else 0
