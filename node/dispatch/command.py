@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields
 from functools import wraps
 from operator import attrgetter
 from types import MethodType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..arguments.numbers import integer_or_none
 from ..errors import CommandError, SyntaxError_
@@ -457,9 +457,6 @@ class CommandTable:
                 each.function = MethodType(each.function, components[name])
                 if each.effective_flags is not None:
                     each.effective_flags = MethodType(each.effective_flags, components[name])
-            top = each.parent or each
-            if top in self.renamed and each.may_write:
-                each.function = _under_original_name(each.function, top.name.upper().encode())
 
     def is_custom(self, name: str) -> bool:
         """Return whether a command belongs to a module that is not built in."""
@@ -542,7 +539,7 @@ class CommandTable:
             yield from subcommands_of(found)
 
     def rename(self, name: bytes, new_name: bytes) -> None:
-        """Rename a command, or remove it if `new_name` is empty (rename-command). Call this before `bind`.
+        """Rename a command, or remove it if `new_name` is empty (rename-command).
 
         Raises:
             KeyError: If there is no such command.
@@ -554,6 +551,10 @@ class CommandTable:
         del self.by_name[name.lower()], self.by_name[name.upper()]
         if new_name:
             self.by_name[new_name.lower()] = self.by_name[new_name.upper()] = found
+            if found not in self.renamed:
+                for each in (found, *subcommands_of(found)):
+                    if each.may_write:
+                        each.function = _under_original_name(each.function, found.name.upper().encode())
         self.renamed.add(found)
 
     def resolve(self, args: list[bytes], *, for_replay: bool = False) -> Command:
@@ -580,14 +581,15 @@ def _find_subcommand(found: Command | None, args: list[bytes]) -> Command | None
     return found.subcommands.get(args[1]) or found.subcommands.get(args[1].lower()) if len(args) > 1 else None
 
 
-def _under_original_name(function: Function, name: bytes) -> Function:
+def _under_original_name(function: Callable[..., bytes], name: bytes) -> Function:
     """Wrap the handler of a renamed command so that the journal gets the name that every node knows."""
 
     @wraps(function)
-    def run(client: Client, args: list[bytes]) -> bytes:
+    def run(*parameters: Any) -> bytes:
+        *components, client, args = parameters
         keyspace, args = client.db.keyspace, [name, *args[1:]]
         dirty = keyspace.dirty
-        reply = function(client, args)
+        reply = function(*components, client, args)
         if keyspace.dirty != dirty and client.propagated is None:
             client.propagate_as(args)
         return reply
