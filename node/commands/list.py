@@ -41,15 +41,7 @@ def read_list(client: Client, name: bytes) -> List | None:
 # Pushing
 
 
-@command(
-    "lpush",
-    arity=-3,
-    flags="write denyoom fast",
-    keys=key("RW insert"),
-    since="1.0.0",
-    group="list",
-    categories="list",
-)
+@command("lpush", arity=-3, flags="write denyoom fast", keys=key("RW insert"), since="1.0.0", group="list")
 def lpush(client: Client, args: list[bytes]) -> bytes:
     """LPUSH key element [element ...] -> the length of the list
 
@@ -78,15 +70,7 @@ def lpush(client: Client, args: list[bytes]) -> bytes:
     return integer(len(value))
 
 
-@command(
-    "rpush",
-    arity=-3,
-    flags="write denyoom fast",
-    keys=key("RW insert"),
-    since="1.0.0",
-    group="list",
-    categories="list",
-)
+@command("rpush", arity=-3, flags="write denyoom fast", keys=key("RW insert"), since="1.0.0", group="list")
 def rpush(client: Client, args: list[bytes]) -> bytes:
     """RPUSH key element [element ...] -> the length of the list
 
@@ -123,7 +107,6 @@ def rpush(client: Client, args: list[bytes]) -> bytes:
     since="2.2.0",
     group="list",
     event="lpush",
-    categories="list",
 )
 def lpushx(client: Client, args: list[bytes]) -> bytes:
     """LPUSHX key element [element ...] -> the length of the list, or 0 if the key is missing
@@ -142,7 +125,6 @@ def lpushx(client: Client, args: list[bytes]) -> bytes:
     since="2.2.0",
     group="list",
     event="rpush",
-    categories="list",
 )
 def rpushx(client: Client, args: list[bytes]) -> bytes:
     """RPUSHX key element [element ...] -> the length of the list, or 0 if the key is missing
@@ -153,15 +135,7 @@ def rpushx(client: Client, args: list[bytes]) -> bytes:
     return ZERO if find_list(client, args[1]) is None else rpush(client, args)
 
 
-@command(
-    "linsert",
-    arity=5,
-    flags="write denyoom",
-    keys=key("RW insert"),
-    since="2.2.0",
-    group="list",
-    categories="list",
-)
+@command("linsert", arity=5, flags="write denyoom", keys=key("RW insert"), since="2.2.0", group="list")
 def linsert(client: Client, args: list[bytes]) -> bytes:
     """LINSERT key <BEFORE | AFTER> pivot element -> the new length, 0 if the key is missing, -1 if the pivot is
 
@@ -184,15 +158,7 @@ def linsert(client: Client, args: list[bytes]) -> bytes:
 # Popping
 
 
-@command(
-    "lpop",
-    arity=-2,
-    flags="write fast",
-    keys=key("RW access delete"),
-    since="1.0.0",
-    group="list",
-    categories="list",
-)
+@command("lpop", arity=-2, flags="write fast", keys=key("RW access delete"), since="1.0.0", group="list")
 def lpop(client: Client, args: list[bytes]) -> bytes:
     """LPOP key [count] -> bulk or null; with a count, an array of bulks or null
 
@@ -216,15 +182,7 @@ def lpop(client: Client, args: list[bytes]) -> bytes:
     return bulk(element)
 
 
-@command(
-    "rpop",
-    arity=-2,
-    flags="write fast",
-    keys=key("RW access delete"),
-    since="1.0.0",
-    group="list",
-    categories="list",
-)
+@command("rpop", arity=-2, flags="write fast", keys=key("RW access delete"), since="1.0.0", group="list")
 def rpop(client: Client, args: list[bytes]) -> bytes:
     """RPOP key [count] -> bulk or null; with a count, an array of bulks or null
 
@@ -270,7 +228,7 @@ def take(client: Client, name: bytes, value: List, count: int, *, left: bool) ->
 # Reading
 
 
-@command("llen", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="list", categories="list")
+@command("llen", arity=2, flags="readonly fast", keys=key("RO"), since="1.0.0", group="list")
 def llen(client: Client, args: list[bytes]) -> bytes:
     """LLEN key -> the length of the list, or 0 if the key is missing
 
@@ -280,7 +238,7 @@ def llen(client: Client, args: list[bytes]) -> bytes:
     return integer(client.db.read_length(args[1], List))
 
 
-@command("lindex", arity=3, flags="readonly", keys=key("RO access"), since="1.0.0", group="list", categories="list")
+@command("lindex", arity=3, flags="readonly", keys=key("RO access"), since="1.0.0", group="list")
 def lindex(client: Client, args: list[bytes]) -> bytes:
     """LINDEX key index -> bulk or null
 
@@ -297,7 +255,7 @@ def lindex(client: Client, args: list[bytes]) -> bytes:
         return client.resp.null
 
 
-@command("lrange", arity=4, flags="readonly", keys=key("RO access"), since="1.0.0", group="list", categories="list")
+@command("lrange", arity=4, flags="readonly", keys=key("RO access"), since="1.0.0", group="list")
 def lrange(client: Client, args: list[bytes]) -> bytes:
     """LRANGE key start stop -> array of bulks
 
@@ -340,7 +298,7 @@ class _PositionOptions(Options):
     limit: int = option("MAXLEN", partial(parse_non_negative, message="MAXLEN can't be negative"), 0)
 
 
-@command("lpos", arity=-3, flags="readonly", keys=key("RO access"), since="6.0.6", group="list", categories="list")
+@command("lpos", arity=-3, flags="readonly", keys=key("RO access"), since="6.0.6", group="list")
 def lpos(client: Client, args: list[bytes]) -> bytes:
     """LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len] -> integer or null; with COUNT, an array
 
@@ -367,15 +325,7 @@ def lpos(client: Client, args: list[bytes]) -> bytes:
 # Changing in place
 
 
-@command(
-    "lset",
-    arity=4,
-    flags="write denyoom",
-    keys=key("RW update"),
-    since="1.0.0",
-    group="list",
-    categories="list",
-)
+@command("lset", arity=4, flags="write denyoom", keys=key("RW update"), since="1.0.0", group="list")
 def lset(client: Client, args: list[bytes]) -> bytes:
     """LSET key index element -> OK
 
@@ -394,7 +344,7 @@ def lset(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("lrem", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list", categories="list")
+@command("lrem", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list")
 def lrem(client: Client, args: list[bytes]) -> bytes:
     """LREM key count element -> number of elements removed
 
@@ -412,7 +362,7 @@ def lrem(client: Client, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@command("ltrim", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list", categories="list")
+@command("ltrim", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list")
 def ltrim(client: Client, args: list[bytes]) -> bytes:
     """LTRIM key start stop -> OK
 
@@ -462,7 +412,6 @@ def pop_with_key(client: Client, found: tuple[bytes, List], count: int, *, left:
     since="7.0.0",
     group="list",
     event="",
-    categories="list",
 )
 def lmpop(client: Client, args: list[bytes]) -> bytes:
     """LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count] -> [key, [element ...]] or null
@@ -500,9 +449,7 @@ def move(client: Client, source: bytes, destination: bytes, *, from_left: bool, 
     return element
 
 
-@command(
-    "lmove", arity=5, flags="write denyoom", keys=MOVE_KEYS, since="6.2.0", group="list", event="", categories="list"
-)
+@command("lmove", arity=5, flags="write denyoom", keys=MOVE_KEYS, since="6.2.0", group="list", event="")
 def lmove(client: Client, args: list[bytes]) -> bytes:
     """LMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> -> bulk or null
 
@@ -513,16 +460,7 @@ def lmove(client: Client, args: list[bytes]) -> bytes:
     return client.resp.bulk_or_null(move(client, args[1], args[2], from_left=from_left, to_left=to_left))
 
 
-@command(
-    "rpoplpush",
-    arity=3,
-    flags="write denyoom",
-    keys=MOVE_KEYS,
-    since="1.2.0",
-    group="list",
-    event="",
-    categories="list",
-)
+@command("rpoplpush", arity=3, flags="write denyoom", keys=MOVE_KEYS, since="1.2.0", group="list", event="")
 def rpoplpush(client: Client, args: list[bytes]) -> bytes:
     """RPOPLPUSH source destination -> bulk or null
 
@@ -565,7 +503,6 @@ def _blocking_pop(client: Client, args: list[bytes], *, left: bool) -> bytes:
     since="2.0.0",
     group="list",
     event="lpop",
-    categories="list",
 )
 def blpop(client: Client, args: list[bytes]) -> bytes:
     """BLPOP key [key ...] timeout -> [key, element], or null at the timeout
@@ -584,7 +521,6 @@ def blpop(client: Client, args: list[bytes]) -> bytes:
     since="2.0.0",
     group="list",
     event="rpop",
-    categories="list",
 )
 def brpop(client: Client, args: list[bytes]) -> bytes:
     """BRPOP key [key ...] timeout -> [key, element], or null at the timeout
@@ -603,7 +539,6 @@ def brpop(client: Client, args: list[bytes]) -> bytes:
     since="7.0.0",
     group="list",
     event="",
-    categories="list",
 )
 def blmpop(client: Client, args: list[bytes]) -> bytes:
     """BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count] -> [key, [element ...]], or null
@@ -619,16 +554,7 @@ def blmpop(client: Client, args: list[bytes]) -> bytes:
     return pop_with_key(client, found, count, left=left)
 
 
-@command(
-    "blmove",
-    arity=6,
-    flags="write denyoom blocking",
-    keys=MOVE_KEYS,
-    since="6.2.0",
-    group="list",
-    event="",
-    categories="list",
-)
+@command("blmove", arity=6, flags="write denyoom blocking", keys=MOVE_KEYS, since="6.2.0", group="list", event="")
 def blmove(client: Client, args: list[bytes]) -> bytes:
     """BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout -> bulk, or null at the timeout
 
@@ -639,16 +565,7 @@ def blmove(client: Client, args: list[bytes]) -> bytes:
     return _blocking_move(client, args, [b"LMOVE", *args[1:5]], from_left=from_left, to_left=to_left)
 
 
-@command(
-    "brpoplpush",
-    arity=4,
-    flags="write denyoom blocking",
-    keys=MOVE_KEYS,
-    since="2.2.0",
-    group="list",
-    event="",
-    categories="list",
-)
+@command("brpoplpush", arity=4, flags="write denyoom blocking", keys=MOVE_KEYS, since="2.2.0", group="list", event="")
 def brpoplpush(client: Client, args: list[bytes]) -> bytes:
     """BRPOPLPUSH source destination timeout -> bulk, or null at the timeout
 

@@ -83,13 +83,8 @@ def encode(items: Iterable[bytes]) -> bytes:
             append(prefixes[length] + string + back_lengths[length + 1])
         else:
             append(_string_entry(string))
-    return join_entries(b"".join(parts), len(parts))
-
-
-def join_entries(entries: bytes | bytearray, count: int, first: bytes = b"") -> bytes:
-    """Build a listpack of `count` entries from the already encoded `first` and `entries`."""
-    header = _HEADER.pack(HEADER_BYTES + len(first) + len(entries) + 1, min(count, COUNT_UNKNOWN))
-    return b"".join((header, first, entries, b"\xff"))
+    entries = b"".join(parts)
+    return b"".join((_HEADER.pack(HEADER_BYTES + len(entries) + 1, min(len(parts), COUNT_UNKNOWN)), entries, b"\xff"))
 
 
 def first_integer(blob: bytes) -> int:

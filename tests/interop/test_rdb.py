@@ -45,13 +45,15 @@ def stream(words: list[bytes]) -> Stream:
     """Build a stream with one entry per word and a group of two consumers with pending entries."""
     made = Stream()
     for number, word in enumerate(words):
-        made.append((number + 5) << 64 | number % 3, (b"field", word, b"n", b"%d" % number), 20, 100, 4096)
+        made.append((number + 5) << 64 | number % 3, (b"field", word, b"n", b"%d" % number), 100, 4096)
     made.delete([5 << 64, 300 << 64 | 1])
     group = made.groups[b"group"] = Group(0, 0)
     ids, _ = made.range(0, made.last_id, 150)
     made.advance(group, ids)
-    group.deliver_all(ids[:100], group.add_consumer(b"alice", 1_700_000_000_000), 1_700_000_000_000)
-    group.deliver_all(ids[100:], group.add_consumer(b"bob", 1_700_000_000_001), 1_700_000_000_001)
+    alice, bob = group.add_consumer(b"alice", 1_700_000_000_000), group.add_consumer(b"bob", 1_700_000_000_001)
+    for position, entry_id in enumerate(ids):
+        consumer = alice if position < 100 else bob
+        group.deliver(entry_id, consumer, consumer.seen_ms)
     for consumer in group.consumers.values():
         consumer.active_ms = consumer.seen_ms  # Redis 7.0's format has no separate field.
     return made

@@ -12,12 +12,12 @@ from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, option
 from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key
-from ...errors import CommandError, NoSuchKeyError, WrongTypeError
-from ...resp.reply import OK, ZERO, bulk, integer
-from ...values.stream.block import DATA_MAX_BYTES, ID_MAX, SEQUENCE_BITS, UINT64_MAX
-from ...values.stream.ids import format_id, parse_end, parse_id, parse_start
-from ...values.stream.stream import Stream
-from ._lookup import entries_array, find_stream, mark_metadata_modified, read_stream
+from ...errors import CommandError, NoSuchKeyError
+from ...operations import streams
+from ...resp.reply import EMPTY_ARRAY, OK, ZERO, bulk, integer
+from ...values.stream.block import ID_MAX, SEQUENCE_BITS, UINT64_MAX
+from ...values.stream.ids import format_entries, format_id, parse_end, parse_id, parse_start
+from ._lookup import mark_metadata_modified
 from .delete import Trimming
 from .idempotency import Idempotence, idempotence_end, record
 
@@ -33,7 +33,7 @@ CACHED_MAX_ARGUMENTS: Final = 12
 class _AddOptions:
     """XADD's options, up to the ID."""
 
-    __slots__ = ("auto_sequence", "id", "id_at", "idempotence", "is_basic", "makes_stream", "trimming")
+    __slots__ = ("auto_sequence", "id", "id_at", "idempotence", "makes_stream", "trimming")
 
     def __init__(self, args: Sequence[bytes], client: Client | None = None) -> None:
         self.trimming = Trimming()
@@ -65,8 +65,6 @@ class _AddOptions:
                 break
         self.id_at = at
         self.trimming.check(client)
-        self.is_basic = self.idempotence is None and self.trimming.references is None
-        """Whether all options are supported by Redis 7."""
 
 
 _options_cache: dict[Sequence[bytes], _AddOptions] = {}
@@ -97,61 +95,14 @@ def _next_id(last_id: int, options: _AddOptions, now_ms: int) -> int:
     if last_id == ID_MAX:
         raise CommandError("The stream has exhausted the last possible ID, unable to add more items")
     if requested is None:
-        return max(now_ms << SEQUENCE_BITS, last_id + 1)
+        current = now_ms << SEQUENCE_BITS
+        return current if current > last_id else last_id + 1
     same_ms = options.auto_sequence and requested >> SEQUENCE_BITS == last_id >> SEQUENCE_BITS
     if same_ms and last_id & UINT64_MAX != UINT64_MAX:
         return last_id + 1
     if requested <= last_id:
         raise CommandError("The ID specified in XADD is equal or smaller than the target stream top item")
     return requested
-
-
-def _add(client: Client, stream: Stream, args: list[bytes], options: _AddOptions) -> int:
-    """Append an entry in the general case and return its ID."""
-    entry_id = _next_id(stream.last_id, options, client.clock.unix_ms)
-    entry = (*args[options.id_at + 1 :],)
-    data_bytes = sum(map(len, entry))
-    if data_bytes > DATA_MAX_BYTES:
-        raise CommandError("Elements are too large to be stored")
-    config = client.config
-    if stream.append(entry_id, entry, data_bytes, config.stream_node_max_entries, config.stream_node_max_bytes):
-        client.db.unpacked.recent[args[1]] = None
-    return entry_id
-
-
-def _add_extended(client: Client, args: list[bytes], options: _AddOptions) -> bytes:
-    """Run XADD with idempotence or group-aware trimming. Each effect is propagated as a separate command."""
-    name, now_ms = args[1], client.clock.unix_ms
-    idempotence = options.idempotence
-    stream = find_stream(client, name)
-    is_new = stream is None
-    if stream is None:
-        if not options.makes_stream:
-            return client.resp.null
-        stream = Stream()
-    entry = args[options.id_at + 1 :]
-    idempotent_id = b"" if idempotence is None else idempotence.id_of(entry)
-    if idempotence is not None and stream.producers is not None:
-        known = stream.producers.find(idempotence.producer, idempotent_id, now_ms)
-        if known is not None:
-            stream.producers.duplicates += 1
-            return bulk(format_id(known))
-    entry_id = _add(client, stream, args, options)
-    formatted_id = format_id(entry_id)
-    effects = [[b"XADD", name, formatted_id, *entry]]
-    if idempotence is not None:
-        effects += record(client, name, stream, (idempotence.producer, idempotent_id, entry_id))
-    if is_new:
-        client.db.put(name, stream)
-    else:
-        client.db.mark_modified(name)
-    if options.trimming.threshold_at:
-        trimmed, trim_effects = options.trimming.trim_referenced(client, name, stream)
-        effects += trim_effects
-        if trimmed:
-            client.db.notify(name, b"xtrim")
-    client.propagate_as(*effects)
-    return bulk(formatted_id)
 
 
 @command(
@@ -161,7 +112,6 @@ def _add_extended(client: Client, args: list[bytes], options: _AddOptions) -> by
     keys=key("RW update"),
     since="5.0.0",
     group="stream",
-    categories="stream",
     tips=("nondeterministic_output",),
 )
 def xadd(client: Client, args: list[bytes]) -> bytes:
@@ -171,39 +121,31 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted.
     """  # noqa: E501
     options = _NO_OPTIONS if args[2] == b"*" else _parse_add_options(client, args)
-    first = options.id_at + 1
-    if len(args) - first < 2 or (len(args) - first) % 2:
+    entry = tuple(args[options.id_at + 1 :])
+    if not entry or len(entry) % 2:
         raise CommandError("wrong number of arguments for 'xadd' command")
     if options.id == 0 and not options.auto_sequence:
         raise CommandError("The ID specified in XADD must be greater than 0-0")
-    if not options.is_basic:
-        return _add_extended(client, args, options)
-    name = args[1]
-    db = client.db
-    stream = db.lookup_write(name)
-    if type(stream) is Stream:
-        config = client.config
-        entry_id = options.id is None and stream.add(
-            args, first, client.clock.unix_ms, config.stream_node_max_entries, config.stream_node_max_bytes
-        )
-        if not entry_id:
-            entry_id = _add(client, stream, args, options)
-        db.mark_modified(name)
-    elif stream is not None:
-        raise WrongTypeError
-    elif options.makes_stream:
-        stream = Stream()
-        entry_id = _add(client, stream, args, options)
-        db.put(name, stream)
-    else:
+    db, name, now_ms = client.db, args[1], client.clock.unix_ms
+    stream = streams.lookup_write(db, name)
+    if stream is None and not options.makes_stream:
         return client.resp.null
-    trimming = options.trimming
-    if trimming.threshold_at and trimming.trim(client, stream):
+    idempotence, trimming = options.idempotence, options.trimming
+    if idempotence is not None and (known := idempotence.find_duplicate(stream, entry, now_ms)) is not None:
+        return bulk(format_id(known))
+    entry_id = _next_id(0 if stream is None else stream.last_id, options, now_ms)
+    stream = streams.append(db, name, stream, entry_id, entry)
+    effects = (
+        [] if idempotence is None else record(client, name, stream, idempotence.producer, idempotence.id, entry_id)
+    )
+    if trimming.threshold_at and trimming.trim(client, name, stream, effects):
         db.notify(name, b"xtrim")
     formatted_id = format_id(entry_id)
-    if client.dispatcher.journal.active:
-        propagated = [*trimming.propagated(args, stream)]
-        propagated[first - 1] = formatted_id
+    if idempotence is not None or trimming.references is not None:  # Redis 7 lacks these options.
+        client.propagate_as([b"XADD", name, formatted_id, *entry], *effects)
+    elif client.dispatcher.journal.active:
+        propagated = trimming.make_exact(args, stream)
+        propagated[options.id_at] = formatted_id
         client.propagated = [propagated]
     return bulk(formatted_id)
 
@@ -220,15 +162,7 @@ class _SetIdOptions(Options):
     max_deleted_id: int | None = option("MAXDELETEDID", parse_id, None)
 
 
-@command(
-    "xsetid",
-    arity=-3,
-    flags="write denyoom fast",
-    keys=key("RW update"),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xsetid", arity=-3, flags="write denyoom fast", keys=key("RW update"), since="5.0.0", group="stream")
 def xsetid(client: Client, args: list[bytes]) -> bytes:
     """XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id] -> OK
 
@@ -241,13 +175,13 @@ def xsetid(client: Client, args: list[bytes]) -> bytes:
             raise CommandError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
     options = _SetIdOptions.parse(args, 3)
     entries_added = options.entries_added
-    stream = find_stream(client, args[1])
+    stream = streams.lookup_write(client.db, args[1])
     if stream is None:
         raise NoSuchKeyError
     if last_id < stream.max_deleted_id:
         raise CommandError("The ID specified in XSETID is smaller than current max_deleted_entry_id")
     if stream.length:
-        if last_id < stream.last_entry_id():
+        if last_id < stream.last_entry()[0]:
             raise CommandError("The ID specified in XSETID is smaller than the target stream top item")
         if entries_added is not None and entries_added < stream.length:
             raise CommandError("The entries_added specified in XSETID is smaller than the target stream length")
@@ -264,22 +198,14 @@ def xsetid(client: Client, args: list[bytes]) -> bytes:
 # Reading
 
 
-@command(
-    "xlen",
-    arity=2,
-    flags="readonly fast",
-    keys=key("RO"),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xlen", arity=2, flags="readonly fast", keys=key("RO"), since="5.0.0", group="stream")
 def xlen(client: Client, args: list[bytes]) -> bytes:
     """XLEN key -> number of entries
 
     Returns the number of messages in a stream.
     Complexity: O(1)
     """
-    stream = read_stream(client, args[1])
+    stream = streams.lookup_read(client.db, args[1])
     return ZERO if stream is None else integer(stream.length)
 
 
@@ -289,24 +215,16 @@ class _RangeOptions(Options):
 
 def _range(client: Client, args: list[bytes], first: int, last: int, *, backwards: bool) -> bytes:
     count = _RangeOptions.parse(args, 4).count if len(args) > 4 else None
-    stream = read_stream(client, args[1])
+    stream = streams.lookup_read(client.db, args[1])
     if stream is None:
-        return b"*0\r\n"
+        return EMPTY_ARRAY
     if count is not None and count <= 0:
         return client.resp.null_array
     read = stream.reversed_range if backwards else stream.range
-    return entries_array(read(first, last, count or 0))
+    return format_entries(*read(first, last, count or 0))
 
 
-@command(
-    "xrange",
-    arity=-4,
-    flags="readonly",
-    keys=key("RO access"),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xrange", arity=-4, flags="readonly", keys=key("RO access"), since="5.0.0", group="stream")
 def xrange(client: Client, args: list[bytes]) -> bytes:
     """XRANGE key start end [COUNT count] -> [[ID, [field, value, ...]], ...]
 
@@ -317,15 +235,7 @@ def xrange(client: Client, args: list[bytes]) -> bytes:
     return _range(client, args, first, last, backwards=False)
 
 
-@command(
-    "xrevrange",
-    arity=-4,
-    flags="readonly",
-    keys=key("RO access"),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xrevrange", arity=-4, flags="readonly", keys=key("RO access"), since="5.0.0", group="stream")
 def xrevrange(client: Client, args: list[bytes]) -> bytes:
     """XREVRANGE key end start [COUNT count] -> [[ID, [field, value, ...]], ...]
 

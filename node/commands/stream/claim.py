@@ -14,13 +14,22 @@ from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, as_text
 from ...journal.optional import wrap_optional
-from ...resp.reply import array, bulk, integer
-from ...values.stream.groups import DELIVERIES_MAX
-from ...values.stream.ids import claim_command, format_entries, format_id, id_or_none, parse_id, parse_start
-from ._lookup import find_stream, mark_metadata_modified
+from ...operations import streams
+from ...resp.reply import array, bulk, bulk_array, integer
+from ...values.stream.block import Entry
+from ...values.stream.groups import DELIVERIES_MAX, Group
+from ...values.stream.ids import (
+    claim_command,
+    format_entries,
+    format_id,
+    id_or_none,
+    parse_id,
+    parse_ids,
+    parse_start,
+)
 from .delete import batch_ids
-from .groups import read_group
-from .read import ensure_consumer, setid_command, with_new_consumer
+from .groups import require_group
+from .read import create_consumer, setid_command, with_new_consumer
 
 AUTOCLAIM_DEFAULT_COUNT: Final = 100
 ATTEMPTS_PER_CLAIM: Final = 10
@@ -33,83 +42,63 @@ _MODES: Final = (b"SILENT", b"FAIL", _FATAL)
 class _Claims:
     """Claims entries for one consumer, collecting the replies and the commands to propagate."""
 
-    __slots__ = (
-        "_active_ms",
-        "_client",
-        "_consumer",
-        "_group",
-        "_idle_ms",
-        "_is_new",
-        "_just_ids",
-        "_names",
-        "_stream",
-        "changed",
-        "propagated",
-        "replies",
-    )
-
-    def __init__(self, client: Client, args: list[bytes], idle_ms: int, active_ms: int, *, just_ids: bool) -> None:
+    def __init__(self, client: Client, args: list[bytes], group: Group, min_idle_ms: int, active_ms: int) -> None:
         self._client = client
         self._names = args[1], args[2]
-        self._stream, self._group = read_group(client, args)
-        self._consumer, self._is_new = ensure_consumer(client, args[1], self._group, args[3], active_ms)
+        self._group = group
+        self._is_new = args[3] not in group.consumers
+        if self._is_new:
+            create_consumer(client, args[1], group, args[3], active_ms)
+        self._consumer = consumer = group.consumers[args[3]]
+        consumer.seen_ms = max(consumer.seen_ms, active_ms)
         self._active_ms = active_ms
-        self._idle_ms = idle_ms
-        self._just_ids = just_ids
-        self.replies: list[bytes] = []
-        self.changed = False
-        self.propagated: list[list[bytes]] = []
+        self._min_idle_ms = min_idle_ms
+        self._ids: list[int] = []
+        self._entries: list[Entry] = []
+        self.changes = 0
+        self.effects: list[list[bytes]] = []
 
-    def journal_entries(self) -> list[list[bytes]]:
-        """Return the commands that reproduce the claims on a replica."""
-        if not self._is_new:
-            return self.propagated
-        return with_new_consumer(self.propagated, *self._names, self._consumer.name)
-
-    def _propagate(self, entry_id: int) -> None:
-        self.changed = True
-        self._client.db.keyspace.dirty += 1
+    def _record(self, entry_id: int) -> None:
+        self.changes += 1
         group = self._group
         if group.pending[entry_id][0] is group.released:
-            self.propagated.append([b"XACK", *self._names, format_id(entry_id)])
+            self.effects.append([b"XACK", *self._names, format_id(entry_id)])
         elif self._client.dispatcher.journal.active:
-            self.propagated.append(claim_command(*self._names, group, entry_id, group.last_id))
+            self.effects.append(claim_command(*self._names, group, entry_id, group.last_id))
 
-    def drop_if_deleted(self, entry_id: int) -> bool:
-        """Return whether an entry was deleted from the stream. If so, also remove it from the pending entries."""
-        if self._stream.get(entry_id) is not None:
-            return False
+    def drop(self, entry_id: int) -> None:
+        """Remove an entry that was deleted from the stream from the pending ones."""
         if entry_id in self._group.pending:
-            self._propagate(entry_id)
+            self._record(entry_id)
             self._group.acknowledge(entry_id)
-        return True
 
-    def claim(self, entry_id: int, when_ms: int, deliveries: int | None = None, *, force: bool = False) -> bool:
-        """Transfer an entry to the consumer with delivery time `when_ms`, and return whether that succeeded.
+    def claim(self, entry_id: int, entry: Entry, when_ms: int, just_ids: bool, deliveries: int = -1) -> None:
+        """Transfer an entry to the consumer with delivery time `when_ms`, unless it has not been idle long enough.
 
-        It fails if the entry has not been idle long enough, or is not pending and `force` is false. The delivery
-        count is set to `deliveries` if given, and otherwise incremented (except with JUSTID).
+        The delivery count is set to `deliveries` or, if that is negative, incremented (except with JUSTID).
         """
         before = self._group.pending.get(entry_id)
-        if before is None:
-            if not force:
-                return False
-            # FORCE creates a pending entry with one delivery (Redis: streamCreateNACK).
-            count = 1
-        else:
-            if self._idle_ms and self._client.clock.unix_ms - before[1] < self._idle_ms:
-                return False
-            count = before[2]
-        if deliveries is None:
-            deliveries = min(count + (not self._just_ids), DELIVERIES_MAX)
+        if before is not None and 0 < self._min_idle_ms > self._client.clock.unix_ms - before[1]:
+            return
+        if deliveries < 0:
+            deliveries = 1 if before is None else before[2]  # FORCE starts with one (Redis: streamCreateNACK).
+            deliveries += not just_ids and deliveries < DELIVERIES_MAX
         self._group.deliver(entry_id, self._consumer, when_ms, deliveries)
-        self._consumer.active_ms = max(self._consumer.active_ms, self._active_ms)
-        if self._just_ids:
-            self.replies.append(bulk(format_id(entry_id)))
-        else:
-            self.replies.append(format_entries(*self._stream.range(entry_id, entry_id, 1)))
-        self._propagate(entry_id)
-        return True
+        self._ids.append(entry_id)
+        self._entries.append(entry)
+        self._record(entry_id)
+
+    def finish(self, just_ids: bool) -> bytes:
+        """Count and propagate the changes, and encode the claimed entries."""
+        client, consumer = self._client, self._consumer
+        if self._ids and consumer.active_ms < self._active_ms:
+            consumer.active_ms = self._active_ms
+        client.db.keyspace.dirty += self.changes
+        if self._is_new:
+            client.propagated = with_new_consumer(self.effects, *self._names, consumer.name)
+        elif self.changes:
+            client.propagated = self.effects
+        return bulk_array([*map(format_id, self._ids)]) if just_ids else format_entries(self._ids, self._entries)
 
 
 class _ClaimOptions(Options):
@@ -139,7 +128,6 @@ class _ClaimOptions(Options):
     since="5.0.0",
     group="stream",
     event="",
-    categories="stream",
     tips=("nondeterministic_output",),
 )
 def xclaim(client: Client, args: list[bytes]) -> bytes:
@@ -148,7 +136,7 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
     Changes, or acquires, ownership of a message in a consumer group, as if it had been delivered to the given consumer.
     Complexity: O(log N) with N being the number of messages in the PEL of the consumer group.
     """  # noqa: E501
-    stream, group = read_group(client, args)
+    stream, group = require_group(streams.lookup_read(client.db, args[1]), args)
     min_idle_ms = parse_integer(args[4], "Invalid min-idle-time argument for XCLAIM")
     ids = []
     at = 5
@@ -171,18 +159,16 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
         stream.advance(group, [options.last_id])
     elif moved:
         group.last_id = options.last_id
-    before = client.db.keyspace.dirty
-    claims = _Claims(client, args, max(0, min_idle_ms), when_ms if is_replayed else now_ms, just_ids=options.just_ids)
-    deliveries = options.deliveries if options.deliveries >= 0 else None
+    claims = _Claims(client, args, group, min_idle_ms, when_ms if is_replayed else now_ms)
     for entry_id in ids:
-        if not claims.drop_if_deleted(entry_id):
-            claims.claim(entry_id, when_ms, deliveries, force=options.force)
-    if looks_like_read or (moved and not claims.changed):
-        client.db.keyspace.dirty += 1
-        claims.propagated.append(setid_command(args[1], args[2], group))
-    if client.db.keyspace.dirty != before:
-        client.propagate_as(*claims.journal_entries())
-    return array(claims.replies)
+        if (entry := stream.get(entry_id)) is None:
+            claims.drop(entry_id)
+        elif options.force or entry_id in group.pending:
+            claims.claim(entry_id, entry, when_ms, options.just_ids, options.deliveries)
+    if looks_like_read or (moved and not claims.changes):
+        claims.changes += 1
+        claims.effects.append(setid_command(args[1], args[2], group))
+    return claims.finish(options.just_ids)
 
 
 class _AutoClaimOptions(Options):
@@ -202,7 +188,6 @@ class _AutoClaimOptions(Options):
     since="6.2.0",
     group="stream",
     event="",
-    categories="stream",
     tips=("nondeterministic_output",),
 )
 def xautoclaim(client: Client, args: list[bytes]) -> bytes:
@@ -216,26 +201,20 @@ def xautoclaim(client: Client, args: list[bytes]) -> bytes:
     first = parse_start(args[5])
     options = _AutoClaimOptions.parse(args, 6)
     now_ms = client.clock.unix_ms
-    before = client.db.keyspace.dirty
-    claims = _Claims(client, args, max(0, min_idle_ms), now_ms, just_ids=options.just_ids)
-    _, group = read_group(client, args)
-    rest = options.count
-    attempts = rest * ATTEMPTS_PER_CLAIM
+    stream, group = require_group(streams.lookup_read(client.db, args[1]), args)
+    claims = _Claims(client, args, group, min_idle_ms, now_ms)
     deleted: list[bytes] = []
     next_id = 0
-    for entry_id in group.pending_from(first):
-        if not (attempts and rest):
+    for attempts, entry_id in enumerate(group.pending_from(first)):
+        if claims.changes == options.count or attempts == options.count * ATTEMPTS_PER_CLAIM:
             next_id = entry_id
             break
-        attempts -= 1
-        if claims.drop_if_deleted(entry_id):
-            deleted.append(bulk(format_id(entry_id)))
-            rest -= 1
-        elif claims.claim(entry_id, now_ms):
-            rest -= 1
-    if client.db.keyspace.dirty != before:
-        client.propagate_as(*claims.journal_entries())
-    return array([bulk(format_id(next_id)), array(claims.replies), array(deleted)])
+        if (entry := stream.get(entry_id)) is None:
+            claims.drop(entry_id)
+            deleted.append(format_id(entry_id))
+        else:
+            claims.claim(entry_id, entry, now_ms, options.just_ids)
+    return array([bulk(format_id(next_id)), claims.finish(options.just_ids), bulk_array(deleted)])
 
 
 def _id_argument_count(args: list[bytes], first: int) -> int:
@@ -267,23 +246,14 @@ class _ReleaseOptions(Options):
         return CommandError(f"Unrecognized XNACK option '{as_text(word)}'")
 
 
-@command(
-    "xnack",
-    arity=-7,
-    flags="write fast",
-    keys=key("RW update"),
-    since="8.8.0",
-    group="stream",
-    event="",
-    categories="stream",
-)
+@command("xnack", arity=-7, flags="write fast", keys=key("RW update"), since="8.8.0", group="stream", event="")
 def xnack(client: Client, args: list[bytes]) -> bytes:
     """XNACK key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE] -> number of entries released
 
     Releases pending messages back to the group's PEL without acknowledging them, making them available for re-delivery.
     Complexity: O(1) for each message ID processed.
     """  # noqa: E501
-    stream, group = read_group(client, args, find_stream)
+    stream, group = require_group(streams.lookup_write(client.db, args[1]), args)
     mode = args[3].upper()
     if mode not in _MODES:
         raise CommandError("mode must be SILENT, FAIL, or FATAL")
@@ -291,7 +261,7 @@ def xnack(client: Client, args: list[bytes]) -> bytes:
     if not options.ids:
         raise CommandError("syntax error, expected IDS keyword")
     released = []
-    for entry_id in [*map(parse_id, options.ids[1:])]:
+    for entry_id in parse_ids(options.ids[1:]):
         before = group.pending.get(entry_id)
         if before is None and (not options.force or stream.get(entry_id) is None):
             continue
@@ -305,17 +275,16 @@ def xnack(client: Client, args: list[bytes]) -> bytes:
         group.release(entry_id, deliveries)
         released.append(entry_id)
     if released:
-        mark_metadata_modified(client, args[1], b"")
         keyspace = client.db.keyspace
-        keyspace.ready[client.db.index, args[1]] = None  # wake clients blocked in XREADGROUP with CLAIM
-        keyspace.dirty += len(released) - 1
+        keyspace.dirty += len(released)
+        if args[1] in client.db.blocked:  # in XREADGROUP with CLAIM
+            keyspace.ready[client.db.index, args[1]] = None
+    if released and client.dispatcher.journal.active:
         rest = [b"FORCE"] if options.force else []
         if options.deliveries is not None:
             rest += [b"RETRYCOUNT", b"%d" % options.deliveries]
-        client.propagate_as(
-            *(
-                wrap_optional(args[1], *args[:4], b"IDS", b"%d" % len(batch), *batch, *rest)
-                for batch in batch_ids([], released)
-            )
-        )
+        batches = batch_ids([], released)
+        client.propagated = [
+            wrap_optional(args[1], *args[:4], b"IDS", b"%d" % len(ids), *ids, *rest) for ids in batches
+        ]
     return integer(len(released))

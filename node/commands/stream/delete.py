@@ -5,7 +5,8 @@ Effects are propagated as commands that older Redis versions understand: XDEL, X
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from ...arguments.numbers import INT64_MAX, parse_integer, parse_integer_between
@@ -13,11 +14,11 @@ from ...arguments.options import Options, as_given, choice, option
 from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, SyntaxError_
+from ...operations import streams
 from ...resp.reply import ZERO, array, integer
 from ...values.stream.block import ID_MAX
-from ...values.stream.ids import format_id, parse_id
+from ...values.stream.ids import format_id, parse_id, parse_ids
 from ...values.stream.stream import Stream
-from ._lookup import find_stream, read_stream
 
 BLOCKS_TRIMMED_MAX: Final = 100
 """Without LIMIT, approximate trimming stops after this many blocks."""
@@ -32,66 +33,29 @@ PROPAGATED_MAX_IDS: Final = 1000
 KEEPREF, DELREF, ACKED = REFERENCES = (b"KEEPREF", b"DELREF", b"ACKED")
 """How deletion treats consumer groups: keep their references, remove them, or only delete acknowledged entries."""
 
-NOT_FOUND, DELETED, REFERENCED = -1, 1, 2
+NOT_FOUND, DELETED, REFERENCED = map(integer, (-1, 1, 2))
 """The replies of XDELEX and XACKDEL for each ID."""
 
-
-def batch_ids(words: list[bytes], ids: Iterable[int]) -> Iterator[list[bytes]]:
-    """Yield commands made of `words` and a batch of the IDs."""
-    formatted_ids = [*map(format_id, ids)]
-    for first in range(0, len(formatted_ids), PROPAGATED_MAX_IDS):
-        yield [*words, *formatted_ids[first : first + PROPAGATED_MAX_IDS]]
+Effects = list[list[bytes]]
+"""The commands to propagate, to which functions append."""
 
 
-class Deletion:
-    """Deletes entries under a reference policy and collects the commands to propagate in `effects`."""
+def batch_ids(words: list[bytes], ids: list[int]) -> Effects:
+    """Return commands made of `words` and a batch of the IDs."""
+    firsts = range(0, len(ids), PROPAGATED_MAX_IDS)
+    return [[*words, *map(format_id, ids[first : first + PROPAGATED_MAX_IDS])] for first in firsts]
 
-    __slots__ = ("_name", "_references", "_stream", "effects")
 
-    def __init__(self, references: bytes, name: bytes, stream: Stream) -> None:
-        self._references = references
-        self._name = name
-        self._stream = stream
-        self.effects: list[list[bytes]] = []
-
-    def choose(self, ids: list[int], count: int) -> list[int]:
-        """Return up to `count` of the IDs that may be deleted. With DELREF, also remove them from all groups."""
-        if self._references == ACKED:
-            return self._stream.unreferenced(ids)[:count]
-        chosen = ids[:count]
-        if self._references == DELREF:
-            for group_name, group in self._stream.groups.items():
-                if not group.pending.keys().isdisjoint(chosen):
-                    known = [entry_id for entry_id in chosen if group.acknowledge(entry_id)]
-                    self.effects += batch_ids([b"XACK", self._name, group_name], known)
-        return chosen
-
-    def delete(self, ids: list[int]) -> set[int]:
-        """Delete entries and return the IDs that existed."""
-        deleted = self._stream.delete(ids)
-        self.effects += batch_ids([b"XDEL", self._name], sorted(deleted))
-        return deleted
-
-    def trim(self, length: int | None, first_id: int, limit: int) -> int:
-        """Trim to `length` entries, or else to `first_id`, as the policy allows. Return the number deleted."""
-        stream = self._stream
-        # Entries before the first referenced one can be removed in whole blocks.
-        free_id = stream.first_referenced(unread=self._references == ACKED)
-        free_id = min(free_id, first_id) if length is None else free_id
-        deleted = stream.trim(length, free_id, whole_blocks=True, limit=limit)
-        scattered: list[int] = []
-        if not limit or deleted < limit:
-            more, scattered = stream.trim_selected(length, first_id, limit and limit - deleted, self.choose)
-            deleted += more
-        if scattered:
-            # XDEL updates the maximum deleted ID but trimming does not, so restore it. XSETID sets 0-0 only after 0-1.
-            self.effects += batch_ids([b"XDEL", self._name], scattered)
-            for highest in (stream.max_deleted_id,) if stream.max_deleted_id else (1, 0):
-                last, deleted_id = format_id(stream.last_id), format_id(highest)
-                self.effects.append([b"XSETID", self._name, last, b"MAXDELETEDID", deleted_id])
-        if deleted > len(scattered):
-            self.effects.append([b"XTRIM", self._name, b"MAXLEN", b"=", b"%d" % stream.length])
-        return deleted
+def _choose(references: bytes, name: bytes, stream: Stream, effects: Effects, ids: list[int], count: int) -> list[int]:
+    """Return up to `count` of the IDs that may be deleted. With DELREF, also remove them from all groups."""
+    if references == ACKED:
+        return stream.unreferenced(ids)[:count]
+    chosen = ids[:count]
+    if references == DELREF:
+        for group_name, group in stream.groups.items():
+            if not group.pending.keys().isdisjoint(chosen):
+                effects += batch_ids([b"XACK", name, group_name], [*filter(group.acknowledge, chosen)])
+    return chosen
 
 
 # Trimming
@@ -104,7 +68,7 @@ class Trimming:
 
     def __init__(self) -> None:
         self.length: int | None = None
-        self.first_id: int | None = None
+        self.first_id = 0
         self.approximate = False
         self.limit: int | None = None
         self.references: bytes | None = None
@@ -153,34 +117,43 @@ class Trimming:
         if self.limit is not None:
             return self.limit
         limit: int = BLOCKS_TRIMMED_MAX * client.config.stream_node_max_entries
-        return min(limit, LIMIT_MAX) if limit else LIMIT_IF_UNBOUNDED
+        return LIMIT_MAX if limit > LIMIT_MAX else limit or LIMIT_IF_UNBOUNDED
 
-    def trim(self, client: Client, stream: Stream) -> int:
-        """Trim without regard to consumer groups, and return the number of entries deleted."""
-        if self.length is not None and stream.length <= self.length:
+    def trim(self, client: Client, name: bytes, stream: Stream, effects: Effects) -> int:
+        """Trim a stream as the reference policy allows, and return the number of entries deleted."""
+        length, first_id = self.length, self.first_id
+        if length is not None and stream.length <= length:
             return 0
-        return stream.trim(self.length, self.first_id or 0, whole_blocks=self.approximate, limit=self._limit(client))
-
-    def trim_referenced(self, client: Client, name: bytes, stream: Stream) -> tuple[int, list[list[bytes]]]:
-        """Trim under the reference policy. Return the number of entries deleted and the commands to propagate."""
-        if self.references in (None, KEEPREF):
-            deleted = self.trim(client, stream)
-            return deleted, [[b"XTRIM", name, b"MAXLEN", b"=", b"%d" % stream.length]] if deleted else []
-        assert self.references is not None
-        deletion = Deletion(self.references, name, stream)
-        deleted = deletion.trim(self.length, self.first_id or 0, self._limit(client))
-        return deleted, deletion.effects
-
-    def propagated(self, args: list[bytes], stream: Stream) -> list[bytes]:
-        """Return the arguments with an approximate threshold replaced by its exact result."""
-        if not self.approximate:
-            return args
-        changed = [*args]
-        changed[self.threshold_at - 1] = b"="
-        if self.length is not None:
-            changed[self.threshold_at] = b"%d" % stream.length
+        limit = self._limit(client)
+        scattered: list[int] = []
+        if self.references is None or self.references == KEEPREF:
+            deleted = stream.trim(length, first_id, self.approximate, limit)
         else:
-            changed[self.threshold_at] = format_id(stream.first_id if stream.length else ID_MAX)
+            # Entries before the first referenced one need not be examined one by one.
+            free_id = stream.first_referenced(unread=self.references == ACKED)
+            deleted = stream.trim(length, min(free_id, first_id) if length is None else free_id, True, limit)
+            if not limit or deleted < limit:
+                choose = partial(_choose, self.references, name, stream, effects)
+                more, scattered = stream.trim_selected(length, first_id, limit and limit - deleted, choose)
+                deleted += more
+        if scattered:
+            # XDEL updates the maximum deleted ID but trimming does not, so restore it. XSETID sets 0-0 only after 0-1.
+            effects += batch_ids([b"XDEL", name], scattered)
+            for highest in (stream.max_deleted_id,) if stream.max_deleted_id else (1, 0):
+                effects.append([b"XSETID", name, format_id(stream.last_id), b"MAXDELETEDID", format_id(highest)])
+        if deleted > len(scattered):
+            effects.append([b"XTRIM", name, b"MAXLEN", b"=", b"%d" % stream.length])
+        return deleted
+
+    def make_exact(self, args: list[bytes], stream: Stream) -> list[bytes]:
+        """Return a copy of the arguments, with an approximate threshold replaced by its exact result."""
+        changed = [*args]
+        if self.approximate:
+            changed[self.threshold_at - 1] = b"="
+            if self.length is not None:
+                changed[self.threshold_at] = b"%d" % stream.length
+            else:
+                changed[self.threshold_at] = format_id(stream.first_id if stream.length else ID_MAX)
         return changed
 
 
@@ -191,7 +164,6 @@ class Trimming:
     keys=key("RW delete"),
     since="5.0.0",
     group="stream",
-    categories="stream",
     tips=("nondeterministic_output",),
 )
 def xtrim(client: Client, args: list[bytes]) -> bytes:
@@ -210,51 +182,28 @@ def xtrim(client: Client, args: list[bytes]) -> bytes:
     if not trimming.threshold_at and not trimming.limit:
         raise CommandError("syntax error, XTRIM must be called with a trimming strategy")
     trimming.check(client)
-    stream = find_stream(client, args[1])
+    stream = streams.lookup_write(client.db, args[1])
     if stream is None:
         return ZERO
-    if trimming.references is None:
-        deleted = trimming.trim(client, stream)
-        effects = [trimming.propagated(args, stream)]
-    else:
-        deleted, effects = trimming.trim_referenced(client, args[1], stream)
-    if deleted:
-        _mark_deleted(client, args[1], deleted)
-        client.propagate_as(*effects)
+    effects: Effects = []
+    if deleted := trimming.trim(client, args[1], stream, effects):
+        streams.mark_deleted(client.db, args[1], deleted)
+        client.propagated = effects if trimming.references else [trimming.make_exact(args, stream)]
     return integer(deleted)
 
 
 # Deleting
 
 
-def _mark_deleted(client: Client, name: bytes, count: int) -> None:
-    client.db.mark_modified(name)
-    client.db.keyspace.dirty += count - 1
-    client.db.unpacked.recent[name] = None
-
-
-@command(
-    "xdel",
-    arity=-3,
-    flags="write fast",
-    keys=key("RW delete"),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xdel", arity=-3, flags="write fast", keys=key("RW delete"), since="5.0.0", group="stream")
 def xdel(client: Client, args: list[bytes]) -> bytes:
     """XDEL key id [id ...] -> number of entries deleted
 
     Returns the number of messages after removing them from a stream.
     Complexity: O(1) for each single item to delete in the stream, regardless of the stream size.
     """
-    stream = find_stream(client, args[1])
-    if stream is None:
-        return ZERO
-    deleted = stream.delete([*map(parse_id, args[2:])])
-    if deleted:
-        _mark_deleted(client, args[1], len(deleted))
-    return integer(len(deleted))
+    stream = streams.lookup_write(client.db, args[1])
+    return ZERO if stream is None else integer(len(streams.delete(client.db, args[1], stream, parse_ids(args[2:]))))
 
 
 def _id_argument_count(args: list[bytes], first: int) -> int:
@@ -280,48 +229,31 @@ def _parse_deletion_options(args: list[bytes], first: int) -> tuple[bytes, Seque
     return options.references, options.ids[1:]
 
 
-def _commit(client: Client, name: bytes, deletion: Deletion, deleted: set[int]) -> None:
-    """Record and propagate the effects of XDELEX or XACKDEL, if any."""
-    if deleted:
-        _mark_deleted(client, name, len(deleted))
-    elif deletion.effects:
-        client.db.keyspace.dirty += 1
-    if deletion.effects:
-        client.propagate_as(*deletion.effects)
-
-
-@command(
-    "xdelex",
-    arity=-5,
-    flags="write fast",
-    keys=key("RW delete"),
-    since="8.2.0",
-    group="stream",
-    event="xdel",
-    categories="stream",
-)
+@command("xdelex", arity=-5, flags="write fast", keys=key("RW delete"), since="8.2.0", group="stream", event="xdel")
 def xdelex(client: Client, args: list[bytes]) -> bytes:
     """XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...] -> for each ID, 1 if deleted, -1 if missing, 2 if still referenced
 
     Deletes one or multiple entries from the stream.
     Complexity: O(1) for each single item to delete in the stream, regardless of the stream size.
     """  # noqa: E501
-    stream = find_stream(client, args[1])
+    stream = streams.lookup_write(client.db, args[1])
     references, id_args = _parse_deletion_options(args, 2)
     if stream is None:
-        return array([integer(NOT_FOUND)] * len(id_args))
-    ids = [*map(parse_id, id_args)]
-    deletion = Deletion(references, args[1], stream)
-    chosen = {*deletion.choose(ids, len(ids))}
-    deleted = deletion.delete([*chosen])
-    _commit(client, args[1], deletion, deleted)
+        return array([NOT_FOUND] * len(id_args))
+    ids = parse_ids(id_args)
+    effects: Effects = []
+    chosen = _choose(references, args[1], stream, effects, ids, len(ids))
+    deleted = streams.delete(client.db, args[1], stream, chosen)
+    if effects and not deleted:
+        client.db.keyspace.dirty += 1
+    if (effects or deleted) and client.dispatcher.journal.active:
+        client.propagated = effects + batch_ids([b"XDEL", args[1]], deleted)
+    unreported, unreferenced = {*deleted}, {*chosen}
     replies = []
-    left = {*deleted}
     for entry_id in ids:
-        # A repeated ID is reported as missing the second time.
-        replies.append(DELETED if entry_id in left else NOT_FOUND if entry_id in chosen else REFERENCED)
-        left.discard(entry_id)
-    return array([*map(integer, replies)])
+        replies.append(DELETED if entry_id in unreported else NOT_FOUND if entry_id in unreferenced else REFERENCED)
+        unreported.discard(entry_id)
+    return array(replies)
 
 
 @command(
@@ -332,7 +264,6 @@ def xdelex(client: Client, args: list[bytes]) -> bytes:
     since="8.2.0",
     group="stream",
     event="xdel",
-    categories="stream",
 )
 def xackdel(client: Client, args: list[bytes]) -> bytes:
     """XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...] -> for each ID, 1 if deleted, -1 if not pending, 2 if still referenced
@@ -340,20 +271,24 @@ def xackdel(client: Client, args: list[bytes]) -> bytes:
     Acknowledges and deletes one or multiple messages for a stream consumer group.
     Complexity: O(1) for each message ID processed.
     """  # noqa: E501
-    stream = read_stream(client, args[1])
+    stream = streams.lookup_read(client.db, args[1])
     references, id_args = _parse_deletion_options(args, 3)
     group = None if stream is None else stream.groups.get(args[2])
     if stream is None or group is None:
-        return array([integer(NOT_FOUND)] * len(id_args))
-    ids = [*map(parse_id, id_args)]
-    deletion = Deletion(references, args[1], stream)
-    acknowledged = [group.acknowledge(entry_id) for entry_id in ids]
-    own = [entry_id for entry_id, was_pending in zip(ids, acknowledged, strict=True) if was_pending]
-    deletion.effects += batch_ids([b"XACK", args[1], args[2]], own)
-    chosen = {*deletion.choose(own, len(own))}
-    _commit(client, args[1], deletion, deletion.delete([*chosen]))
-    replies = [
-        NOT_FOUND if not was_pending else DELETED if entry_id in chosen else REFERENCED
-        for entry_id, was_pending in zip(ids, acknowledged, strict=True)
-    ]
-    return array([*map(integer, replies)])
+        return array([NOT_FOUND] * len(id_args))
+    ids = parse_ids(id_args)
+    acknowledged = [*filter(group.acknowledge, ids)]
+    effects: Effects = []
+    chosen = _choose(references, args[1], stream, effects, acknowledged, len(ids))
+    deleted = streams.delete(client.db, args[1], stream, chosen)
+    if acknowledged and not deleted:
+        client.db.keyspace.dirty += 1
+    if acknowledged and client.dispatcher.journal.active:
+        effects += batch_ids([b"XDEL", args[1]], deleted)
+        client.propagated = batch_ids([b"XACK", args[1], args[2]], acknowledged) + effects
+    unreported, unreferenced = {*acknowledged}, {*chosen}
+    replies = []
+    for entry_id in ids:
+        replies.append(NOT_FOUND if entry_id not in unreported else DELETED if entry_id in unreferenced else REFERENCED)
+        unreported.discard(entry_id)
+    return array(replies)

@@ -11,16 +11,20 @@ from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer
+from ...operations import streams
+from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
 from ...values.stream.groups import READ_UNKNOWN, Group
-from ...values.stream.ids import format_id, parse_any_id, parse_end, parse_id, parse_start
+from ...values.stream.ids import (
+    format_id,
+    parse_any_id,
+    parse_end,
+    parse_id,
+    parse_ids,
+    parse_start,
+)
 from ...values.stream.stream import Stream
-from ._lookup import StreamLookup, find_stream, mark_metadata_modified, read_stream
-from .read import ensure_consumer
-
-
-def _no_group(name: bytes, group_name: bytes) -> CommandError:
-    return CommandError(f"No such key '{as_text(name)}' or consumer group '{as_text(group_name)}'", "NOGROUP")
+from ._lookup import mark_metadata_modified
+from .read import create_consumer
 
 
 def no_group_for_key(name: bytes, group_name: bytes) -> CommandError:
@@ -28,15 +32,11 @@ def no_group_for_key(name: bytes, group_name: bytes) -> CommandError:
     return CommandError(f"No such consumer group '{as_text(group_name)}' for key name '{as_text(name)}'", "NOGROUP")
 
 
-def read_group(client: Client, args: list[bytes], lookup: StreamLookup = read_stream) -> tuple[Stream, Group]:
-    """Return the stream and group named by a command's first two arguments, or raise NOGROUP.
-
-    Pass `find_stream` as `lookup` to avoid counting a keyspace hit or miss.
-    """
-    stream = lookup(client, args[1])
+def require_group(stream: Stream | None, args: list[bytes]) -> tuple[Stream, Group]:
+    """Return the looked-up stream and the group that a command's second argument names, or raise NOGROUP."""
     group = None if stream is None else stream.groups.get(args[2])
     if stream is None or group is None:
-        raise _no_group(args[1], args[2])
+        raise CommandError(f"No such key '{as_text(args[1])}' or consumer group '{as_text(args[2])}'", "NOGROUP")
     return stream, group
 
 
@@ -58,15 +58,15 @@ class _CreateOptions(_SetIdOptions):
     makes_stream: bool = flag("MKSTREAM")
 
 
-def _parse_options(client: Client, args: list[bytes], kind: type[_SetIdOptions]) -> _SetIdOptions:
+def _parse_options(args: list[bytes], kind: type[_SetIdOptions]) -> _SetIdOptions:
     options, stopped = kind.leading(args, 5)
     if stopped < len(args):
         raise subcommand_error(args)
     return options
 
 
-def _require_stream(client: Client, args: list[bytes]) -> Stream:
-    stream = find_stream(client, args[2])
+def _lookup_stream(client: Client, args: list[bytes]) -> Stream:
+    stream = streams.lookup_write(client.db, args[2])
     if stream is None:
         raise CommandError(
             "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM "
@@ -75,32 +75,24 @@ def _require_stream(client: Client, args: list[bytes]) -> Stream:
     return stream
 
 
-def _require_group(client: Client, args: list[bytes]) -> tuple[Stream, Group]:
-    stream = _require_stream(client, args)
+def _lookup_group(client: Client, args: list[bytes]) -> tuple[Stream, Group]:
+    stream = _lookup_stream(client, args)
     group = stream.groups.get(args[3])
     if group is None:
         raise no_group_for_key(args[2], args[3])
     return stream, group
 
 
-@command(
-    "xgroup|create",
-    arity=-5,
-    flags="write denyoom",
-    keys=key("RW insert", 2),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xgroup|create", arity=-5, flags="write denyoom", keys=key("RW insert", 2), since="5.0.0", group="stream")
 def xgroup_create(client: Client, args: list[bytes]) -> bytes:
     """XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read] -> OK
 
     Creates a consumer group.
     Complexity: O(1)
     """
-    options = _parse_options(client, args, _CreateOptions)
+    options = _parse_options(args, _CreateOptions)
     assert isinstance(options, _CreateOptions)
-    stream = find_stream(client, args[2]) if options.makes_stream else _require_stream(client, args)
+    stream = streams.lookup_write(client.db, args[2]) if options.makes_stream else _lookup_stream(client, args)
     if args[4] == b"$":
         last_id = 0 if stream is None else stream.last_id
     else:
@@ -116,45 +108,29 @@ def xgroup_create(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command(
-    "xgroup|setid",
-    arity=-5,
-    flags="write",
-    keys=key("RW update", 2),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xgroup|setid", arity=-5, flags="write", keys=key("RW update", 2), since="5.0.0", group="stream")
 def xgroup_setid(client: Client, args: list[bytes]) -> bytes:
     """XGROUP SETID key group <id | $> [ENTRIESREAD entries-read] -> OK
 
     Sets the last-delivered ID of a consumer group.
     Complexity: O(1)
     """
-    options = _parse_options(client, args, _SetIdOptions)
-    stream, group = _require_group(client, args)
+    options = _parse_options(args, _SetIdOptions)
+    stream, group = _lookup_group(client, args)
     group.last_id = stream.last_id if args[4] == b"$" else parse_any_id(args[4])
     group.entries_read = min(options.entries_read, stream.entries_added)
     mark_metadata_modified(client, args[2], b"xgroup-setid")
     return OK
 
 
-@command(
-    "xgroup|destroy",
-    arity=4,
-    flags="write",
-    keys=key("RW delete", 2),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xgroup|destroy", arity=4, flags="write", keys=key("RW delete", 2), since="5.0.0", group="stream")
 def xgroup_destroy(client: Client, args: list[bytes]) -> bytes:
     """XGROUP DESTROY key group -> 1, or 0 if there is no such group
 
     Destroys a consumer group.
     Complexity: O(N) where N is the number of entries in the group's pending entries list (PEL).
     """
-    stream = _require_stream(client, args)
+    stream = _lookup_stream(client, args)
     group = stream.groups.pop(args[3], None)
     if group is None:
         return ZERO
@@ -174,7 +150,6 @@ def xgroup_destroy(client: Client, args: list[bytes]) -> bytes:
     keys=key("RW insert", 2),
     since="6.2.0",
     group="stream",
-    categories="stream",
 )
 def xgroup_createconsumer(client: Client, args: list[bytes]) -> bytes:
     """XGROUP CREATECONSUMER key group consumer -> 1, or 0 if the consumer already exists
@@ -182,29 +157,21 @@ def xgroup_createconsumer(client: Client, args: list[bytes]) -> bytes:
     Creates a consumer in a consumer group.
     Complexity: O(1)
     """
-    _, group = _require_group(client, args)
+    _, group = _lookup_group(client, args)
     if args[4] in group.consumers:
         return ZERO
-    ensure_consumer(client, args[2], group, args[4], client.clock.unix_ms)
+    create_consumer(client, args[2], group, args[4], client.clock.unix_ms)
     return ONE
 
 
-@command(
-    "xgroup|delconsumer",
-    arity=5,
-    flags="write",
-    keys=key("RW delete", 2),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xgroup|delconsumer", arity=5, flags="write", keys=key("RW delete", 2), since="5.0.0", group="stream")
 def xgroup_delconsumer(client: Client, args: list[bytes]) -> bytes:
     """XGROUP DELCONSUMER key group consumer -> number of pending entries that the consumer had
 
     Deletes a consumer from a consumer group.
     Complexity: O(N) where N is the number of the consumer's pending entries
     """
-    _, group = _require_group(client, args)
+    _, group = _lookup_group(client, args)
     if args[4] not in group.consumers:
         return ZERO
     pending = group.remove_consumer(args[4])
@@ -212,7 +179,7 @@ def xgroup_delconsumer(client: Client, args: list[bytes]) -> bytes:
     return integer(pending)
 
 
-@command("xgroup|help", arity=2, flags="loading stale", since="5.0.0", group="stream", categories="stream")
+@command("xgroup|help", arity=2, flags="loading stale", since="5.0.0", group="stream")
 def xgroup_help(client: Client, args: list[bytes]) -> bytes:
     """XGROUP HELP -> array of simple strings
 
@@ -225,28 +192,20 @@ def xgroup_help(client: Client, args: list[bytes]) -> bytes:
 # XACK, XPENDING
 
 
-@command(
-    "xack",
-    arity=-4,
-    flags="write fast",
-    keys=key("RW update"),
-    since="5.0.0",
-    group="stream",
-    event="",
-    categories="stream",
-)
+@command("xack", arity=-4, flags="write fast", keys=key("RW update"), since="5.0.0", group="stream", event="")
 def xack(client: Client, args: list[bytes]) -> bytes:
     """XACK key group id [id ...] -> number of entries acknowledged
 
     Returns the number of messages that were successfully acknowledged by the consumer group member of a stream.
     Complexity: O(1) for each message ID processed.
     """
-    stream = read_stream(client, args[1])
+    stream = streams.lookup_read(client.db, args[1])
     group = None if stream is None else stream.groups.get(args[2])
     if group is None:
         return ZERO
-    ids = [*map(parse_id, args[3:])]
-    acknowledged = sum(map(group.acknowledge, ids))
+    acknowledged = 0
+    for entry_id in parse_ids(args[3:]):
+        acknowledged += group.acknowledge(entry_id)
     client.db.keyspace.dirty += acknowledged
     return integer(acknowledged)
 
@@ -255,11 +214,7 @@ def _summary(client: Client, group: Group) -> bytes:
     null = client.resp.null
     if not group.pending:
         return array([ZERO, null, null, client.resp.null_array])
-    owners = [
-        array([bulk(consumer.name), bulk(b"%d" % len(consumer))])
-        for consumer in group.sorted_consumers()
-        if len(consumer)
-    ]
+    owners = [bulk_array([each.name, b"%d" % len(each)]) for each in group.sorted_consumers() if len(each)]
     ends = bulk(format_id(next(group.pending_from(0)))), bulk(format_id(group.last_pending_id()))
     return array([integer(len(group)), *ends, array(owners)])
 
@@ -271,7 +226,6 @@ def _summary(client: Client, group: Group) -> bytes:
     keys=key("RO access"),
     since="5.0.0",
     group="stream",
-    categories="stream",
     tips=("nondeterministic_output",),
 )
 def xpending(client: Client, args: list[bytes]) -> bytes:
@@ -281,7 +235,7 @@ def xpending(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) with N being the number of elements returned, or looked at with IDLE; O(consumers) for the summary.
     """
     if len(args) == 3:
-        return _summary(client, read_group(client, args)[1])
+        return _summary(client, require_group(streams.lookup_read(client.db, args[1]), args)[1])
     if not 6 <= len(args) <= 9:
         raise SyntaxError_
     at = 3
@@ -293,7 +247,7 @@ def xpending(client: Client, args: list[bytes]) -> bytes:
         at = 5
     count = parse_integer(args[at + 2])
     first, last = parse_start(args[at]), parse_end(args[at + 1])
-    _, group = read_group(client, args)
+    _, group = require_group(streams.lookup_read(client.db, args[1]), args)
     owner = None
     if len(args) > at + 3:
         owner = group.consumers.get(args[at + 3])

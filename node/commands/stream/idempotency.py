@@ -17,12 +17,13 @@ from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NoSuchKeyError
 from ...journal.optional import configuration_entry, wrap_optional
+from ...operations import streams
 from ...resp.reply import OK
 from ...values.stream.block import UINT64_MAX
 from ...values.stream.idempotency import DURATION_MAX_SECONDS, ENTRIES_MAX, Producers
 from ...values.stream.ids import format_id, parse_id
 from ...values.stream.stream import Stream
-from ._lookup import find_stream, mark_metadata_modified
+from ._lookup import mark_metadata_modified
 
 _ARGUMENT_COUNTS: Final = {b"IDMPAUTO": 1, b"IDMP": 2}
 
@@ -51,20 +52,25 @@ def content_id(entry: Sequence[bytes]) -> bytes:
 class Idempotence:
     """A parsed `IDMP producer id` or `IDMPAUTO producer` option."""
 
-    __slots__ = ("_id", "producer")
+    __slots__ = ("id", "producer")
 
     def __init__(self, args: Sequence[bytes]) -> None:
         word = args[0].decode().upper()
         self.producer = args[1]
-        self._id = args[2] if len(args) > 2 else None
+        self.id = args[2] if len(args) > 2 else b""
         if not self.producer:
             raise CommandError(f"syntax error, {word} requires a non-empty producer ID")
-        if self._id == b"":
+        if not args[-1]:
             raise CommandError(f"syntax error, {word} requires a non-empty idempotent ID")
 
-    def id_of(self, entry: Sequence[bytes]) -> bytes:
-        """Return the explicit idempotent ID, or derive one from the entry."""
-        return content_id(entry) if self._id is None else self._id
+    def find_duplicate(self, stream: Stream | None, entry: Sequence[bytes], now_ms: int) -> int | None:
+        """Return the stream ID under which the message was added before, if any. IDMPAUTO derives its `id` here."""
+        self.id = self.id or content_id(entry)
+        if stream is None or stream.producers is None:
+            return None
+        known = stream.producers.find(self.producer, self.id, now_ms)
+        stream.producers.duplicates += known is not None
+        return known
 
 
 def ensure_producers(client: Client, stream: Stream) -> Producers:
@@ -75,9 +81,10 @@ def ensure_producers(client: Client, stream: Stream) -> Producers:
     return stream.producers
 
 
-def record(client: Client, name: bytes, stream: Stream, ids: tuple[bytes, bytes, int]) -> list[list[bytes]]:
-    """Record (producer ID, idempotent ID, entry ID) in a stream, and return the journal entries for that."""
-    producer, idempotent_id, entry_id = ids
+def record(
+    client: Client, name: bytes, stream: Stream, producer: bytes, idempotent_id: bytes, entry_id: int
+) -> list[list[bytes]]:
+    """Remember an entry's idempotent ID, and return the journal entries for that."""
     producers = ensure_producers(client, stream)
     entries = [] if producers.added else [configuration_entry(name, producers)]
     producers.record(producer, idempotent_id, entry_id, client.clock.unix_ms)
@@ -101,23 +108,14 @@ class _Configuration(Options):
     sizes: Sequence[int] = repeated("IDMP-MAXSIZE", _range_parser("IDMP-MAXSIZE", ENTRIES_MAX, "entries"))
 
 
-@command(
-    "xcfgset",
-    arity=-2,
-    flags="write fast",
-    keys=key("RW update"),
-    since="8.6.0",
-    group="stream",
-    event="",
-    categories="stream",
-)
+@command("xcfgset", arity=-2, flags="write fast", keys=key("RW update"), since="8.6.0", group="stream", event="")
 def xcfgset(client: Client, args: list[bytes]) -> bytes:
     """XCFGSET key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize] -> OK
 
     Sets the IDMP configuration parameters for a stream.
     Complexity: O(1)
     """
-    stream = find_stream(client, args[1])
+    stream = streams.lookup_write(client.db, args[1])
     if stream is None:
         raise NoSuchKeyError
     options = _Configuration.parse(args, 2)
@@ -143,7 +141,6 @@ def xcfgset(client: Client, args: list[bytes]) -> bytes:
     since="8.6.2",
     group="stream",
     event="",
-    categories="stream",
 )
 def xidmprecord(client: Client, args: list[bytes]) -> bytes:
     """XIDMPRECORD key producer-id idempotent-id stream-id -> OK
@@ -157,7 +154,7 @@ def xidmprecord(client: Client, args: list[bytes]) -> bytes:
         raise CommandError("producer ID must be non-empty")
     if not idempotent_id:
         raise CommandError("idempotent ID must be non-empty")
-    stream = find_stream(client, name)
+    stream = streams.lookup_write(client.db, name)
     if stream is None:
         raise NoSuchKeyError
     # A replicated record may refer to an entry that has since been deleted.
@@ -168,6 +165,6 @@ def xidmprecord(client: Client, args: list[bytes]) -> bytes:
     if known not in (None, entry_id) and not client.flags & CLIENT_TRUSTED:
         raise CommandError("IID already exists for this producer with a different stream ID")
     if known != entry_id:
-        client.propagate_as(*record(client, name, stream, (producer, idempotent_id, entry_id)))
+        client.propagate_as(*record(client, name, stream, producer, idempotent_id, entry_id))
         mark_metadata_modified(client, name, b"")
     return OK

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import islice, pairwise
+from itertools import islice
 from typing import Final
 
 from ...arguments.numbers import parse_integer
@@ -10,57 +10,38 @@ from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import NoSuchKeyError, subcommand_error
-from ...resp.reply import EMPTY_ARRAY, ZERO, array, bulk, integer
+from ...operations import streams
+from ...resp.reply import ZERO, array, bulk, integer
 from ...values.stream.block import ID_MAX
 from ...values.stream.groups import NEVER, READ_UNKNOWN, Consumer, Group
-from ...values.stream.idempotency import Producers
-from ...values.stream.ids import format_entries, format_id
+from ...values.stream.ids import format_entries, format_entry, format_id
 from ...values.stream.stream import Stream
-from ._lookup import entries_array, read_stream
 from .groups import no_group_for_key
 
 FULL_DEFAULT_COUNT: Final = 10
-ID_BYTES: Final = 16
-NODES_COUNTED_MAX: Final = 256
-"""For more blocks than this, the radix tree's node count is extrapolated."""
-
-_PRODUCERS_FIELDS: Final = [
-    *map(bulk, (b"idmp-duration", b"idmp-maxsize", b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates"))
-]
-
-
-def radix_tree_nodes(block_ids: list[int]) -> int:
-    """Estimate the number of nodes in Redis's radix tree for blocks with these IDs."""
-    counted = block_ids[:NODES_COUNTED_MAX]
-    keys = [each.to_bytes(ID_BYTES) for each in counted]
-    shared_bytes = [ID_BYTES - ((one ^ other).bit_length() + 7) // 8 for one, other in pairwise(counted)]
-    branches = {key[:size] for key, size in zip(keys, shared_bytes, strict=False)}
-    count = 0
-    for node in (*branches, *keys):
-        above = next((size for size in range(len(node) - 1, -1, -1) if node[:size] in branches), -1)
-        count += 1 + (len(node) > above + 1)  # plus a compressed node for any unshared bytes
-    return count * len(block_ids) // len(keys) if keys else 1
 
 
 def _require_stream(client: Client, args: list[bytes]) -> Stream:
-    stream = read_stream(client, args[2])
+    stream = streams.lookup_read(client.db, args[2])
     if stream is None:
         raise NoSuchKeyError
     return stream
 
 
-def _group_fields(client: Client, stream: Stream, group: Group) -> list[bytes]:
-    null = client.resp.null
+def _map(client: Client, fields: dict[bytes, bytes]) -> bytes:
+    """Encode a map from names to encoded values."""
+    parts = [b""] * (2 * len(fields))
+    parts[::2], parts[1::2] = map(bulk, fields), fields.values()
+    return client.resp.map(parts)
+
+
+def _position_fields(client: Client, stream: Stream, group: Group) -> dict[bytes, bytes]:
     read, lag = group.entries_read, stream.lag_of(group)
-    return [
-        *(bulk(b"last-delivered-id"), bulk(format_id(group.last_id))),
-        *(bulk(b"entries-read"), null if read == READ_UNKNOWN else integer(read)),
-        *(bulk(b"lag"), null if lag is None else integer(lag)),
-    ]
-
-
-def _inactive_ms(consumer: Consumer, now_ms: int) -> int:
-    return NEVER if consumer.active_ms == NEVER else now_ms - consumer.active_ms
+    return {
+        b"last-delivered-id": bulk(format_id(group.last_id)),
+        b"entries-read": client.resp.null if read == READ_UNKNOWN else integer(read),
+        b"lag": client.resp.null if lag is None else integer(lag),
+    }
 
 
 def _pending(group: Group, count: int, owner: Consumer | None = None) -> bytes:
@@ -73,42 +54,26 @@ def _pending(group: Group, count: int, owner: Consumer | None = None) -> bytes:
     return array(found)
 
 
-def _full_group(client: Client, stream: Stream, name: bytes, count: int) -> bytes:
+def _full_consumer(group: Group, consumer: Consumer, count: int) -> dict[bytes, bytes]:
+    return {
+        b"name": bulk(consumer.name),
+        b"seen-time": integer(consumer.seen_ms),
+        b"active-time": integer(consumer.active_ms),
+        b"pel-count": integer(len(consumer)),
+        b"pending": _pending(group, count, consumer),
+    }
+
+
+def _full_group(client: Client, stream: Stream, name: bytes, count: int) -> dict[bytes, bytes]:
     group = stream.groups[name]
-    consumers = [
-        client.resp.map(
-            [
-                *(bulk(b"name"), bulk(consumer.name)),
-                *(bulk(b"seen-time"), integer(consumer.seen_ms)),
-                *(bulk(b"active-time"), integer(consumer.active_ms)),
-                *(bulk(b"pel-count"), integer(len(consumer))),
-                *(bulk(b"pending"), _pending(group, count, consumer)),
-            ]
-        )
-        for consumer in group.sorted_consumers()
-    ]
-    return client.resp.map(
-        [
-            *(bulk(b"name"), bulk(name)),
-            *_group_fields(client, stream, group),
-            *(bulk(b"pel-count"), integer(len(group))),
-            *(bulk(b"nacked-count"), ZERO if group.released is None else integer(len(group.released))),
-            *(bulk(b"pending"), _pending(group, count)),
-            *(bulk(b"consumers"), array(consumers)),
-        ]
-    )
-
-
-def _producers_fields(client: Client, producers: Producers | None) -> list[bytes]:
-    """Encode the idempotence fields. A stream without producers shows the limits that its first one would get."""
-    if producers is None:
-        config = client.config
-        values = [config.stream_idmp_duration, config.stream_idmp_maxsize, 0, 0, 0, 0]
-    else:
-        producers.expire(client.clock.unix_ms)
-        counts = [len(producers), producers.count(), producers.added, producers.duplicates]
-        values = [producers.duration_seconds, producers.entries_max, *counts]
-    return [part for name, value in zip(_PRODUCERS_FIELDS, values, strict=True) for part in (name, integer(value))]
+    return {
+        b"name": bulk(name),
+        **_position_fields(client, stream, group),
+        b"pel-count": integer(len(group)),
+        b"nacked-count": ZERO if group.released is None else integer(len(group.released)),
+        b"pending": _pending(group, count),
+        b"consumers": array([_map(client, _full_consumer(group, each, count)) for each in group.sorted_consumers()]),
+    }
 
 
 def _parse_full_count(args: list[bytes]) -> int | None:
@@ -124,15 +89,7 @@ def _parse_full_count(args: list[bytes]) -> int | None:
     return count if count >= 0 else FULL_DEFAULT_COUNT
 
 
-@command(
-    "xinfo|stream",
-    arity=-3,
-    flags="readonly",
-    keys=key("RO access", 2),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xinfo|stream", arity=-3, flags="readonly", keys=key("RO access", 2), since="5.0.0", group="stream")
 def xinfo_stream(client: Client, args: list[bytes]) -> bytes:
     """XINFO STREAM key [FULL [COUNT count]] -> map
 
@@ -141,40 +98,37 @@ def xinfo_stream(client: Client, args: list[bytes]) -> bytes:
     """
     stream = _require_stream(client, args)
     count = _parse_full_count(args)
-    blocks = stream.block_ids()
-    fields = [
-        *(bulk(b"length"), integer(stream.length)),
-        *(bulk(b"radix-tree-keys"), integer(len(blocks))),
-        *(bulk(b"radix-tree-nodes"), integer(radix_tree_nodes(blocks))),
-        *(bulk(b"last-generated-id"), bulk(format_id(stream.last_id))),
-        *(bulk(b"max-deleted-entry-id"), bulk(format_id(stream.max_deleted_id))),
-        *(bulk(b"entries-added"), integer(stream.entries_added)),
-        *(bulk(b"recorded-first-entry-id"), bulk(format_id(stream.first_id))),
-        *_producers_fields(client, stream.producers),
-    ]
+    tree_keys, tree_nodes = stream.radix_tree_size()
+    config, producers = client.config, stream.producers
+    if producers is not None:
+        producers.expire(client.clock.unix_ms)
+    fields = {
+        b"length": integer(stream.length),
+        b"radix-tree-keys": integer(tree_keys),
+        b"radix-tree-nodes": integer(tree_nodes),
+        b"last-generated-id": bulk(format_id(stream.last_id)),
+        b"max-deleted-entry-id": bulk(format_id(stream.max_deleted_id)),
+        b"entries-added": integer(stream.entries_added),
+        b"recorded-first-entry-id": bulk(format_id(stream.first_id)),
+        b"idmp-duration": integer(config.stream_idmp_duration if producers is None else producers.duration_seconds),
+        b"idmp-maxsize": integer(config.stream_idmp_maxsize if producers is None else producers.entries_max),
+        b"pids-tracked": ZERO if producers is None else integer(len(producers)),
+        b"iids-tracked": ZERO if producers is None else integer(producers.count()),
+        b"iids-added": ZERO if producers is None else integer(producers.added),
+        b"iids-duplicates": ZERO if producers is None else integer(producers.duplicates),
+    }
     if count is None:
-        first, last = stream.range(0, ID_MAX, 1), stream.reversed_range(0, ID_MAX, 1)
-        fields += [
-            *(bulk(b"groups"), integer(len(stream.groups))),
-            *(bulk(b"first-entry"), format_entries(*first) or client.resp.null),
-            *(bulk(b"last-entry"), format_entries(*last) or client.resp.null),
-        ]
+        fields[b"groups"] = integer(len(stream.groups))
+        fields[b"first-entry"] = format_entry(*stream.first_entry()) if stream.length else client.resp.null
+        fields[b"last-entry"] = format_entry(*stream.last_entry()) if stream.length else client.resp.null
     else:
-        groups = [_full_group(client, stream, name, count) for name in sorted(stream.groups)]
-        entries = entries_array(stream.range(0, ID_MAX, count))
-        fields += [bulk(b"entries"), entries, bulk(b"groups"), array(groups)]
-    return client.resp.map(fields)
+        fields[b"entries"] = format_entries(*stream.range(0, ID_MAX, count))
+        groups = [_map(client, _full_group(client, stream, name, count)) for name in sorted(stream.groups)]
+        fields[b"groups"] = array(groups)
+    return _map(client, fields)
 
 
-@command(
-    "xinfo|groups",
-    arity=3,
-    flags="readonly",
-    keys=key("RO access", 2),
-    since="5.0.0",
-    group="stream",
-    categories="stream",
-)
+@command("xinfo|groups", arity=3, flags="readonly", keys=key("RO access", 2), since="5.0.0", group="stream")
 def xinfo_groups(client: Client, args: list[bytes]) -> bytes:
     """XINFO GROUPS key -> an array of maps
 
@@ -182,19 +136,11 @@ def xinfo_groups(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N*log(N)) where N is the number of groups
     """
     stream = _require_stream(client, args)
-    return array(
-        [
-            client.resp.map(
-                [
-                    *(bulk(b"name"), bulk(name)),
-                    *(bulk(b"consumers"), integer(len(stream.groups[name].consumers))),
-                    *(bulk(b"pending"), integer(len(stream.groups[name]))),
-                    *_group_fields(client, stream, stream.groups[name]),
-                ]
-            )
-            for name in sorted(stream.groups)
-        ]
-    )
+    replies = []
+    for name, group in sorted(stream.groups.items()):
+        fields = {b"name": bulk(name), b"consumers": integer(len(group.consumers)), b"pending": integer(len(group))}
+        replies.append(_map(client, fields | _position_fields(client, stream, group)))
+    return array(replies)
 
 
 @command(
@@ -204,7 +150,6 @@ def xinfo_groups(client: Client, args: list[bytes]) -> bytes:
     keys=key("RO access", 2),
     since="5.0.0",
     group="stream",
-    categories="stream",
     tips=("nondeterministic_output",),
 )
 def xinfo_consumers(client: Client, args: list[bytes]) -> bytes:
@@ -216,25 +161,20 @@ def xinfo_consumers(client: Client, args: list[bytes]) -> bytes:
     group = _require_stream(client, args).groups.get(args[3])
     if group is None:
         raise no_group_for_key(args[2], args[3])
-    if not group.consumers:
-        return EMPTY_ARRAY
     now_ms = client.clock.unix_ms
-    return array(
-        [
-            client.resp.map(
-                [
-                    *(bulk(b"name"), bulk(consumer.name)),
-                    *(bulk(b"pending"), integer(len(consumer))),
-                    *(bulk(b"idle"), integer(max(0, now_ms - consumer.seen_ms))),
-                    *(bulk(b"inactive"), integer(_inactive_ms(consumer, now_ms))),
-                ]
-            )
-            for consumer in group.sorted_consumers()
-        ]
-    )
+    replies = []
+    for consumer in group.sorted_consumers():
+        fields = {
+            b"name": bulk(consumer.name),
+            b"pending": integer(len(consumer)),
+            b"idle": integer(max(0, now_ms - consumer.seen_ms)),
+            b"inactive": integer(NEVER if consumer.active_ms == NEVER else now_ms - consumer.active_ms),
+        }
+        replies.append(_map(client, fields))
+    return array(replies)
 
 
-@command("xinfo|help", arity=2, flags="loading stale", since="5.0.0", group="stream", categories="stream")
+@command("xinfo|help", arity=2, flags="loading stale", since="5.0.0", group="stream")
 def xinfo_help(client: Client, args: list[bytes]) -> bytes:
     """XINFO HELP -> array of simple strings
 

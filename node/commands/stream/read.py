@@ -6,19 +6,20 @@ XREADGROUP is propagated as its effects: an XCLAIM for each entry that became pe
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Final
 
 from ...arguments.numbers import INT64_MAX, parse_integer
 from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command
 from ...errors import CommandError, SyntaxError_, as_text
+from ...operations import streams
 from ...resp.reply import NO_REPLY, array, bulk, integer
-from ...values.stream.block import ID_MAX, Entries, Entry
+from ...values.stream.block import ID_MAX, Entry
 from ...values.stream.groups import DELIVERIES_MAX, Consumer, Group
-from ...values.stream.ids import claim_command, format_entries, format_id, parse_id
+from ...values.stream.ids import claim_command, format_entries, format_entry, format_id, parse_id
 from ...values.stream.stream import Stream
-from ._lookup import entries_array, mark_metadata_modified, read_stream
+from ._lookup import mark_metadata_modified
+from .delete import Effects
 
 CACHE_MAX_ENTRIES: Final = 256
 CACHED_MAX_BYTES: Final = 512
@@ -46,8 +47,6 @@ def _find_keys(args: list[bytes]) -> list[int]:
 class _Request:
     """The parsed arguments of a call. They are independent of the keyspace, so they can be cached."""
 
-    __slots__ = ("consumer", "count", "group", "ids_at", "min_idle_ms", "names", "needs_ack", "streams", "timeout_ms")
-
     def __init__(self, args: Sequence[bytes], grouped: bool) -> None:
         self.timeout_ms: int | None = None
         """None without BLOCK."""
@@ -58,7 +57,7 @@ class _Request:
         """False with NOACK."""
         self.min_idle_ms: int | None = None
         """The argument of CLAIM, or None."""
-        has_group = False
+        self.is_grouped = False
         at = 1
         end = len(args)
         while at < end:
@@ -76,7 +75,7 @@ class _Request:
                 if not grouped:
                     raise CommandError("The GROUP option is only supported by XREADGROUP. You called XREAD instead.")
                 self.group, self.consumer = args[at + 1], args[at + 2]
-                has_group = True
+                self.is_grouped = True
             elif word == b"CLAIM" and rest:
                 if not grouped:
                     raise CommandError("The CLAIM option is only supported by XREADGROUP. You called XREAD instead.")
@@ -97,7 +96,7 @@ class _Request:
             raise CommandError(
                 f"Unbalanced '{name}' list of streams: for each stream key {expected} must be specified."
             )
-        if grouped and not has_group:
+        if grouped and not self.is_grouped:
             raise CommandError("Missing GROUP option for XREADGROUP")
         self.ids_at = at + 1 + rest // 2
         self.names = [*args[at + 1 : self.ids_at]]
@@ -105,26 +104,28 @@ class _Request:
         """Each key with its ID, which may be `$`, `+` or `>`."""
 
 
-_cached_request = lru_cache(CACHE_MAX_ENTRIES)(_Request)
+_requests: dict[tuple[bytes, ...], _Request] = {}
 
 
-def _parse_request(client: Client, args: list[bytes], *, grouped: bool) -> _Request:
+def _parse_request(client: Client, args: list[bytes], grouped: bool) -> _Request:
     """Parse a request. Consumers tend to repeat the same one, so short requests are cached."""
-    if len(args) <= CACHED_MAX_ARGUMENTS and sum(map(len, args)) <= CACHED_MAX_BYTES:
-        request = _cached_request((*args,), grouped)
-    else:
+    request = _requests.get(tuple(args))
+    if request is None or request.is_grouped is not grouped:
         request = _Request(args, grouped)
+        if len(_requests) == CACHE_MAX_ENTRIES:
+            _requests.clear()
+        if len(args) <= CACHED_MAX_ARGUMENTS and sum(map(len, args)) <= CACHED_MAX_BYTES:
+            _requests[tuple(args)] = request
     if request.timeout_ms is not None and request.timeout_ms > INT64_MAX - client.clock.unix_ms:
         raise CommandError("timeout is out of range")
     return request
 
 
-def _reply(client: Client, found: list[tuple[bytes, bytes]]) -> bytes:
+def _reply(client: Client, found: list[bytes]) -> bytes:
+    """Join encoded pairs of a key and its entries: a map in RESP3, and an array of pairs in RESP2."""
     if client.resp.version == 2:
-        if len(found) == 1:
-            return b"*1\r\n*2\r\n%b%b" % (bulk(found[0][0]), found[0][1])
-        return array([b"*2\r\n%b%b" % (bulk(name), entries) for name, entries in found])
-    return client.resp.map([part for name, entries in found for part in (bulk(name), entries)])
+        return b"*%d\r\n*2\r\n" % len(found) + b"*2\r\n".join(found)
+    return b"%%%d\r\n" % len(found) + b"".join(found)
 
 
 def _timeout_reply(client: Client) -> bytes:
@@ -139,7 +140,7 @@ def _start_after(arg: bytes, stream: Stream | None) -> int:
     if arg == b"$" or (arg == b"+" and (stream is None or not stream.length)):
         return 0 if stream is None else stream.last_id
     if arg == b"+" and stream is not None and stream.length:
-        return stream.last_entry_id() - 1
+        return stream.last_entry()[0] - 1
     if arg == b">":
         raise CommandError(
             "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
@@ -155,7 +156,6 @@ def _start_after(arg: bytes, stream: Stream | None) -> int:
     find_keys=_find_keys,
     since="5.0.0",
     group="stream",
-    categories="stream",
 )
 def xread(client: Client, args: list[bytes]) -> bytes:
     """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...] -> [[key, entries], ...] | null
@@ -164,17 +164,17 @@ def xread(client: Client, args: list[bytes]) -> bytes:
     otherwise.
     Complexity: O(N) with N being the number of elements returned.
     """
-    request = _parse_request(client, args, grouped=False)
-    streams = []
+    request = _parse_request(client, args, False)
+    positions = []
     for name, position in request.streams:
-        stream = read_stream(client, name)
-        streams.append((name, stream, _start_after(position, stream)))
+        stream = streams.lookup_read(client.db, name)
+        positions.append((name, stream, _start_after(position, stream)))
     found = []
-    for name, stream, after in streams:
+    for name, stream, after in positions:
         if stream is not None and stream.last_id > after:
             entries = stream.range(after + 1, ID_MAX, request.count)
             if entries[0]:
-                found.append((name, entries_array(entries)))
+                found.append(bulk(name) + format_entries(*entries))
     if found:
         return _reply(client, found)
     if request.timeout_ms is None or not client.may_block:
@@ -182,7 +182,7 @@ def xread(client: Client, args: list[bytes]) -> bytes:
     # Resolve `$` now, so that it keeps its meaning when the command is retried.
     blocked = args[: request.ids_at] + [
         format_id(after) if position == b"$" else position
-        for (_, position), (_, _, after) in zip(request.streams, streams, strict=True)
+        for (_, position), (_, _, after) in zip(request.streams, positions, strict=True)
     ]
     return client.blocking.block(client, blocked, request.names, request.timeout_ms, _timeout_reply, value_type=Stream)
 
@@ -192,20 +192,13 @@ def xread(client: Client, args: list[bytes]) -> bytes:
 
 def setid_command(name: bytes, group_name: bytes, group: Group) -> list[bytes]:
     """Return the XGROUP SETID that replicates a group's position."""
-    at = [format_id(group.last_id), b"ENTRIESREAD", b"%d" % group.entries_read]
-    return [b"XGROUP", b"SETID", name, group_name, *at]
+    return [b"XGROUP", b"SETID", name, group_name, format_id(group.last_id), b"ENTRIESREAD", b"%d" % group.entries_read]
 
 
-def ensure_consumer(
-    client: Client, name: bytes, group: Group, consumer_name: bytes, now_ms: int
-) -> tuple[Consumer, bool]:
-    """Find or create a consumer, mark it as seen at `now_ms`, and return it and whether it is new."""
-    consumer = group.consumers.get(consumer_name)
-    if consumer is not None:
-        consumer.seen_ms = max(consumer.seen_ms, now_ms)
-        return consumer, False
+def create_consumer(client: Client, name: bytes, group: Group, consumer_name: bytes, now_ms: int) -> Consumer:
+    """Add a consumer to a group, and publish the event."""
     mark_metadata_modified(client, name, b"xgroup-createconsumer")
-    return group.add_consumer(consumer_name, now_ms), True
+    return group.add_consumer(consumer_name, now_ms)
 
 
 def with_new_consumer(effects: list[list[bytes]], key: bytes, group: bytes, consumer: bytes) -> list[list[bytes]]:
@@ -215,13 +208,12 @@ def with_new_consumer(effects: list[list[bytes]], key: bytes, group: bytes, cons
     return [[b"XGROUP", b"CREATECONSUMER", key, group, consumer], *effects]
 
 
-_Groups = list[tuple[bytes, Stream, Group, int | None]]
-"""For each key: its name, stream, group and history start, as returned by `_resolve_group`."""
+_Source = tuple[bytes, Stream, Group, int]
+"""A key, its stream, the group, and the ID after which to read history (`ID_MAX` to read new entries)."""
 
 
-def _resolve_group(client: Client, name: bytes, request: _Request, position: bytes) -> tuple[Stream, Group, int | None]:
-    """Return the stream, the group, and the ID after which to read history (None to read new entries)."""
-    stream = read_stream(client, name)
+def _lookup_source(client: Client, request: _Request, name: bytes, position: bytes) -> _Source:
+    stream = streams.lookup_read(client.db, name)
     group = None if stream is None else stream.groups.get(request.group)
     if stream is None or group is None:
         raise CommandError(
@@ -230,32 +222,24 @@ def _resolve_group(client: Client, name: bytes, request: _Request, position: byt
             "NOGROUP",
         )
     if position == b">":
-        return stream, group, None
+        return name, stream, group, ID_MAX
     if position in (b"$", b"+"):
         raise CommandError(
             f"The {position.decode()} ID is meaningless in the context of XREADGROUP: you want to read the history of "
             "this consumer by specifying a proper ID, or use the > ID to get new messages. The "
             f"{position.decode()} ID would just return an empty result set."
         )
-    after = parse_id(position)
-    return stream, group, None if after == ID_MAX else after
+    return name, stream, group, parse_id(position)
 
 
-def _encode_claimed(entry_id: int, entry: Entry, idle_ms: int, deliveries: int) -> bytes:
+def _encode_claimed(entry_id: int, entry: Entry, idle_ms: int = 0, deliveries: int = 0) -> bytes:
     """Encode an entry for CLAIM, with its idle time and delivery count."""
-    return b"*4%b%b%b" % (format_entries([entry_id], [entry])[2:], integer(idle_ms), integer(deliveries))
+    return b"*4%b%b%b" % (format_entry(entry_id, entry)[2:], integer(idle_ms), integer(deliveries))
 
 
-def _claim(
-    client: Client,
-    name: bytes,
-    stream: Stream,
-    group: Group,
-    consumer: Consumer,
-    request: _Request,
-    propagated: list[list[bytes]],
-) -> list[bytes]:
+def _claim(client: Client, request: _Request, source: _Source, consumer: Consumer, effects: Effects) -> list[bytes]:
     """Transfer idle pending entries to the consumer and return them encoded."""
+    name, stream, group, _ = source
     assert request.min_idle_ms is not None
     now_ms = client.clock.unix_ms
     replies = []
@@ -265,72 +249,42 @@ def _claim(
         _, when_ms, deliveries = group.delivery(entry_id)
         replies.append(_encode_claimed(entry_id, entry, now_ms - when_ms, deliveries))
         group.deliver(entry_id, consumer, now_ms, min(deliveries + 1, DELIVERIES_MAX))
-        propagated.append(claim_command(name, request.group, group, entry_id, group.last_id))
+        effects.append(claim_command(name, request.group, group, entry_id, group.last_id))
         consumer.active_ms = now_ms
     client.db.keyspace.dirty += len(replies)
     return replies
 
 
-def _read_new(
-    client: Client, stream: Stream, group: Group, consumer: Consumer, request: _Request, count: int
-) -> Entries | None:
-    """Deliver entries that the group has not seen yet. Return None if there are none."""
-    if stream.last_id <= group.last_id:
-        return None
-    entries = stream.range(group.last_id + 1, ID_MAX, count)
-    ids = entries[0]
+def _read_new(client: Client, request: _Request, source: _Source, consumer: Consumer, effects: Effects) -> bytes:
+    """Deliver claimed entries and then those that the group has not seen. Return them encoded, or nothing."""
+    name, stream, group, _ = source
+    claims = [] if request.min_idle_ms is None else _claim(client, request, source, consumer, effects)
+    ids: list[int] = []
+    if stream.last_id > group.last_id and not 0 < request.count == len(claims):
+        ids, entries = stream.range(group.last_id + 1, ID_MAX, request.count and request.count - len(claims))
     if not ids:
-        return None
+        return array(claims) if claims else b""
     stream.advance(group, ids)
-    if request.needs_ack:
-        consumer.active_ms = client.clock.unix_ms
-        group.deliver_all(ids, consumer, consumer.active_ms)
     client.db.keyspace.dirty += 1
-    return entries
+    is_journaled = client.dispatcher.journal.active
+    if request.needs_ack:
+        consumer.active_ms = now_ms = client.clock.unix_ms
+        for entry_id in ids:
+            group.deliver(entry_id, consumer, now_ms)
+            if is_journaled:
+                effects.append(claim_command(name, request.group, group, entry_id, entry_id))
+    # On a Redis replica, XCLAIM does not advance `entries-read`. SETID does, but only up to `entries-added`.
+    if is_journaled and (not request.needs_ack or group.entries_read <= stream.entries_added):
+        effects.append(setid_command(name, request.group, group))
+    if request.min_idle_ms is None:
+        return format_entries(ids, entries)
+    return array([*claims, *map(_encode_claimed, ids, entries)])
 
 
-def _read_live(
-    client: Client,
-    name: bytes,
-    stream: Stream,
-    group: Group,
-    consumer: Consumer,
-    request: _Request,
-    propagated: list[list[bytes]],
-) -> bytes | None:
-    """Encode claimed and then new entries, or return None. Append the effects to `propagated`."""
-    claims = None
-    count = request.count
-    if request.min_idle_ms is not None:
-        claims = _claim(client, name, stream, group, consumer, request, propagated)
-        if claims and len(claims) == count:
-            return array(claims)
-        count = count and count - len(claims)
-    entries = _read_new(client, stream, group, consumer, request, count)
-    if entries is None:
-        return array(claims) if claims else None
-    if client.dispatcher.journal.active:
-        if request.needs_ack:
-            propagated += [claim_command(name, request.group, group, entry_id, entry_id) for entry_id in entries[0]]
-        # On a Redis replica, XCLAIM does not advance `entries-read`. SETID does, but only up to `entries-added`.
-        if not request.needs_ack or group.entries_read <= stream.entries_added:
-            propagated.append(setid_command(name, request.group, group))
-    if claims is None:
-        return entries_array(entries)
-    return array(claims + [_encode_claimed(*entry, 0, 0) for entry in zip(*entries, strict=True)])
-
-
-def _read_history(
-    client: Client,
-    name: bytes,
-    stream: Stream,
-    group: Group,
-    consumer: Consumer,
-    after: int,
-    request: _Request,
-    propagated: list[list[bytes]],
-) -> bytes:
+def _read_history(client: Client, request: _Request, source: _Source, consumer: Consumer, effects: Effects) -> bytes:
     """Encode the consumer's pending entries, with null for those that have been deleted."""
+    name, stream, group, after = source
+    client.db.keyspace.dirty += 1
     now_ms = client.clock.unix_ms
     replies = []
     for entry_id in group.pending_from(after + 1, consumer):
@@ -340,18 +294,18 @@ def _read_history(
         else:
             group.deliver(entry_id, consumer, now_ms, min(group.pending[entry_id][2] + 1, DELIVERIES_MAX))
             if client.dispatcher.journal.active:
-                propagated.append(claim_command(name, request.group, group, entry_id, group.last_id))
-            replies.append(format_entries([entry_id], [entry]))
+                effects.append(claim_command(name, request.group, group, entry_id, group.last_id))
+            replies.append(format_entry(entry_id, entry))
         if len(replies) == request.count:
             break
     return array(replies)
 
 
-def _next_claim_ms(client: Client, groups: _Groups, min_idle_ms: int) -> int:
+def _next_claim_ms(client: Client, sources: list[_Source], min_idle_ms: int) -> int:
     """Return the earliest monotonic time at which a pending entry may become idle enough to claim."""
     now_ms = client.clock.unix_ms
     oldest_ms = now_ms
-    for _, stream, group, _ in groups:
+    for _, stream, group, _ in sources:
         for entry_id in stream.idle_pending_ids(group, now_ms, 1):
             oldest_ms = min(oldest_ms, group.delivery(entry_id)[1])
     return client.clock.monotonic_ms + max(oldest_ms + min_idle_ms - now_ms, CLAIMS_INTERVAL_MIN_MS)
@@ -366,7 +320,6 @@ def _next_claim_ms(client: Client, groups: _Groups, min_idle_ms: int) -> int:
     since="5.0.0",
     group="stream",
     event="",
-    categories="stream",
 )
 def xreadgroup(client: Client, args: list[bytes]) -> bytes:
     """XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...] -> [[key, entries], ...] | null
@@ -375,20 +328,23 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
     otherwise.
     Complexity: For each stream mentioned: O(M) with M being the number of elements returned.
     """  # noqa: E501
-    request = _parse_request(client, args, grouped=True)
-    groups = [(name, *_resolve_group(client, name, request, position)) for name, position in request.streams]
-    before = client.db.keyspace.dirty
-    propagated: list[list[bytes]] = []
+    request = _parse_request(client, args, True)
+    sources = []
+    for name, position in request.streams:
+        sources.append(_lookup_source(client, request, name, position))
+    before, now_ms = client.db.keyspace.dirty, client.clock.unix_ms
+    propagated: Effects = []
     found = []
-    for name, stream, group, after in groups:
-        consumer, is_new = ensure_consumer(client, name, group, request.consumer, client.clock.unix_ms)
-        effects: list[list[bytes]] = []
-        if after is not None:
-            found.append((name, _read_history(client, name, stream, group, consumer, after, request, effects)))
-            client.db.keyspace.dirty += 1
-        elif (reply := _read_live(client, name, stream, group, consumer, request, effects)) is not None:
-            found.append((name, reply))
-        propagated += with_new_consumer(effects, name, request.group, consumer.name) if is_new else effects
+    for source in sources:
+        name, _, group, after = source
+        known = group.consumers.get(request.consumer)
+        consumer = create_consumer(client, name, group, request.consumer, now_ms) if known is None else known
+        if consumer.seen_ms < now_ms:
+            consumer.seen_ms = now_ms
+        effects: Effects = []
+        if entries := (_read_new if after == ID_MAX else _read_history)(client, request, source, consumer, effects):
+            found.append(bulk(name) + entries)
+        propagated += with_new_consumer(effects, name, request.group, consumer.name) if known is None else effects
     if client.dispatcher.journal.active and client.db.keyspace.dirty != before:
         client.propagated = propagated
     if found:
@@ -399,5 +355,5 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
         client, args, request.names, request.timeout_ms, _timeout_reply, value_type=Stream, wakes_on_delete=True
     )
     if request.min_idle_ms is not None:
-        client.blocking.run_again_at(client, _next_claim_ms(client, groups, request.min_idle_ms))
+        client.blocking.run_again_at(client, _next_claim_ms(client, sources, request.min_idle_ms))
     return NO_REPLY

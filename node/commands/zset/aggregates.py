@@ -196,15 +196,7 @@ _INPUT_KEYS = numkeys("RO access")
 _STORE_KEYS = (*key("OW update"), KeySpec("RO access", 2, keynum=(0, 1, 1)))
 
 
-@command(
-    "zunion",
-    arity=-3,
-    flags="readonly movablekeys",
-    keys=_INPUT_KEYS,
-    categories="sortedset",
-    since="6.2.0",
-    group="sorted-set",
-)
+@command("zunion", arity=-3, flags="readonly movablekeys", keys=_INPUT_KEYS, since="6.2.0", group="sorted-set")
 def zunion(client: Client, args: list[bytes]) -> bytes:
     """ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES] -> array
 
@@ -218,15 +210,7 @@ def zunion(client: Client, args: list[bytes]) -> bytes:
     return _reply(client, inputs.union(), options.with_scores)
 
 
-@command(
-    "zinter",
-    arity=-3,
-    flags="readonly movablekeys",
-    keys=_INPUT_KEYS,
-    categories="sortedset",
-    since="6.2.0",
-    group="sorted-set",
-)
+@command("zinter", arity=-3, flags="readonly movablekeys", keys=_INPUT_KEYS, since="6.2.0", group="sorted-set")
 def zinter(client: Client, args: list[bytes]) -> bytes:
     """ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES] -> array
 
@@ -240,15 +224,7 @@ def zinter(client: Client, args: list[bytes]) -> bytes:
     return _reply(client, inputs.intersection(), options.with_scores)
 
 
-@command(
-    "zdiff",
-    arity=-3,
-    flags="readonly movablekeys",
-    keys=_INPUT_KEYS,
-    categories="sortedset",
-    since="6.2.0",
-    group="sorted-set",
-)
+@command("zdiff", arity=-3, flags="readonly movablekeys", keys=_INPUT_KEYS, since="6.2.0", group="sorted-set")
 def zdiff(client: Client, args: list[bytes]) -> bytes:
     """ZDIFF numkeys key [key ...] [WITHSCORES] -> array of members
 
@@ -261,15 +237,7 @@ def zdiff(client: Client, args: list[bytes]) -> bytes:
     return _reply(client, inputs.difference(), options.with_scores)
 
 
-@command(
-    "zintercard",
-    arity=-3,
-    flags="readonly movablekeys",
-    keys=_INPUT_KEYS,
-    categories="sortedset",
-    since="7.0.0",
-    group="sorted-set",
-)
+@command("zintercard", arity=-3, flags="readonly movablekeys", keys=_INPUT_KEYS, since="7.0.0", group="sorted-set")
 def zintercard(client: Client, args: list[bytes]) -> bytes:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit] -> size of the intersection, at most the limit
 
@@ -288,7 +256,6 @@ def zintercard(client: Client, args: list[bytes]) -> bytes:
     arity=-4,
     flags="write denyoom movablekeys",
     keys=_STORE_KEYS,
-    categories="sortedset",
     since="2.0.0",
     group="sorted-set",
 )
@@ -309,7 +276,6 @@ def zunionstore(client: Client, args: list[bytes]) -> bytes:
     arity=-4,
     flags="write denyoom movablekeys",
     keys=_STORE_KEYS,
-    categories="sortedset",
     since="2.0.0",
     group="sorted-set",
 )
@@ -325,15 +291,7 @@ def zinterstore(client: Client, args: list[bytes]) -> bytes:
     return store(client, args[1], inputs.intersection())
 
 
-@command(
-    "zdiffstore",
-    arity=-4,
-    flags="write denyoom movablekeys",
-    keys=_STORE_KEYS,
-    categories="sortedset",
-    since="6.2.0",
-    group="sorted-set",
-)
+@command("zdiffstore", arity=-4, flags="write denyoom movablekeys", keys=_STORE_KEYS, since="6.2.0", group="sorted-set")
 def zdiffstore(client: Client, args: list[bytes]) -> bytes:
     """ZDIFFSTORE destination numkeys key [key ...] -> size
 

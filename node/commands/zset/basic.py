@@ -120,15 +120,7 @@ def pairs_reply(client: Client, members: list[bytes], scores: list[float]) -> by
 # ZADD and ZINCRBY
 
 
-@command(
-    "zadd",
-    arity=-4,
-    flags="write denyoom fast",
-    keys=key("RW update"),
-    categories="sortedset",
-    since="1.2.0",
-    group="sorted-set",
-)
+@command("zadd", arity=-4, flags="write denyoom fast", keys=key("RW update"), since="1.2.0", group="sorted-set")
 def zadd(client: Client, args: list[bytes]) -> bytes:
     """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...] -> number added, or the score with INCR
 
@@ -263,7 +255,6 @@ def _add(client: Client, args: list[bytes], first: int, options: _AddOptions) ->
     arity=4,
     flags="write denyoom fast",
     keys=key("RW access update"),
-    categories="sortedset",
     since="1.2.0",
     group="sorted-set",
     event="zincr",
@@ -286,15 +277,7 @@ def zincrby(client: Client, args: list[bytes]) -> bytes:
     return client.resp.double(score)
 
 
-@command(
-    "zrem",
-    arity=-3,
-    flags="write fast",
-    keys=key("RW delete"),
-    categories="sortedset",
-    since="1.2.0",
-    group="sorted-set",
-)
+@command("zrem", arity=-3, flags="write fast", keys=key("RW delete"), since="1.2.0", group="sorted-set")
 def zrem(client: Client, args: list[bytes]) -> bytes:
     """ZREM key member [member ...] -> number of members removed
 
@@ -328,15 +311,7 @@ def zrem(client: Client, args: list[bytes]) -> bytes:
 # Reading members
 
 
-@command(
-    "zcard",
-    arity=2,
-    flags="readonly fast",
-    keys=key("RO"),
-    categories="sortedset",
-    since="1.2.0",
-    group="sorted-set",
-)
+@command("zcard", arity=2, flags="readonly fast", keys=key("RO"), since="1.2.0", group="sorted-set")
 def zcard(client: Client, args: list[bytes]) -> bytes:
     """ZCARD key -> number of members
 
@@ -347,15 +322,7 @@ def zcard(client: Client, args: list[bytes]) -> bytes:
     return integer(client.db.read_length(args[1], SortedSet))
 
 
-@command(
-    "zscore",
-    arity=3,
-    flags="readonly fast",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="1.2.0",
-    group="sorted-set",
-)
+@command("zscore", arity=3, flags="readonly fast", keys=key("RO access"), since="1.2.0", group="sorted-set")
 def zscore(client: Client, args: list[bytes]) -> bytes:
     """ZSCORE key member -> the score or null
 
@@ -367,15 +334,7 @@ def zscore(client: Client, args: list[bytes]) -> bytes:
     return client.resp.null if score is None else client.resp.double(score)
 
 
-@command(
-    "zmscore",
-    arity=-3,
-    flags="readonly fast",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="6.2.0",
-    group="sorted-set",
-)
+@command("zmscore", arity=-3, flags="readonly fast", keys=key("RO access"), since="6.2.0", group="sorted-set")
 def zmscore(client: Client, args: list[bytes]) -> bytes:
     """ZMSCORE key member [member ...] -> an array of scores and nulls
 
@@ -410,15 +369,7 @@ def _rank(client: Client, args: list[bytes], reverse: bool) -> bytes:
     return integer(rank)
 
 
-@command(
-    "zrank",
-    arity=-3,
-    flags="readonly fast",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="2.0.0",
-    group="sorted-set",
-)
+@command("zrank", arity=-3, flags="readonly fast", keys=key("RO access"), since="2.0.0", group="sorted-set")
 def zrank(client: Client, args: list[bytes]) -> bytes:
     """ZRANK key member [WITHSCORE] -> the position from 0, or null
 
@@ -429,15 +380,7 @@ def zrank(client: Client, args: list[bytes]) -> bytes:
     return _rank(client, args, reverse=False)
 
 
-@command(
-    "zrevrank",
-    arity=-3,
-    flags="readonly fast",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="2.0.0",
-    group="sorted-set",
-)
+@command("zrevrank", arity=-3, flags="readonly fast", keys=key("RO access"), since="2.0.0", group="sorted-set")
 def zrevrank(client: Client, args: list[bytes]) -> bytes:
     """ZREVRANK key member [WITHSCORE] -> the position from 0, or null
 
@@ -460,7 +403,6 @@ class _ScoreScanOptions(ScanOptions):
     arity=-3,
     flags="readonly",
     keys=key("RO access"),
-    categories="sortedset",
     since="2.8.0",
     group="sorted-set",
     tips=("nondeterministic_output",),
@@ -530,7 +472,6 @@ def _sample(client: Client, zset: SortedSet, count: int) -> list[bytes]:
     arity=-2,
     flags="readonly",
     keys=key("RO access"),
-    categories="sortedset",
     since="6.2.0",
     group="sorted-set",
     tips=("nondeterministic_output",),

@@ -64,15 +64,7 @@ def _pop(client: Client, args: list[bytes], lowest: bool) -> bytes:
     return pairs_reply(client, *_take(client, name, zset, count, lowest))
 
 
-@command(
-    "zpopmin",
-    arity=-2,
-    flags="write fast",
-    keys=key("RW access delete"),
-    categories="sortedset",
-    since="5.0.0",
-    group="sorted-set",
-)
+@command("zpopmin", arity=-2, flags="write fast", keys=key("RW access delete"), since="5.0.0", group="sorted-set")
 def zpopmin(client: Client, args: list[bytes]) -> bytes:
     """ZPOPMIN key [count] -> array of member and score
 
@@ -86,15 +78,7 @@ def zpopmin(client: Client, args: list[bytes]) -> bytes:
     return _pop(client, args, lowest=True)
 
 
-@command(
-    "zpopmax",
-    arity=-2,
-    flags="write fast",
-    keys=key("RW access delete"),
-    categories="sortedset",
-    since="5.0.0",
-    group="sorted-set",
-)
+@command("zpopmax", arity=-2, flags="write fast", keys=key("RW access delete"), since="5.0.0", group="sorted-set")
 def zpopmax(client: Client, args: list[bytes]) -> bytes:
     """ZPOPMAX key [count] -> array of member and score
 
@@ -133,7 +117,6 @@ def _pop_many(client: Client, found: tuple[bytes, Ranking], count: int, lowest: 
     arity=-4,
     flags="write movablekeys",
     keys=numkeys("RW access delete"),
-    categories="sortedset",
     since="7.0.0",
     group="sorted-set",
     event="",
@@ -182,7 +165,6 @@ def _blocking_pop(client: Client, args: list[bytes], lowest: bool) -> bytes:
     arity=-3,
     flags="write fast blocking",
     keys=keys("RW access delete", 1, -2),
-    categories="sortedset",
     since="5.0.0",
     group="sorted-set",
     event="zpopmin",
@@ -203,7 +185,6 @@ def bzpopmin(client: Client, args: list[bytes]) -> bytes:
     arity=-3,
     flags="write fast blocking",
     keys=keys("RW access delete", 1, -2),
-    categories="sortedset",
     since="5.0.0",
     group="sorted-set",
     event="zpopmax",
@@ -224,7 +205,6 @@ def bzpopmax(client: Client, args: list[bytes]) -> bytes:
     arity=-5,
     flags="write blocking movablekeys",
     keys=(KeySpec("RW access delete", 2, keynum=(0, 1, 1)),),
-    categories="sortedset",
     since="7.0.0",
     group="sorted-set",
     event="",

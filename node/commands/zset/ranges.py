@@ -193,15 +193,7 @@ def _legacy_zrange(client: Client, args: list[bytes], by: By, *, reverse: bool) 
     return _zrange(client, args, by, reverse, _parse_options(_ReplyOptions, args, 4) if len(args) > 4 else _NO_OPTIONS)
 
 
-@command(
-    "zrange",
-    arity=-4,
-    flags="readonly",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="1.2.0",
-    group="sorted-set",
-)
+@command("zrange", arity=-4, flags="readonly", keys=key("RO access"), since="1.2.0", group="sorted-set")
 def zrange(client: Client, args: list[bytes]) -> bytes:
     """ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES] -> array of members
 
@@ -215,15 +207,7 @@ def zrange(client: Client, args: list[bytes]) -> bytes:
     return _zrange(client, args, options.by, options.reverse, options)
 
 
-@command(
-    "zrevrange",
-    arity=-4,
-    flags="readonly",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="1.2.0",
-    group="sorted-set",
-)
+@command("zrevrange", arity=-4, flags="readonly", keys=key("RO access"), since="1.2.0", group="sorted-set")
 def zrevrange(client: Client, args: list[bytes]) -> bytes:
     """ZREVRANGE key start stop [WITHSCORES] -> array of members
 
@@ -234,15 +218,7 @@ def zrevrange(client: Client, args: list[bytes]) -> bytes:
     return _legacy_zrange(client, args, _by_rank, reverse=True)
 
 
-@command(
-    "zrangebyscore",
-    arity=-4,
-    flags="readonly",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="1.0.5",
-    group="sorted-set",
-)
+@command("zrangebyscore", arity=-4, flags="readonly", keys=key("RO access"), since="1.0.5", group="sorted-set")
 def zrangebyscore(client: Client, args: list[bytes]) -> bytes:
     """ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count] -> array of members
 
@@ -253,15 +229,7 @@ def zrangebyscore(client: Client, args: list[bytes]) -> bytes:
     return _legacy_zrange(client, args, _by_score, reverse=False)
 
 
-@command(
-    "zrevrangebyscore",
-    arity=-4,
-    flags="readonly",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="2.2.0",
-    group="sorted-set",
-)
+@command("zrevrangebyscore", arity=-4, flags="readonly", keys=key("RO access"), since="2.2.0", group="sorted-set")
 def zrevrangebyscore(client: Client, args: list[bytes]) -> bytes:
     """ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count] -> array of members
 
@@ -272,15 +240,7 @@ def zrevrangebyscore(client: Client, args: list[bytes]) -> bytes:
     return _legacy_zrange(client, args, _by_score, reverse=True)
 
 
-@command(
-    "zrangebylex",
-    arity=-4,
-    flags="readonly",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="2.8.9",
-    group="sorted-set",
-)
+@command("zrangebylex", arity=-4, flags="readonly", keys=key("RO access"), since="2.8.9", group="sorted-set")
 def zrangebylex(client: Client, args: list[bytes]) -> bytes:
     """ZRANGEBYLEX key min max [LIMIT offset count] -> array of members
 
@@ -291,15 +251,7 @@ def zrangebylex(client: Client, args: list[bytes]) -> bytes:
     return _legacy_zrange(client, args, _by_lex, reverse=False)
 
 
-@command(
-    "zrevrangebylex",
-    arity=-4,
-    flags="readonly",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="2.8.9",
-    group="sorted-set",
-)
+@command("zrevrangebylex", arity=-4, flags="readonly", keys=key("RO access"), since="2.8.9", group="sorted-set")
 def zrevrangebylex(client: Client, args: list[bytes]) -> bytes:
     """ZREVRANGEBYLEX key max min [LIMIT offset count] -> array of members
 
@@ -315,7 +267,6 @@ def zrevrangebylex(client: Client, args: list[bytes]) -> bytes:
     arity=-5,
     flags="write denyoom",
     keys=key("OW update") + key("RO access", 2),
-    categories="sortedset",
     since="6.2.0",
     group="sorted-set",
 )
@@ -346,15 +297,7 @@ def _count(client: Client, name: bytes, selection: Range) -> bytes:
     return integer(max(0, stop - start))
 
 
-@command(
-    "zcount",
-    arity=4,
-    flags="readonly fast",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="2.0.0",
-    group="sorted-set",
-)
+@command("zcount", arity=4, flags="readonly fast", keys=key("RO access"), since="2.0.0", group="sorted-set")
 def zcount(client: Client, args: list[bytes]) -> bytes:
     """ZCOUNT key min max -> number of members in the range
 
@@ -365,15 +308,7 @@ def zcount(client: Client, args: list[bytes]) -> bytes:
     return _count(client, args[1], _by_score(args[2], args[3]))
 
 
-@command(
-    "zlexcount",
-    arity=4,
-    flags="readonly fast",
-    keys=key("RO access"),
-    categories="sortedset",
-    since="2.8.9",
-    group="sorted-set",
-)
+@command("zlexcount", arity=4, flags="readonly fast", keys=key("RO access"), since="2.8.9", group="sorted-set")
 def zlexcount(client: Client, args: list[bytes]) -> bytes:
     """ZLEXCOUNT key min max -> number of members in the range
 
@@ -399,15 +334,7 @@ def _remove(client: Client, name: bytes, selection: Range) -> bytes:
     return integer(stop - start)
 
 
-@command(
-    "zremrangebyrank",
-    arity=4,
-    flags="write",
-    keys=key("RW delete"),
-    categories="sortedset",
-    since="2.0.0",
-    group="sorted-set",
-)
+@command("zremrangebyrank", arity=4, flags="write", keys=key("RW delete"), since="2.0.0", group="sorted-set")
 def zremrangebyrank(client: Client, args: list[bytes]) -> bytes:
     """ZREMRANGEBYRANK key start stop -> number of members removed
 
@@ -419,15 +346,7 @@ def zremrangebyrank(client: Client, args: list[bytes]) -> bytes:
     return _remove(client, args[1], _by_rank(args[2], args[3]))
 
 
-@command(
-    "zremrangebyscore",
-    arity=4,
-    flags="write",
-    keys=key("RW delete"),
-    categories="sortedset",
-    since="1.2.0",
-    group="sorted-set",
-)
+@command("zremrangebyscore", arity=4, flags="write", keys=key("RW delete"), since="1.2.0", group="sorted-set")
 def zremrangebyscore(client: Client, args: list[bytes]) -> bytes:
     """ZREMRANGEBYSCORE key min max -> number of members removed
 
@@ -439,15 +358,7 @@ def zremrangebyscore(client: Client, args: list[bytes]) -> bytes:
     return _remove(client, args[1], _by_score(args[2], args[3]))
 
 
-@command(
-    "zremrangebylex",
-    arity=4,
-    flags="write",
-    keys=key("RW delete"),
-    categories="sortedset",
-    since="2.8.9",
-    group="sorted-set",
-)
+@command("zremrangebylex", arity=4, flags="write", keys=key("RW delete"), since="2.8.9", group="sorted-set")
 def zremrangebylex(client: Client, args: list[bytes]) -> bytes:
     """ZREMRANGEBYLEX key min max -> number of members removed
 

@@ -151,7 +151,7 @@
     X(sorted_set, sorted_set_put, FASTCALL) \
     X(sorted_set, sorted_set_remove, O) \
     X(replayer, replayer__run_ordinary, FASTCALL) \
-    X(stream_value, stream_value_add, FASTCALL) \
+    X(stream_value, stream_value_append, FASTCALL) \
     X(table, table___contains__, O) \
     X(table, table___delitem__, O) \
     X(table, table___len__, NOARGS) \

@@ -56,9 +56,9 @@ def _distance(of: int, from_: int) -> int:
 
 
 @overridden_in_c("stream_encoded")
-def encode_entries(block_id: int, fields: Entry, ids: list[int], entries: list[Entry]) -> tuple[bytes, int]:
-    """Return the listpack encoding of some entries, and its number of elements. O(n)."""
-    elements: list[bytes] = []
+def encode_entries(block_id: int, fields: Entry, ids: list[int], entries: list[Entry]) -> bytes:
+    """Return the listpack of a block whose header has `fields`. O(n)."""
+    elements = [b"%d" % len(ids), b"0", b"%d" % len(fields), *fields, b"0"]
     same_count = b"%d" % (len(fields) + 3)
     for entry_id, entry in zip(ids, entries, strict=True):
         same = entry[::2] == fields
@@ -72,7 +72,7 @@ def encode_entries(block_id: int, fields: Entry, ids: list[int], entries: list[E
             elements.append(b"%d" % (len(entry) // 2))
             elements += entry
             elements.append(b"%d" % (len(entry) + 4))
-    return listpack.encode(elements)[listpack.HEADER_BYTES : -1], len(elements)
+    return listpack.encode(elements)
 
 
 def decode_entries(block_id: int, blob: bytes) -> Entries:
@@ -172,7 +172,7 @@ def entry_count(block: bytes | OpenBlock) -> int:
 class OpenBlock:
     """An unpacked, mutable block. It takes ownership of `ids` and `entries`."""
 
-    __slots__ = ("_body", "_elements", "_encoded", "bytes_max", "deleted", "entries", "fields", "id", "ids")
+    __slots__ = ("bytes_max", "deleted", "entries", "fields", "id", "ids")
 
     def __init__(self, block_id: int, ids: list[int], entries: list[Entry]) -> None:
         self.id = block_id
@@ -181,20 +181,6 @@ class OpenBlock:
         self.fields: Entry = entries[0][::2]
         self.deleted = 0
         """Deleted entries still count towards the block's capacity, as in Redis."""
-        self._reset_encoding()
-
-    @classmethod
-    def with_entry(cls, entry_id: int, entry: Entry, data_bytes: int) -> OpenBlock:
-        """Create a block with one entry."""
-        result = cls(entry_id, [entry_id], [entry])
-        # The header repeats the fields, and is no longer than an entry.
-        result.bytes_max = 2 * (data_bytes + len(entry) * LONG_OVERHEAD + ENTRY_MAX_BYTES)
-        return result
-
-    def _reset_encoding(self) -> None:
-        self._body = bytearray()
-        self._elements = self._encoded = 0
-        """`_body` holds the first `_encoded` entries, as `_elements` listpack elements."""
         self.bytes_max = 1 << 62
         """An upper bound of the listpack's size."""
 
@@ -210,19 +196,13 @@ class OpenBlock:
         return OpenBlock(self.id, [*self.ids], [*self.entries])
 
     def has_capacity(self, data_bytes: int, entries_max: int, bytes_max: int) -> bool:
-        """Return whether another entry fits, judging by the upper bound of the size. O(1)."""
-        fits = self.bytes_max + data_bytes < (bytes_max or DATA_MAX_BYTES)
-        return fits and (not entries_max or len(self.ids) + self.deleted < entries_max)
-
-    def can_append(self, data_bytes: int, entries_max: int, bytes_max: int) -> bool:
-        """Return whether another entry fits, computing the exact size if necessary. Amortized O(1)."""
-        if self.has_capacity(data_bytes, entries_max, bytes_max):
-            return True
-        if entries_max and len(self.ids) + self.deleted >= entries_max:
+        """Return whether another entry fits. The block is only measured if the bound of its size does not decide."""
+        free_bytes = (bytes_max or DATA_MAX_BYTES) - data_bytes
+        if free_bytes <= 0 or 0 < entries_max <= len(self.ids) + self.deleted:
             return False
-        self._encode()
-        self.bytes_max = len(self._head()) + len(self._body)
-        return self.has_capacity(data_bytes, entries_max, bytes_max)
+        if self.bytes_max >= free_bytes:
+            self.bytes_max = len(self.packed())
+        return self.bytes_max < free_bytes
 
     def append(self, entry_id: int, entry: Entry, data_bytes: int) -> None:
         """Append an entry. `data_bytes` is the total length of its fields and values."""
@@ -231,34 +211,14 @@ class OpenBlock:
         overhead = SHORT_OVERHEAD if data_bytes <= SHORT_MAX_BYTES else LONG_OVERHEAD
         self.bytes_max += data_bytes + len(entry) * overhead + ENTRY_MAX_BYTES
 
-    def remove(self, positions: slice) -> None:
-        """Delete a slice of the entries. O(n)."""
-        before = len(self.ids)
-        del self.ids[positions], self.entries[positions]
-        self.deleted += before - len(self.ids)
-        self._reset_encoding()
-
-    def _encode(self) -> None:
-        """Encode the entries that were appended since the last call."""
-        done = self._encoded
-        body, elements = encode_entries(self.id, self.fields, self.ids[done:], self.entries[done:])
-        self._body += body
-        self._elements += elements
-        self._encoded = len(self.ids)
-
-    def _head(self) -> bytes:
-        """Return the listpack of a block without entries."""
-        return listpack.encode([b"%d" % len(self.ids), b"0", b"%d" % len(self.fields), *self.fields, b"0"])
+    def remove(self, start: int, stop: int) -> None:
+        """Delete the entries at positions [start, stop)."""
+        del self.ids[start:stop], self.entries[start:stop]
+        self.deleted += stop - start
 
     def packed(self) -> bytes:
         """Return the block as a listpack, without its deleted entries. O(n)."""
-        if self._encoded != len(self.ids):
-            self._encode()
-        elements = self._elements + len(self.fields) + 4
-        blob = listpack.join_entries(self._body, elements, self._head()[listpack.HEADER_BYTES : -1])
-        if self.is_large:
-            self._reset_encoding()
-        return blob
+        return encode_entries(self.id, self.fields, self.ids, self.entries)
 
     def _check(self) -> None:
         assert 0 < len(self.ids) == len(self.entries)

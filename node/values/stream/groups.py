@@ -6,6 +6,8 @@ Every pending entry belongs to one consumer. Entries that were given back with X
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final
@@ -26,6 +28,10 @@ DELIVERIES_MAX: Final = (1 << 63) - 1
 _ID_BITS: Final = ID_MAX.bit_length()
 _BATCH_MAX: Final = 256
 
+SORTED_AT_ONCE_MAX: Final = 64
+UNORDERED_MAX_ENTRIES: Final = 2048
+"""Pending entries are indexed by ID once a query would sort more than the former, or there are more than the latter."""
+
 
 def _ascending(numbers: SortedList[int], first: int) -> Iterator[int]:
     """Yield the numbers from `first` on. The caller may remove those that it has already received."""
@@ -38,7 +44,7 @@ def _ascending(numbers: SortedList[int], first: int) -> Iterator[int]:
 class Consumer:
     """A member of a group. Its `len` is the number of its pending entries."""
 
-    __slots__ = ("active_ms", "name", "pending_ids", "seen_ms")
+    __slots__ = ("active_ms", "name", "pending_count", "seen_ms")
 
     def __init__(self, name: bytes, now_ms: int) -> None:
         self.name = name
@@ -46,10 +52,10 @@ class Consumer:
         """When it last asked for entries."""
         self.active_ms = NEVER
         """When it last received any."""
-        self.pending_ids: SortedList[int] = SortedList()
+        self.pending_count = 0
 
     def __len__(self) -> int:
-        return len(self.pending_ids)
+        return self.pending_count
 
 
 Delivery = tuple[Consumer, int, int]
@@ -59,7 +65,7 @@ Delivery = tuple[Consumer, int, int]
 class Group:
     """A consumer group. Its `len` is the number of its pending entries."""
 
-    __slots__ = ("_by_time", "_ids", "_releases", "consumers", "entries_read", "last_id", "pending", "released")
+    __slots__ = ("_by_id", "_by_time", "_releases", "consumers", "entries_read", "last_id", "pending", "released")
 
     def __init__(self, last_id: int, entries_read: int = READ_UNKNOWN) -> None:
         self.last_id = last_id
@@ -70,7 +76,8 @@ class Group:
         self.consumers: dict[bytes, Consumer] = {}
         self.released: Consumer | None = None
         self._releases = 0
-        self._ids: SortedList[int] = SortedList()
+        self._by_id: defaultdict[Consumer | None, SortedList[int]] | None = None
+        """The pending IDs of each consumer, and all of them under None. A group that keeps up needs no index."""
         self._by_time: SortedList[int] | None = None
         """`delivery time << _ID_BITS | ID` of the pending entries. Built by the first `idle_since`."""
 
@@ -84,29 +91,36 @@ class Group:
 
     def remove_consumer(self, name: bytes) -> int:
         """Delete an existing consumer with its pending entries, and return their number."""
-        ids = [*self.consumers.pop(name).pending_ids]
-        for entry_id in ids:
-            self.acknowledge(entry_id)
-        return len(ids)
+        consumer = self.consumers.pop(name)
+        count = sum(map(self.acknowledge, self.pending_from(0, consumer)))
+        if self._by_id is not None:
+            del self._by_id[consumer]
+        return count
 
     def deliver(self, entry_id: int, consumer: Consumer, when_ms: int, count: int = 1) -> None:
         """Make an entry pending for `consumer`, taking it from any previous owner. O(log n)."""
         previous = self.pending.get(entry_id)
         self.pending[entry_id] = consumer, when_ms, count
-        if previous is None:
-            self._ids.add(entry_id)
-            consumer.pending_ids.add(entry_id)
-        elif previous[0] is not consumer:
-            previous[0].pending_ids.remove(entry_id)
-            consumer.pending_ids.add(entry_id)
+        consumer.pending_count += 1
+        if previous is not None:
+            previous[0].pending_count -= 1
+        if self._by_id is not None:
+            if previous is None:
+                self._by_id[None].add(entry_id)
+            else:
+                self._by_id[previous[0]].remove(entry_id)
+            self._by_id[consumer].add(entry_id)
+        elif len(self.pending) > UNORDERED_MAX_ENTRIES:
+            self._build_index()
         if self._by_time is not None:
             if previous is not None:
                 self._by_time.discard(previous[1] << _ID_BITS | entry_id)
             self._by_time.add(when_ms << _ID_BITS | entry_id)
 
-    def deliver_all(self, ids: list[int], consumer: Consumer, when_ms: int) -> None:
-        for entry_id in ids:
-            self.deliver(entry_id, consumer, when_ms)
+    def _build_index(self) -> None:
+        self._by_id = defaultdict(SortedList, {None: SortedList(self.pending)})
+        for entry_id, (consumer, _, _) in self.pending.items():
+            self._by_id[consumer].add(entry_id)
 
     def release(self, entry_id: int, count: int) -> None:
         """Make an entry pending without an owner, so that it can be claimed at once (XNACK)."""
@@ -117,7 +131,7 @@ class Group:
 
     def released_ids(self) -> list[int]:
         """Return the released entries in the order of their release."""
-        ids = () if self.released is None else self.released.pending_ids
+        ids = () if self.released is None else self.pending_from(0, self.released)
         return sorted(ids, key=lambda entry_id: self.pending[entry_id][1])
 
     def acknowledge(self, entry_id: int) -> bool:
@@ -125,8 +139,12 @@ class Group:
         delivery = self.pending.pop(entry_id, None)
         if delivery is None:
             return False
-        self._ids.remove(entry_id)
-        delivery[0].pending_ids.remove(entry_id)
+        delivery[0].pending_count -= 1
+        if self._by_id is not None:
+            self._by_id[None].remove(entry_id)
+            self._by_id[delivery[0]].remove(entry_id)
+            if not self.pending:
+                self._by_id = None
         if self._by_time is not None:
             self._by_time.discard(delivery[1] << _ID_BITS | entry_id)
         return True
@@ -156,11 +174,17 @@ class Group:
 
         The caller may acknowledge or reassign the IDs that it has received.
         """
-        return _ascending(self._ids if consumer is None else consumer.pending_ids, first)
+        if self._by_id is None and len(self.pending) > SORTED_AT_ONCE_MAX:
+            self._build_index()
+        if self._by_id is not None:
+            return _ascending(self._by_id[consumer], first)
+        ids = sorted(self.pending)
+        del ids[: bisect_left(ids, first)]
+        return iter(ids if consumer is None else [each for each in ids if self.pending[each][0] is consumer])
 
     def last_pending_id(self) -> int:
         """Return the highest pending ID. There must be one."""
-        return int(self._ids[-1])
+        return max(self.pending) if self._by_id is None else int(self._by_id[None][-1])
 
     def sorted_consumers(self) -> list[Consumer]:
         return [self.consumers[name] for name in sorted(self.consumers)]
@@ -174,15 +198,15 @@ class Group:
         if self.released is not None:
             copies[self.released] = group.released = Consumer(b"", 0)
             group._releases = self._releases
-        for entry_id in self._ids:
-            consumer, when_ms, count = self.pending[entry_id]
+        for entry_id, (consumer, when_ms, count) in self.pending.items():
             group.deliver(entry_id, copies[consumer], when_ms, count)
         return group
 
     def _check(self) -> None:
-        assert [*self._ids] == sorted(self.pending)
+        ids = sorted(self.pending)
+        assert [*self.pending_from(0)] == ids
         assert all(self.pending[each & ID_MAX][1] == each >> _ID_BITS for each in self._by_time or ())
         owners = [*self.consumers.values(), *([] if self.released is None else [self.released])]
         for consumer in owners:
-            assert [*consumer.pending_ids] == [each for each in self._ids if self.pending[each][0] is consumer]
+            assert [*self.pending_from(0, consumer)] == [each for each in ids if self.pending[each][0] is consumer]
         assert sum(map(len, owners)) == len(self.pending)

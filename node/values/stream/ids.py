@@ -6,11 +6,12 @@ The ID `<ms>-<seq>` is represented as the integer `ms << 64 | seq`.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from ...errors import CommandError
 from ...native.binding import overridden_in_c
-from ...resp.reply import bulk_array
+from ...resp.reply import array, bulk, bulk_array
 from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entry
 from .groups import Group
 
@@ -21,16 +22,8 @@ INVALID: Final = CommandError("Invalid stream ID specified as stream command arg
 
 
 @overridden_in_c("stream_id")
-def _parse_fast(arg: bytes, missing_sequence: int) -> int | None:
-    """Parse the common form of an ID in C. Return None to fall back to the full parser."""
-    return None
-
-
 def id_or_none(arg: bytes, missing_sequence: int = 0) -> int | None:
     """Parse an ID, or return None if it is invalid. `missing_sequence` applies if it has no sequence number."""
-    fast = _parse_fast(arg, missing_sequence)
-    if fast is not None:
-        return fast
     matched = _ID.fullmatch(arg)
     if matched is None or len(arg) > _ID_MAX_CHARS:
         return None
@@ -43,12 +36,20 @@ def id_or_none(arg: bytes, missing_sequence: int = 0) -> int | None:
 
 def parse_id(arg: bytes, missing_sequence: int = 0) -> int:
     """Parse an explicit ID. Raise `CommandError` for anything else, including `-` and `+`."""
-    found = _parse_fast(arg, missing_sequence)
+    found = id_or_none(arg, missing_sequence)
     if found is None:
-        found = id_or_none(arg, missing_sequence)
-        if found is None:
-            raise INVALID
+        raise INVALID
     return found
+
+
+def parse_ids(args: Iterable[bytes]) -> list[int]:
+    """Parse explicit IDs, or raise `CommandError`."""
+    ids = []
+    for arg in args:
+        if (found := id_or_none(arg)) is None:
+            raise INVALID
+        ids.append(found)
+    return ids
 
 
 def parse_any_id(arg: bytes, missing_sequence: int = 0) -> int:
@@ -85,19 +86,19 @@ def format_id(entry_id: int) -> bytes:
 
 @overridden_in_c("stream_reply")
 def format_entries(ids: list[int], entries: list[Entry]) -> bytes:
-    """Encode entries as consecutive RESP arrays of the form [ID, [field, value, ...]]. O(n)."""
-    return b"".join(
-        [
-            b"*2\r\n$%d\r\n%b\r\n%b" % (len(arg), arg, bulk_array(entry))
-            for arg, entry in zip(map(format_id, ids), entries, strict=True)
-        ]
-    )
+    """Encode entries as an array of [ID, [field, value, ...]]. O(n)."""
+    pairs = zip(map(format_id, ids), entries, strict=True)
+    return array([b"*2\r\n%b%b" % (bulk(text), bulk_array(entry)) for text, entry in pairs])
+
+
+def format_entry(entry_id: int, entry: Entry) -> bytes:
+    return format_entries([entry_id], [entry]).removeprefix(b"*1\r\n")
 
 
 def claim_command(name: bytes, group_name: bytes, group: Group, entry_id: int, last_id: int) -> list[bytes]:
     """Return the XCLAIM command that recreates a pending entry on a replica or in the AOF."""
     consumer, when_ms, count = group.pending[entry_id]
     return [
-        *(b"XCLAIM", name, group_name, consumer.name, b"0", format_id(entry_id), b"TIME", b"%d" % when_ms),
-        *(b"RETRYCOUNT", b"%d" % count, b"FORCE", b"JUSTID", b"LASTID", format_id(last_id)),
-    ]
+        b"XCLAIM", name, group_name, consumer.name, b"0", format_id(entry_id), b"TIME", b"%d" % when_ms,
+        b"RETRYCOUNT", b"%d" % count, b"FORCE", b"JUSTID", b"LASTID", format_id(last_id),
+    ]  # fmt: skip

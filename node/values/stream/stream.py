@@ -1,20 +1,30 @@
 """The stream type: entries ordered by ID and stored in blocks (Redis: t_stream.c).
 
-A block is found by bisection of the block IDs. Only the last block, and the first while it is being trimmed, can be
-unpacked. Unlike other collections, a stream may be empty.
+A block is found by bisection of the block IDs. Only the first and the last block stay unpacked after a change.
+Unlike other collections, a stream may be empty.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import islice, pairwise
 from sys import getsizeof
 from typing import Final
 
-from ...encodings.listpack import HEADER_BYTES
+from ...errors import CommandError
 from ...native.binding import overridden_in_c
-from .block import ID_MAX, SEQUENCE_BITS, Entries, Entry, OpenBlock, entry_count, open_block, unpack, unpack_slice
+from .block import (
+    DATA_MAX_BYTES,
+    ID_MAX,
+    Entries,
+    Entry,
+    OpenBlock,
+    entry_count,
+    open_block,
+    unpack,
+    unpack_slice,
+)
 from .groups import READ_UNKNOWN, Group
 from .idempotency import Producers
 
@@ -22,6 +32,9 @@ _PENDING_BYTES: Final = 250
 """The estimated size of a pending entry or an idempotent ID, including its index entries."""
 
 _ID_BYTES: Final = 44
+
+_RADIX_KEY_BYTES: Final = 16
+_RADIX_KEYS_COUNTED_MAX: Final = 256
 
 Choice = Callable[[list[int], int], list[int]]
 """A function that selects, in order, at most `count` of the given IDs that may be deleted."""
@@ -79,58 +92,36 @@ class Stream:
 
     # Appending
 
-    @overridden_in_c("stream_value_add")
-    def add(self, args: list[bytes], first: int, now_ms: int, entries_max: int, bytes_max: int) -> int:
-        """Append `args[first:]` with an automatic ID, and return the ID. This is the fast path of XADD.
-
-        Return 0 without any change unless the last block is open and certain to have capacity. Then use `append`.
-        """
-        last = self._blocks[-1] if self._blocks else None
-        entry = (*args[first:],)
-        data_bytes = sum(map(len, entry))
-        entry_id = max(now_ms << SEQUENCE_BITS, self.last_id + 1)
-        if not isinstance(last, OpenBlock) or not last.has_capacity(data_bytes, entries_max, bytes_max):
-            return 0
-        if entry_id > ID_MAX:
-            return 0
-        last.append(entry_id, entry, data_bytes)
-        self.length += 1
-        self.entries_added += 1
-        self.last_id = entry_id
-        return entry_id
-
-    def append(self, entry_id: int, entry: Entry, data_bytes: int, entries_max: int, bytes_max: int) -> bool:
+    @overridden_in_c("stream_value_append")
+    def append(self, entry_id: int, entry: Entry, entries_max: int, bytes_max: int) -> bool:
         """Append an entry whose ID is above `last_id`. Return whether that left a newly unpacked block.
 
-        `data_bytes` is the total length of the fields and values. `entries_max` and `bytes_max` limit the size of a
-        block, unless they are 0.
+        `entries_max` and `bytes_max` limit the size of a block, unless they are 0.
         """
+        data_bytes = sum(map(len, entry))
+        if data_bytes > DATA_MAX_BYTES:
+            raise CommandError("Elements are too large to be stored")
         blocks = self._blocks
-        is_new = False
-        if blocks:
-            last = blocks[-1]
-            if type(last) is bytes:
-                last = blocks[-1] = open_block(self._starts[-1], last)
-                is_new = True
-            assert isinstance(last, OpenBlock)
-            if last.can_append(data_bytes, entries_max, bytes_max):
-                last.append(entry_id, entry, data_bytes)
-            else:
-                blocks[-1] = last.packed()
-                self._start_block(entry_id, entry, data_bytes)
+        was_packed = not blocks or type(blocks[-1]) is bytes
+        if blocks and (last := self._open(-1)).has_capacity(data_bytes, entries_max, bytes_max):
+            last.append(entry_id, entry, data_bytes)
         else:
-            is_new = True
-            self._start_block(entry_id, entry, data_bytes)
-        if not self.length:
-            self.first_id = entry_id
+            if blocks:
+                blocks[-1] = last.packed()
+            else:
+                self.first_id = entry_id
+            self._starts.append(entry_id)
+            blocks.append(OpenBlock(entry_id, [entry_id], [entry]))
         self.length += 1
         self.entries_added += 1
         self.last_id = entry_id
-        return is_new
+        return was_packed
 
-    def _start_block(self, entry_id: int, entry: Entry, data_bytes: int) -> None:
-        self._starts.append(entry_id)
-        self._blocks.append(OpenBlock.with_entry(entry_id, entry, data_bytes))
+    def _open(self, index: int) -> OpenBlock:
+        block = self._blocks[index]
+        if not isinstance(block, OpenBlock):
+            block = self._blocks[index] = open_block(self._starts[index], block)
+        return block
 
     # Reading
 
@@ -155,27 +146,17 @@ class Stream:
     def range(self, first: int, last: int, count: int = 0) -> Entries:
         """Return the entries with IDs in [first, last], at most `count` unless that is 0. O(log blocks + m)."""
         starts = self._starts
-        begin = bisect_right(starts, first) - 1
-        if count and begin >= 0:
-            # Fast path: the whole result is in one block.
-            ids, entries = self._entries(begin)
-            start = bisect_left(ids, first)
-            stop = start + count
-            if stop <= len(ids) and ids[stop - 1] <= last:
-                return ids[start:stop], entries[start:stop]
-        ids, entries = [], []
-        for index in range(max(0, begin), len(starts)):
-            if starts[index] > last:
-                break
-            block_ids, block_entries = self._head(index, count if first <= starts[index] else 0)
-            start = 0 if ids else bisect_left(block_ids, first)
-            stop = len(block_ids) if block_ids[-1] <= last else bisect_right(block_ids, last)
-            if count:
-                stop = min(stop, start + count - len(ids))
+        index = bisect_right(starts, first, 1) - 1
+        count = count or self.length
+        ids: list[int] = []
+        entries: list[Entry] = []
+        while index < len(starts) and starts[index] <= last and (wanted := count - len(ids)):
+            block_ids, block_entries = self._entries(index) if starts[index] < first else self._head(index, wanted)
+            start = bisect_left(block_ids, first)
+            stop = start + wanted if block_ids[-1] <= last else min(start + wanted, bisect_right(block_ids, last))
             ids += block_ids[start:stop]
             entries += block_entries[start:stop]
-            if count and len(ids) == count:
-                break
+            index += 1
         return ids, entries
 
     def reversed_range(self, first: int, last: int, count: int = 0) -> Entries:
@@ -204,54 +185,51 @@ class Stream:
         at = bisect_left(ids, entry_id)
         return entries[at] if at < len(ids) and ids[at] == entry_id else None
 
-    def last_entry_id(self) -> int:
-        """Return the ID of the last existing entry, or 0 if there is none."""
-        return self._tail(-1, 1)[0][-1] if self._blocks else 0
+    def first_entry(self) -> tuple[int, Entry]:
+        """Return the first ID and entry of a stream that is not empty."""
+        ids, entries = self._head(0, 1)
+        return ids[0], entries[0]
+
+    def last_entry(self) -> tuple[int, Entry]:
+        ids, entries = self._tail(-1, 1)
+        return ids[-1], entries[-1]
 
     # Deleting
 
-    def delete(self, ids: Iterable[int]) -> set[int]:
-        """Delete entries and return the IDs of those that existed. Each affected block is repacked once."""
-        by_block: dict[int, set[int]] = {}
-        for entry_id in ids:
-            index = bisect_right(self._starts, entry_id) - 1
-            if index >= 0:
-                by_block.setdefault(index, set()).add(entry_id)
-        deleted: set[int] = set()
-        for index in sorted(by_block, reverse=True):
-            removed = by_block[index].intersection(self._entries(index)[0])
-            if removed:
-                deleted |= removed
-                left = self._block_without(index, removed)
-                if left is None:
-                    del self._starts[index], self._blocks[index]
-                else:
-                    self._blocks[index] = left
-        if deleted:
-            self.max_deleted_id = max(self.max_deleted_id, *deleted)
-            self.length -= len(deleted)
-            if self.first_id in deleted:
-                self._update_first_id()
+    def delete(self, ids: Iterable[int]) -> list[int]:
+        """Delete entries and return the IDs of those that existed, in order."""
+        deleted = self._remove(ids)
+        if deleted and deleted[-1] > self.max_deleted_id:
+            self.max_deleted_id = deleted[-1]
         return deleted
 
-    def _block_without(self, index: int, removed: set[int]) -> bytes | OpenBlock | None:
-        """Return a block without some of its entries, or None if no others remain."""
-        ids, entries = self._entries(index)
-        if len(removed) == len(ids):
-            return None
-        block = self._blocks[index]
-        if isinstance(block, OpenBlock):
-            for entry_id in removed:
-                at = bisect_left(ids, entry_id)
-                block.remove(slice(at, at + 1))
-            return block
-        kept = [(entry_id, entry) for entry_id, entry in zip(ids, entries, strict=True) if entry_id not in removed]
-        return OpenBlock(self._starts[index], *map(list, zip(*kept, strict=True))).packed()
+    def _remove(self, ids: Iterable[int]) -> list[int]:
+        """Like `delete`, but leave `max_deleted_id` unchanged. Each affected block is unpacked once."""
+        left, removed = sorted(ids), []
+        while left and (index := bisect_right(self._starts, left[-1]) - 1) >= 0:
+            block = self._open(index)
+            while left and left[-1] >= block.id:
+                entry_id = left.pop()
+                stop = bisect_right(block.ids, entry_id)
+                if stop and block.ids[stop - 1] == entry_id:
+                    block.remove(stop - 1, stop)
+                    removed.append(entry_id)
+            if not block.ids:
+                del self._starts[index], self._blocks[index]
+            elif index == 0:
+                self.first_id = block.ids[0]
+            elif index < len(self._blocks) - 1:
+                self._blocks[index] = block.packed()
+        self.length -= len(removed)
+        if self.first_id in removed:
+            self._update_first_id()
+        removed.reverse()
+        return removed
 
     def _update_first_id(self) -> None:
         self.first_id = self._head(0, 1)[0][0] if self._blocks else 0
 
-    def trim(self, length: int | None, first_id: int, *, whole_blocks: bool = False, limit: int = 0) -> int:
+    def trim(self, length: int | None, first_id: int, whole_blocks: bool = False, limit: int = 0) -> int:
         """Trim to `length` entries, or to the entries from `first_id` on if that is None. Return how many were deleted.
 
         With `whole_blocks`, only entire blocks are deleted, and both bounds may be given. A `limit` stops before a
@@ -264,11 +242,7 @@ class Stream:
         excess = self.length - (length or 0)
         deleted = whole = 0
         most = min(excess, limit or excess)
-        for block in islice(blocks, candidates):
-            # `entry_count`, inlined for speed.
-            count = block[HEADER_BYTES] if type(block) is bytes else 0x80
-            if count >= 0x80:
-                count = entry_count(block)
+        for count in map(entry_count, islice(blocks, candidates)):
             if deleted + count > most:
                 break
             deleted += count
@@ -276,7 +250,10 @@ class Stream:
         if whole:
             del self._starts[:whole], blocks[:whole]
         if blocks and not whole_blocks:
-            deleted += self._trim_first(None if length is None else max(0, excess - deleted), first_id)
+            count = bisect_left(self._entries(0)[0], first_id) if length is None else excess - deleted
+            if count > 0:
+                self._open(0).remove(0, count)
+                deleted += count
         if deleted:
             self.length -= deleted
             self._update_first_id()
@@ -288,13 +265,10 @@ class Stream:
         Returns:
             The number of deleted entries, and the IDs of those that were not a prefix of the stream.
         """
-        blocks = self._blocks
-        deleted = 0
+        deleted = index = 0
         scattered: list[int] = []
-        kept: list[tuple[int, bytes | OpenBlock]] = []
-        index = 0
         has_more = True
-        while has_more and index < len(blocks) and (length is None or self.length - deleted > length):
+        while has_more and index < len(self._blocks) and (length is None or self.length > length):
             ids = self._entries(index)[0]
             if limit and deleted + len(ids) > limit:
                 break
@@ -302,21 +276,12 @@ class Stream:
                 has_more = ids[-1] < first_id
                 chosen = choose(ids[: bisect_left(ids, first_id)], len(ids))
             else:
-                excess = self.length - deleted - length
-                has_more = len(ids) <= excess
-                chosen = choose(ids, excess)
-            if kept or chosen != ids[: len(chosen)]:
+                has_more = len(ids) <= self.length - length
+                chosen = choose(ids, self.length - length)
+            if index or chosen != ids[: len(chosen)]:
                 scattered += chosen
-            left = self._block_without(index, {*chosen}) if chosen else blocks[index]
-            if left is not None:
-                kept.append((self._starts[index], left))
-            deleted += len(chosen)
-            index += 1
-        if deleted:
-            self._starts[:index] = [start for start, _ in kept]
-            blocks[:index] = [block for _, block in kept]
-            self.length -= deleted
-            self._update_first_id()
+            index += len(chosen) < len(ids)  # an emptied block is removed
+            deleted += len(self._remove(chosen))
         return deleted, scattered
 
     def first_referenced(self, *, unread: bool) -> int:
@@ -339,18 +304,6 @@ class Stream:
         """Return the number of blocks whose entries are all below `entry_id`."""
         index = bisect_right(self._starts, entry_id) - 1
         return 0 if index < 0 else index + (self._entries(index)[0][-1] < entry_id)
-
-    def _trim_first(self, count: int | None, first_id: int) -> int:
-        """Delete a prefix of the first block, and leave the block unpacked for the next trim."""
-        block = self._blocks[0]
-        if count is None:
-            count = bisect_left(self._entries(0)[0], first_id)
-        if not count:
-            return 0
-        if not isinstance(block, OpenBlock):
-            block = self._blocks[0] = open_block(self._starts[0], block)
-        block.remove(slice(count))
-        return count
 
     # Consumer group positions (Redis: streamEstimateDistanceFromFirstEverEntry)
 
@@ -428,6 +381,19 @@ class Stream:
     def block_ids(self) -> list[int]:
         """Return the ID of each block. The caller must not modify the list."""
         return self._starts
+
+    def radix_tree_size(self) -> tuple[int, int]:
+        """Return the number of keys and nodes in Redis's radix tree of blocks. For many blocks it is an estimate."""
+        counted = self._starts[:_RADIX_KEYS_COUNTED_MAX]
+        prefixes = [_RADIX_KEY_BYTES - ((one ^ other).bit_length() + 7) // 8 for one, other in pairwise(counted)]
+        nodes, depths = 0, [-1]  # the depths of the nodes on the path to the current key
+        for shared in (*prefixes, -1):
+            depths.append(_RADIX_KEY_BYTES)
+            while depths[-1] > shared:
+                nodes += 1 + (depths.pop() > max(depths[-1], shared) + 1)  # plus one for any unshared bytes
+            if depths[-1] < shared:
+                depths.append(shared)
+        return len(self._starts), nodes * len(self._starts) // len(counted) if counted else 1
 
     @property
     def blocks(self) -> list[bytes | OpenBlock]:

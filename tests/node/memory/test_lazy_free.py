@@ -19,9 +19,11 @@ def large_stream(count: int) -> Stream:
     """Return a stream whose entries are all pending for one consumer."""
     stream = Stream()
     for number in range(1, count + 1):
-        stream.append(number, (b"f", b"v"), 2, 100, 4096)
+        stream.append(number, (b"f", b"v"), 100, 4096)
     group = stream.groups[b"g"] = Group(0)
-    group.deliver_all([*range(1, count + 1)], group.add_consumer(b"c", 0), 0)
+    consumer = group.add_consumer(b"c", 0)
+    for number in range(1, count + 1):
+        group.deliver(number, consumer, 0)
     return stream
 
 

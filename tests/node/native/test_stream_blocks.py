@@ -14,6 +14,7 @@ from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.resp.reply import array, bulk, bulk_array
 from pyredis_cluster.node.values.stream import block
+from pyredis_cluster.node.values.stream import ids as stream_ids
 from pyredis_cluster.node.values.stream.block import (
     ID_MAX,
     UINT64_MAX,
@@ -26,6 +27,7 @@ from pyredis_cluster.node.values.stream.ids import id_or_none
 from .pure_python import in_python
 
 PYTHON_STREAM_BLOCK = in_python(block)
+PYTHON_IDS = in_python(stream_ids)
 
 pytestmark = pytest.mark.c_extension
 
@@ -76,8 +78,14 @@ def test_id_formatting_and_parsing_match(entry_id: int) -> None:
     assert native is not None
     text = b"%d-%d" % (entry_id >> 64, entry_id & UINT64_MAX)
     assert native.stream_id_text(entry_id) == text
-    assert native.stream_id(text, 0) in (entry_id, None)
     assert id_or_none(text) == entry_id
+
+
+@given(
+    st.lists(st.sampled_from([b"+", b"-", b"0", b"7", b" ", b"0" * 63, b"%d" % UINT64_MAX]), max_size=6).map(b"".join)
+)
+def test_unusual_ids_match(text: bytes) -> None:
+    assert id_or_none(text, 5) == PYTHON_IDS.id_or_none(text, 5)
 
 
 @pytest.mark.parametrize("text", [b"", b"-", b"+", b"5-", b"-5", b"5-1-1", b"5 1", b"x", b"%d" % (UINT64_MAX + 1)])
@@ -92,7 +100,7 @@ def test_entry_replies_match() -> None:
         array([bulk(b"%d-%d" % (entry_id >> 64, entry_id & UINT64_MAX)), bulk_array(entry)])
         for entry_id, entry in zip(*chosen, strict=True)
     ]
-    assert native.stream_reply(*chosen) == b"".join(expected)
+    assert native.stream_reply(*chosen) == array(expected)
 
 
 def test_block_functions_do_not_leak() -> None:

@@ -8,7 +8,7 @@ import pytest
 from pyredis_cluster.node.encodings import listpack
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.values.stream.block import ID_MAX, Entry, OpenBlock, unpack, validate_block
-from pyredis_cluster.node.values.stream.groups import READ_UNKNOWN, Group
+from pyredis_cluster.node.values.stream.groups import READ_UNKNOWN, UNORDERED_MAX_ENTRIES, Group
 from pyredis_cluster.node.values.stream.stream import Stream
 
 BLOCK_ENTRIES = 5
@@ -17,7 +17,7 @@ MS = 1 << 64
 
 
 def append(stream: Stream, entry_id: int, *entry: bytes) -> None:
-    stream.append(entry_id, entry, sum(map(len, entry)), BLOCK_ENTRIES, BLOCK_BYTES)
+    stream.append(entry_id, entry, BLOCK_ENTRIES, BLOCK_BYTES)
 
 
 def filled(count: int) -> Stream:
@@ -48,7 +48,7 @@ def test_stream_matches_dict_model(seed: int) -> None:
             model[top] = entry
         elif dice < 0.75 and model:
             chosen = {*rng.choices([*model], k=3), top + 1}
-            assert stream.delete(chosen) == chosen - {top + 1}
+            assert stream.delete(chosen) == sorted(chosen - {top + 1})
             model = {entry_id: entry for entry_id, entry in model.items() if entry_id not in chosen}
         elif dice < 0.8:
             length = rng.randrange(len(model) + 2)
@@ -180,7 +180,8 @@ def test_pending_entries_are_ordered_across_consumers(seed: int) -> None:
         if dice < 0.4:
             ids = [*range(top + 1, top + rng.randrange(2, 9))]
             top = ids[-1]
-            group.deliver_all(ids, consumer, now)
+            for entry_id in ids:
+                group.deliver(entry_id, consumer, now)
             owner |= dict.fromkeys(ids, consumer.name)
         elif dice < 0.5:
             entry_id = rng.randrange(1, top + 2)
@@ -213,3 +214,15 @@ def test_pending_entries_are_ordered_across_consumers(seed: int) -> None:
     assert group.remove_consumer(consumers[0].name) == left
     assert len(group) == pending - left
     group._check()
+
+
+def test_pending_entries_are_indexed_only_during_a_backlog() -> None:
+    group = Group(0)
+    consumer = group.add_consumer(b"c", 0)
+    for entry_id in range(UNORDERED_MAX_ENTRIES + 1):
+        assert group._by_id is None
+        group.deliver(entry_id, consumer, 0)
+    assert group._by_id is not None
+    group._check()
+    assert group.remove_consumer(b"c") == UNORDERED_MAX_ENTRIES + 1
+    assert group._by_id is None

@@ -1,6 +1,6 @@
 /* Stream IDs, replies, and conversion of blocks to and from Redis's listpacks (node/values/stream/).
 
-   Parsing functions return None for unusual or invalid input, and Python then handles it or reports the error. */
+   The block decoder returns None for unusual or invalid input, and Python then handles it or reports the error. */
 
 #include "../rdb/rdb.h"
 
@@ -11,6 +11,7 @@
 #endif
 
 #define ID_BYTES 16
+#define ID_MAX_CHARS 127
 #define DIGITS_MAX 20
 #define ID_TEXT_MAX_BYTES (2 * DIGITS_MAX + 1)
 #define INTEGERS_MAX_BYTES 64              /* five integers of 9 bytes, each with a back length */
@@ -20,33 +21,19 @@
 #define DELETED 1
 
 typedef struct {
-    uint64_t ms, sequence;
-} Id;
+    uint64_t sequence, ms;
+} Id; /* laid out as a little-endian integer */
 
 static bool read_id(PyObject *number, Id *id) {
-    unsigned char bytes[ID_BYTES];
     if (!PyLong_Check(number)) {
         PyErr_SetString(PyExc_TypeError, "stream ID must be an int");
         return false;
     }
-    if (AS_BYTES(number, bytes) < 0) {
-        return false;
-    }
-    id->ms = id->sequence = 0;
-    for (int i = 7; i >= 0; i--) {
-        id->sequence = id->sequence << 8 | bytes[i];
-        id->ms = id->ms << 8 | bytes[i + 8];
-    }
-    return true;
+    return AS_BYTES(number, (unsigned char *)id) == 0;
 }
 
 static PyObject *new_id(uint64_t ms, uint64_t sequence) {
-    unsigned char bytes[ID_BYTES];
-    for (int i = 0; i < 8; i++) {
-        bytes[i] = (unsigned char)(sequence >> (8 * i));
-        bytes[i + 8] = (unsigned char)(ms >> (8 * i));
-    }
-    return _PyLong_FromByteArray(bytes, ID_BYTES, 1, 0);
+    return _PyLong_FromByteArray((unsigned char *)&(Id){sequence, ms}, ID_BYTES, 1, 0);
 }
 
 static char *put_digits(char *at, uint64_t number) {
@@ -73,27 +60,28 @@ static PyObject *stream_id_text(PyObject *module, PyObject *number) {
     return read_id(number, &id) ? PyBytes_FromStringAndSize(string, put_id(string, &id) - string) : NULL;
 }
 
-/* Parse 1 to 19 decimal digits, which always fit in 64 bits, and advance. */
+/* Parse an optional plus sign and a decimal number that fits in 64 bits, and advance. */
 static bool take_digits(const char **at, const char *end, uint64_t *number) {
-    const char *start = *at;
-    *number = 0;
-    while (*at < end && **at >= '0' && **at <= '9') {
-        *number = *number * 10 + (uint64_t)(*(*at)++ - '0');
+    const char *start = *at += *at < end && **at == '+';
+    for (*number = 0; *at < end && **at >= '0' && **at <= '9'; ++*at) {
+        if (__builtin_mul_overflow(*number, 10, number) || __builtin_add_overflow(*number, **at - '0', number)) {
+            return false;
+        }
     }
-    return *at > start && *at - start < DIGITS_MAX;
+    return *at > start;
 }
 
 static PyObject *stream_id(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    if (count != 2 || !PyBytes_CheckExact(args[0])) {
+    if (count < 1 || count > 2 || !PyBytes_CheckExact(args[0])) {
         return PyErr_Format(PyExc_TypeError, "expected stream_id(string, missing_sequence)");
     }
     const char *at = PyBytes_AS_STRING(args[0]), *end = at + PyBytes_GET_SIZE(args[0]);
     Id id;
-    if (!take_digits(&at, end, &id.ms)) {
+    if (end - at > ID_MAX_CHARS || !take_digits(&at, end, &id.ms)) {
         return Py_NewRef(Py_None);
     }
     if (at == end) {
-        id.sequence = PyLong_AsUnsignedLongLong(args[1]);
+        id.sequence = count == 1 ? 0 : PyLong_AsUnsignedLongLong(args[1]);
         return PyErr_Occurred() ? NULL : new_id(id.ms, id.sequence);
     }
     at++;
@@ -142,11 +130,12 @@ static PyObject *stream_reply(PyObject *module, PyObject *const *args, Py_ssize_
     }
     Py_ssize_t entries = PyList_GET_SIZE(args[0]);
     size += elements * (NUMBER_MAX_BYTES + 2) + entries * (4 + 2 * NUMBER_MAX_BYTES + ID_TEXT_MAX_BYTES + 2);
-    PyObject *reply = PyBytes_FromStringAndSize(NULL, size);
+    PyObject *reply = PyBytes_FromStringAndSize(NULL, NUMBER_MAX_BYTES + size);
     if (reply == NULL) {
         return NULL;
     }
     char *at = PyBytes_AS_STRING(reply);
+    at += native_put_number(at, '*', entries);
     for (Py_ssize_t i = 0; i < entries; i++) {
         Id id;
         char string[ID_TEXT_MAX_BYTES];
@@ -189,13 +178,21 @@ static PyObject *stream_encoded(PyObject *module, PyObject *const *args, Py_ssiz
             ? NULL
             : PyErr_Format(PyExc_TypeError, "expected stream_encoded(block_id, fields, ids, entries)");
     }
-    Py_ssize_t entries = PyList_GET_SIZE(args[2]), elements = 0;
-    unsigned char *buffer =
-        PyMem_Malloc((size_t)(size + strings * LISTPACK_ELEMENT_MAX_BYTES + entries * INTEGERS_MAX_BYTES + 1));
-    if (buffer == NULL) {
-        return PyErr_NoMemory();
+    Py_ssize_t entries = PyList_GET_SIZE(args[2]), fields = PyTuple_GET_SIZE(args[1]), elements = fields + 4;
+    for (Py_ssize_t i = 0; i < fields; i++) {
+        size += PyBytes_Size(PyTuple_GET_ITEM(args[1], i));
     }
-    unsigned char *at = buffer;
+    size += (strings + fields) * LISTPACK_ELEMENT_MAX_BYTES + (entries + 1) * INTEGERS_MAX_BYTES;
+    unsigned char *buffer = PyErr_Occurred() ? NULL : PyMem_Malloc((size_t)size);
+    if (buffer == NULL) {
+        return PyErr_Occurred() ? NULL : PyErr_NoMemory();
+    }
+    unsigned char *at = native_put_listpack_integer(buffer + LISTPACK_HEADER_BYTES, entries);
+    at = native_put_listpack_integer(native_put_listpack_integer(at, 0), fields);
+    for (Py_ssize_t i = 0; i < fields; i++) {
+        at = native_put_listpack_string(at, slice_of(PyTuple_GET_ITEM(args[1], i)));
+    }
+    at = native_put_listpack_integer(at, 0);
     for (Py_ssize_t i = 0; i < entries; i++) {
         PyObject *entry = PyList_GET_ITEM(args[3], i);
         if (!read_id(PyList_GET_ITEM(args[2], i), &id)) {
@@ -218,7 +215,10 @@ static PyObject *stream_encoded(PyObject *module, PyObject *const *args, Py_ssiz
         at = native_put_listpack_integer(at, entry_elements);
         elements += entry_elements + 1;
     }
-    PyObject *result = Py_BuildValue("(y#n)", (char *)buffer, (Py_ssize_t)(at - buffer), elements);
+    *at++ = LISTPACK_END;
+    uint64_t header = (uint64_t)Py_MIN(elements, LISTPACK_COUNT_UNKNOWN) << 32 | (uint32_t)(at - buffer);
+    memcpy(buffer, &header, LISTPACK_HEADER_BYTES);
+    PyObject *result = PyBytes_FromStringAndSize((char *)buffer, at - buffer);
     PyMem_Free(buffer);
     return result;
 }
@@ -374,68 +374,43 @@ static PyObject *stream_blocks(PyObject *module, PyObject *const *args, Py_ssize
 
 /* -- Adding */
 
-/* Generate the next ID: the first of the current millisecond, or the last ID plus one. Returns false if IDs are
-   exhausted. */
-static bool next_id(PyObject *last_id, PyObject *now_ms, Id *id) {
-    uint64_t now = PyLong_AsUnsignedLongLong(now_ms);
-    if (PyErr_Occurred() || !read_id(last_id, id)) {
-        return false;
-    }
-    if (now > id->ms) {
-        *id = (Id){now, 0};
-    } else if (++id->sequence == 0) {
-        return ++id->ms != 0;
-    }
-    return true;
-}
-
-/* Fast path: the last block is open. */
-PyObject *stream_value_add(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+/* Fast path: the last block is open, and certain to have capacity. */
+PyObject *stream_value_append(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     PyObject *blocks = FIELD(self, stream_value, _blocks), *block = NULL;
     if (blocks != NULL && PyList_CheckExact(blocks) && PyList_GET_SIZE(blocks) > 0) {
         block = PyList_GET_ITEM(blocks, PyList_GET_SIZE(blocks) - 1);
     }
-    if (count != 5 || !IS(block, open_block) || !PyList_CheckExact(args[0])) {
-        return native_fallback_args(ORIGINAL(stream_value_add), self, args, count);
+    if (count != 4 || !IS(block, open_block) || !PyTuple_CheckExact(args[1])) {
+        return native_fallback_args(ORIGINAL(stream_value_append), self, args, count);
     }
     PyObject *ids = FIELD(block, open_block, ids), *entries = FIELD(block, open_block, entries);
-    Py_ssize_t first = PyLong_AsSsize_t(args[1]), entries_max = PyLong_AsSsize_t(args[3]);
-    Py_ssize_t bytes_max = PyLong_AsSsize_t(args[4]), used = PyLong_AsSsize_t(FIELD(block, open_block, bytes_max));
-    Py_ssize_t deleted = PyLong_AsSsize_t(FIELD(block, open_block, deleted)),
-               elements = PyList_GET_SIZE(args[0]) - first;
+    Py_ssize_t entries_max = PyLong_AsSsize_t(args[2]), bytes_max = PyLong_AsSsize_t(args[3]);
+    Py_ssize_t used = PyLong_AsSsize_t(FIELD(block, open_block, bytes_max));
+    Py_ssize_t held = PyList_Size(ids) + PyLong_AsSsize_t(FIELD(block, open_block, deleted));
     Py_ssize_t added = PyLong_AsSsize_t(FIELD(self, stream_value, entries_added)); /* XSETID can set any value */
-    Id id;
-    if (PyErr_Occurred() || added == PY_SSIZE_T_MAX || first < 0 || elements < 0 || !PyList_CheckExact(ids)
-        || !PyList_CheckExact(entries) || !next_id(FIELD(self, stream_value, last_id), args[2], &id)) {
+    Py_ssize_t string = 0, elements = PyTuple_GET_SIZE(args[1]);
+    for (Py_ssize_t i = 0; i < elements; i++) {
+        string += PyBytes_Size(PyTuple_GET_ITEM(args[1], i));
+    }
+    Id id, block_id;
+    if (PyErr_Occurred() || added == PY_SSIZE_T_MAX || used + string >= constants.DATA_MAX_BYTES
+        || (bytes_max && used + string >= bytes_max) || (entries_max && held >= entries_max) || !read_id(args[0], &id)
+        || !read_id(FIELD(block, open_block, id), &block_id)) {
         PyErr_Clear();
-        return native_fallback_args(ORIGINAL(stream_value_add), self, args, count);
-    }
-    Py_ssize_t string = 0;
-    for (Py_ssize_t i = first; i < first + elements; i++) {
-        string += PyObject_Size(PyList_GET_ITEM(args[0], i));
-    }
-    if (used + string >= (bytes_max ? bytes_max : constants.DATA_MAX_BYTES)
-        || (entries_max && PyList_GET_SIZE(ids) + deleted >= entries_max)) {
-        return Py_NewRef(native_zero);
-    }
-    PyObject *number = new_id(id.ms, id.sequence), *entry = PyTuple_New(elements);
-    for (Py_ssize_t i = 0; entry != NULL && i < elements; i++) {
-        PyTuple_SET_ITEM(entry, i, Py_NewRef(PyList_GET_ITEM(args[0], first + i)));
+        return native_fallback_args(ORIGINAL(stream_value_append), self, args, count);
     }
     /* An ID close to the block's ID has shorter deltas. */
-    Id block_id;
-    bool is_near = read_id(FIELD(block, open_block, id), &block_id) && id.ms - block_id.ms < NEAR
-        && id.sequence - block_id.sequence < NEAR;
+    bool is_near = id.ms - block_id.ms < NEAR && id.sequence - block_id.sequence < NEAR;
     used += string + (is_near ? NEAR_ENTRY_MAX_BYTES : constants.ENTRY_MAX_BYTES)
         + elements * (string <= constants.SHORT_MAX_BYTES ? constants.SHORT_OVERHEAD : constants.LONG_OVERHEAD);
-    if (number == NULL || entry == NULL || native_append_item(ids, Py_NewRef(number)) < 0
-        || native_append_item(entries, entry) < 0 || native_store_number(&FIELD(block, open_block, bytes_max), used) < 0
+    if (PyList_Append(ids, args[0]) < 0 || PyList_Append(entries, args[1]) < 0
+        || native_store_number(&FIELD(block, open_block, bytes_max), used) < 0
         || native_add(&FIELD(self, stream_value, length), 1) < 0
         || native_add(&FIELD(self, stream_value, entries_added), 1) < 0) {
         return NULL;
     }
-    store(&FIELD(self, stream_value, last_id), Py_NewRef(number));
-    return number;
+    store(&FIELD(self, stream_value, last_id), Py_NewRef(args[0]));
+    Py_RETURN_FALSE;
 }
 
 PyMethodDef native_stream_functions[] = {
