@@ -103,6 +103,12 @@ class Resp2:
         """Encode a map from alternating keys and values as bulk strings."""
         return bulk_array(items)
 
+    def fields(self, fields: dict[bytes, bytes]) -> bytes:
+        """Encode a map from names to already encoded values."""
+        items = [b""] * (2 * len(fields))
+        items[::2], items[1::2] = map(bulk, fields), fields.values()
+        return self.map(items)
+
     def set(self, items: Sequence[bytes]) -> bytes:
         """Encode a set of already encoded replies."""
         return array(items)

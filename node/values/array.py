@@ -17,27 +17,27 @@ _first = itemgetter(0)
 
 
 class Array:
-    """Elements in index order, in non-empty blocks of bounded size. Gaps cost neither time nor memory.
+    """Elements in index order, in blocks of bounded size. Gaps cost neither time nor memory.
 
-    Access by index is O(log n). `len` counts the elements.
+    Access by index is O(log n). `len` counts the elements. Only an empty array has an empty block.
     """
 
-    __slots__ = ("_count", "_elements", "_indexes", "cursor")
+    __slots__ = ("_elements", "_indexes", "count", "cursor")
 
     def __init__(self, cursor: int = 0) -> None:
-        self._indexes: list[array[int]] = []
-        self._elements: list[list[bytes]] = []
-        self._count = 0
+        self._indexes: list[array[int]] = [array("Q")]
+        self._elements: list[list[bytes]] = [[]]
+        self.count = 0
         self.cursor = cursor
         """The index of the next insertion. It exceeds `INDEX_MAX` once the indexes are exhausted."""
 
     def __len__(self) -> int:
-        return self._count
+        return self.count
 
     @property
     def length(self) -> int:
         """The highest index plus one."""
-        return self._indexes[-1][-1] + 1 if self._count else 0
+        return self._indexes[-1][-1] + 1 if self.count else 0
 
     @property
     def block_count(self) -> int:
@@ -47,12 +47,12 @@ class Array:
         made = Array(self.cursor)
         made._indexes = [block[:] for block in self._indexes]
         made._elements = [block[:] for block in self._elements]
-        made._count = self._count
+        made.count = self.count
         return made
 
     def _locate(self, index: int) -> tuple[int, int]:
-        """Return the block in which an index belongs and its position there. The array must not be empty."""
-        block = bisect_right(self._indexes, index, 1, key=_first) - 1
+        """Return the block in which an index belongs and its position there."""
+        block = bisect_right(self._indexes, index, 1, key=_first) - 1 if len(self._indexes) > 1 else 0
         return block, bisect_left(self._indexes[block], index)
 
     def get(self, index: int) -> bytes | None:
@@ -61,9 +61,6 @@ class Array:
         return self._elements[block][position] if position < len(indexes) and indexes[position] == index else None
 
     def set(self, index: int, element: bytes) -> None:
-        if not self._count:
-            self._indexes, self._elements, self._count = [array("Q", (index,))], [[element]], 1
-            return
         block, position = self._locate(index)
         indexes, elements = self._indexes[block], self._elements[block]
         if position < len(indexes) and indexes[position] == index:
@@ -71,37 +68,48 @@ class Array:
             return
         indexes.insert(position, index)
         elements.insert(position, element)
-        self._count += 1
+        self.count += 1
         if len(indexes) > BLOCK_MAX_ELEMENTS:
             half = len(indexes) // 2
             self._indexes[block : block + 1] = indexes[:half], indexes[half:]
             self._elements[block : block + 1] = elements[:half], elements[half:]
 
-    def _span(self, low: int, high: int) -> tuple[range, int, int]:
-        """Return the blocks of an inclusive range, its start in the first of them and its stop in the last."""
-        (first, start), (last, stop) = self._locate(low), self._locate(high + 1)
-        return range(first, last + 1), start, stop
+    def _parts(self, start: int, end: int) -> Iterator[tuple[int, slice]]:
+        """Yield each block of an inclusive range with its part, backwards if `start` is above `end`."""
+        if start <= end:
+            block, position = self._locate(start)
+            while self.count and block < len(self._indexes) and self._indexes[block][0] <= end:
+                yield block, slice(position, bisect_right(self._indexes[block], end))
+                block, position = block + 1, 0
+        else:
+            block, position = self._locate(start + 1)
+            while self.count and block >= 0 and self._indexes[block][-1] >= end:
+                if position:
+                    lowest = bisect_left(self._indexes[block], end)
+                    yield block, slice(position - 1, lowest - 1 if lowest else None, -1)
+                block, position = block - 1, BLOCK_MAX_ELEMENTS
 
-    def delete(self, low: int, high: int) -> None:
-        """Remove the elements in an inclusive range."""
-        if not self._count:
-            return
-        blocks, start, stop = self._span(low, high)
-        for block in blocks:
-            part = slice(start if block == blocks[0] else 0, stop if block == blocks[-1] else None)
-            self._count -= len(self._indexes[block][part])
+    def delete(self, start: int, end: int) -> int:
+        """Remove the elements in an inclusive range, and return their number."""
+        before = self.count
+        for block, part in reversed([*(self._parts(start, end) if start <= end else self._parts(end, start))]):
             del self._indexes[block][part], self._elements[block][part]
-        touched = slice(blocks.start, blocks.stop)
-        self._indexes[touched] = filter(None, self._indexes[touched])
-        self._elements[touched] = filter(None, self._elements[touched])
+            self.count -= part.stop - part.start
+            if self.count and not self._elements[block]:
+                del self._indexes[block], self._elements[block]
+        return before - self.count
 
     def items(self, start: int = 0, end: int = INDEX_MAX) -> Iterator[tuple[int, bytes]]:
         """Yield the indexes and elements in an inclusive range, which runs backwards if `start` is above `end`."""
-        blocks, first, stop = self._span(min(start, end), max(start, end))
-        step = 1 if start <= end else -1
-        for block in blocks[::step]:
-            part = slice(first if block == blocks[0] else 0, stop if block == blocks[-1] else None)
-            yield from zip(self._indexes[block][part][::step], self._elements[block][part][::step], strict=True)
+        for block, part in self._parts(start, end):
+            yield from zip(self._indexes[block][part], self._elements[block][part], strict=True)
+
+    def between(self, start: int, end: int) -> list[bytes]:
+        """Like `items`, without the indexes."""
+        found: list[bytes] = []
+        for block, part in self._parts(start, end):
+            found += self._elements[block][part]
+        return found
 
     def elements(self) -> Iterator[bytes]:
         return chain.from_iterable(self._elements)
@@ -132,7 +140,7 @@ class Array:
         length = self.length
         if size == length or (size > length and not 0 < self.cursor < length):
             return
-        newest_first = islice(self.walk_back((self.cursor - 1) % length), min(size, self._count))
+        newest_first = islice(self.walk_back((self.cursor - 1) % length), min(size, self.count))
         kept = [*takewhile(lambda element: element is not None, newest_first)]
         self.delete(0, INDEX_MAX)
         for index, element in enumerate(reversed(kept)):

@@ -1,4 +1,4 @@
-"""The lookups, arguments and replies that array commands share."""
+"""The arguments and replies that array commands share."""
 
 from __future__ import annotations
 
@@ -7,27 +7,11 @@ from collections.abc import Iterable
 
 from ...arguments.numbers import INT64_MAX, UINT64_MAX, integer_or_none, parse_integer
 from ...dispatch.client import Client
-from ...errors import CommandError, WrongTypeError
+from ...errors import CommandError
 from ...resp.reply import array, bulk, integer
-from ...values.array import INDEX_MAX, Array
+from ...values.array import INDEX_MAX
 
 _UNSIGNED = re.compile(rb"\s*+([+-]?)(?=\d)0*+(\d{0,20})(?:\0|\Z)")
-
-
-def find_array(client: Client, name: bytes) -> Array | None:
-    """Look up an array for writing. Return None if the key is missing, or raise WrongTypeError."""
-    return _checked(client.db.lookup_write(name))
-
-
-def read_array(client: Client, name: bytes) -> Array | None:
-    """Look up an array for reading. Return None if the key is missing, or raise WrongTypeError."""
-    return _checked(client.db.lookup_read(name))
-
-
-def _checked(value: object) -> Array | None:
-    if value is None or type(value) is Array:
-        return value
-    raise WrongTypeError
 
 
 def parse_index(arg: bytes, highest: int = INDEX_MAX) -> int:
@@ -53,4 +37,4 @@ def index_reply(client: Client, index: int) -> bytes:
 
 
 def items_reply(client: Client, items: Iterable[tuple[int, bytes]]) -> bytes:
-    return array([b"*2\r\n%b%b" % (index_reply(client, index), bulk(element)) for index, element in items])
+    return array([b"*2\r\n" + index_reply(client, index) + bulk(element) for index, element in items])

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from decimal import Context, Decimal
 from fractions import Fraction
 from functools import reduce
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from ...arguments import long_double
 from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none
@@ -16,8 +16,9 @@ from ...datatypes.array import inline_double_or_none
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NotFloatError
+from ...operations import arrays
 from ...resp.reply import bulk, integer
-from ._common import parse_index, read_array
+from ._common import parse_index
 
 _Number = int | Fraction | float
 """The exact value of a long double. It is a float only if it is infinite, NaN or negative zero."""
@@ -25,8 +26,9 @@ _Number = int | Fraction | float
 _DIGITS: Final = 17
 
 
-def _numbers(elements: Iterable[bytes]) -> Iterator[_Number]:
-    return (number for number in map(_number_or_none, elements) if number is not None)
+def _numbers(elements: list[bytes]) -> list[_Number]:
+    integers: list[Any] = [*map(integer_or_none, elements)]
+    return [each for each in map(_number_or_none, elements) if each is not None] if None in integers else integers
 
 
 def _number_or_none(element: bytes) -> _Number | None:
@@ -61,10 +63,17 @@ def _add(first: _Number, second: _Number) -> _Number:
     return _exact(rounded)
 
 
+def _sum(numbers: list[_Number]) -> _Number:
+    is_exact = {*map(type, numbers)} == {int} and sum(map(abs, numbers)) <= INT64_MAX
+    return sum(numbers) if is_exact else reduce(_add, numbers)
+
+
 def _format(number: _Number) -> bytes:
     """Format a number as %.17Lg does."""
     if isinstance(number, float):
         return b"%g" % number
+    if isinstance(number, int) and abs(number) < 10**_DIGITS:
+        return b"%d" % number
     context = Context(prec=_DIGITS)
     rounded = context.divide(Decimal(number.numerator), Decimal(number.denominator)).normalize(context)
     exponent = rounded.adjusted()
@@ -73,7 +82,7 @@ def _format(number: _Number) -> bytes:
     return f"{rounded.scaleb(-exponent, context):f}e{exponent:+03d}".encode()
 
 
-_ARITHMETIC: Final[dict[bytes, Callable[[_Number, _Number], _Number]]] = {b"SUM": _add, b"MIN": min, b"MAX": max}
+_ARITHMETIC: Final[dict[bytes, Callable[[list[_Number]], _Number]]] = {b"SUM": _sum, b"MIN": min, b"MAX": max}
 _BITWISE: Final = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor}
 
 
@@ -88,21 +97,18 @@ def arop(client: Client, args: list[bytes]) -> bytes:
     if operation == b"MATCH":
         if len(args) != 6:
             raise CommandError("MATCH requires a value argument")
-    elif operation not in (*_ARITHMETIC, *_BITWISE, b"USED"):
+    elif operation not in _ARITHMETIC and operation not in _BITWISE and operation != b"USED":
         raise CommandError("unknown operation")
     elif len(args) != 5:
         assert client.command is not None
         raise client.command.arity_error()
-    value = read_array(client, args[1])
-    elements = (element for _, element in (value.items(start, end) if value else ()))
+    elements = arrays.lookup_read(client.db, args[1]).between(start, end)
     if operation == b"USED":
-        return integer(sum(1 for _ in elements))
+        return integer(len(elements))
     if operation == b"MATCH":
-        return integer(operator.countOf(elements, args[5]))
+        return integer(elements.count(args[5]))
     numbers = _numbers(elements)
     if operation in _BITWISE:
-        integers = (int(number) for number in numbers if INT64_MIN - 1 < number <= INT64_MAX)
-        bits = next(integers, None)
-        return client.resp.null if bits is None else integer(reduce(_BITWISE[operation], integers, bits))
-    first = next(numbers, None)
-    return client.resp.null if first is None else bulk(_format(reduce(_ARITHMETIC[operation], numbers, first)))
+        integers = [int(number) for number in numbers if INT64_MIN - 1 < number <= INT64_MAX]
+        return integer(reduce(_BITWISE[operation], integers)) if integers else client.resp.null
+    return bulk(_format(_ARITHMETIC[operation](numbers))) if numbers else client.resp.null

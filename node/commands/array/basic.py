@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final
 
@@ -10,23 +9,14 @@ from ...arguments.numbers import parse_integer
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, SyntaxError_
-from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, integer
-from ...values.array import INDEX_MAX, Array
-from ._common import find_array, index_reply, items_reply, parse_index, parse_limit, read_array
+from ...operations import arrays
+from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, bulk, integer
+from ...values.array import INDEX_MAX
+from ._common import index_reply, items_reply, parse_index, parse_limit
 
 RANGE_MAX_INDEXES: Final = 1_000_000
 
 # Writing
-
-
-def _write(client: Client, name: bytes, value: Array, indexes: Iterable[int], elements: Sequence[bytes]) -> int:
-    """Set elements of a new or existing array, store it, and return how many of the indexes were empty."""
-    before = len(value)
-    for index, element in zip(indexes, elements, strict=True):
-        value.set(index, element)
-    client.db.put(name, value)
-    client.db.keyspace.dirty += len(elements) - 1
-    return len(value) - before
 
 
 @command("arset", arity=-4, flags="write denyoom fast", keys=key("RW update"), since="8.8.0", group="array")
@@ -40,7 +30,8 @@ def arset(client: Client, args: list[bytes]) -> bytes:
     stop = first + len(elements)
     if stop - 1 > INDEX_MAX:
         raise CommandError("array index overflow")
-    return integer(_write(client, args[1], find_array(client, args[1]) or Array(), range(first, stop), elements))
+    value = arrays.lookup_write(client.db, args[1])
+    return integer(arrays.write(client.db, args[1], value, range(first, stop), elements))
 
 
 @command("armset", arity=-4, flags="write denyoom fast", keys=key("RW update"), since="8.8.0", group="array")
@@ -54,7 +45,8 @@ def armset(client: Client, args: list[bytes]) -> bytes:
         assert client.command is not None
         raise client.command.arity_error()
     indexes = [*map(parse_index, args[2::2])]
-    return integer(_write(client, args[1], find_array(client, args[1]) or Array(), indexes, args[3::2]))
+    value = arrays.lookup_write(client.db, args[1])
+    return integer(arrays.write(client.db, args[1], value, indexes, args[3::2]))
 
 
 @command("arinsert", arity=-3, flags="write denyoom fast", keys=key("RW update"), since="8.8.0", group="array")
@@ -64,12 +56,12 @@ def arinsert(client: Client, args: list[bytes]) -> bytes:
     Sets consecutive elements at an array's cursor, and advances it.
     Complexity: O(M log N) for M values
     """
-    value, elements = find_array(client, args[1]) or Array(), args[2:]
+    value, elements = arrays.lookup_write(client.db, args[1]), args[2:]
     indexes = range(value.cursor, value.cursor + len(elements))
     if indexes[-1] > INDEX_MAX:
         raise CommandError("insert index overflow")
     value.cursor = indexes.stop
-    _write(client, args[1], value, indexes, elements)
+    arrays.write(client.db, args[1], value, indexes, elements)
     return index_reply(client, indexes[-1])
 
 
@@ -83,11 +75,11 @@ def arring(client: Client, args: list[bytes]) -> bytes:
     size, elements = parse_integer(args[2], "invalid size"), args[3:]
     if size <= 0:
         raise CommandError("size must be positive")
-    value = find_array(client, args[1]) or Array()
+    value = arrays.lookup_write(client.db, args[1])
     value.fit_ring(size)
     indexes = [(value.cursor + offset) % size for offset in range(len(elements))]
     value.cursor = indexes[-1] + 1
-    _write(client, args[1], value, indexes, elements)
+    arrays.write(client.db, args[1], value, indexes, elements)
     return integer(indexes[-1])
 
 
@@ -99,8 +91,8 @@ def arseek(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     cursor = parse_index(args[2], INDEX_MAX + 1)
-    value = find_array(client, args[1])
-    if value is None:
+    value = arrays.lookup_write(client.db, args[1])
+    if not value.count:
         return ZERO
     value.cursor = cursor
     client.db.mark_modified(args[1])
@@ -108,19 +100,6 @@ def arseek(client: Client, args: list[bytes]) -> bytes:
 
 
 # Deleting
-
-
-def _delete(client: Client, name: bytes, starts: list[int], ends: list[int]) -> bytes:
-    value = find_array(client, name)
-    if value is None:
-        return ZERO
-    before = len(value)
-    for start, end in zip(starts, ends, strict=True):
-        value.delete(min(start, end), max(start, end))
-    if deleted := before - len(value):
-        client.db.mark_shrunk(name, value)
-        client.db.keyspace.dirty += deleted - 1
-    return integer(deleted)
 
 
 @command("ardel", arity=-3, flags="write fast", keys=key("RW delete"), since="8.8.0", group="array")
@@ -131,7 +110,7 @@ def ardel(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(M log N) for M indexes
     """
     indexes = [*map(parse_index, args[2:])]
-    return _delete(client, args[1], indexes, indexes)
+    return integer(arrays.delete(client.db, args[1], indexes, indexes))
 
 
 @command("ardelrange", arity=-4, flags="write", keys=key("RW delete"), since="8.8.0", group="array")
@@ -145,7 +124,7 @@ def ardelrange(client: Client, args: list[bytes]) -> bytes:
         assert client.command is not None
         raise client.command.arity_error()
     bounds = [*map(parse_index, args[2:])]
-    return _delete(client, args[1], bounds[::2], bounds[1::2])
+    return integer(arrays.delete(client.db, args[1], bounds[::2], bounds[1::2]))
 
 
 # Reading
@@ -158,8 +137,9 @@ def arget(client: Client, args: list[bytes]) -> bytes:
     Returns an element of an array.
     Complexity: O(log N)
     """
-    value, index = read_array(client, args[1]), parse_index(args[2])
-    return client.resp.bulk_or_null(value.get(index) if value else None)
+    value, index = arrays.lookup_read(client.db, args[1]), parse_index(args[2])
+    element = value.get(index)
+    return client.resp.null if element is None else bulk(element)
 
 
 @command("armget", arity=-3, flags="readonly fast", keys=key("RO access"), since="8.8.0", group="array")
@@ -169,8 +149,8 @@ def armget(client: Client, args: list[bytes]) -> bytes:
     Returns elements at any indexes of an array.
     Complexity: O(M log N) for M indexes
     """
-    value = read_array(client, args[1])
-    return client.resp.bulks([value.get(index) if value else None for index in map(parse_index, args[2:])])
+    value = arrays.lookup_read(client.db, args[1])
+    return client.resp.bulks([*map(value.get, map(parse_index, args[2:]))])
 
 
 @command("argetrange", arity=4, flags="readonly", keys=key("RO access"), since="8.8.0", group="array")
@@ -181,11 +161,11 @@ def argetrange(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(log N + M) for M indexes
     """
     start, end = parse_index(args[2]), parse_index(args[3])
-    value = read_array(client, args[1])
+    value = arrays.lookup_read(client.db, args[1])
     if abs(end - start) >= RANGE_MAX_INDEXES:
         raise CommandError(f"range exceeds maximum of {RANGE_MAX_INDEXES} items")
     found: list[bytes | None] = [None] * (abs(end - start) + 1)
-    for index, element in value.items(start, end) if value else ():
+    for index, element in value.items(start, end):
         found[abs(index - start)] = element
     return client.resp.bulks(found)
 
@@ -204,8 +184,8 @@ def arscan(client: Client, args: list[bytes]) -> bytes:
     if len(args) == 6 and args[4].upper() != b"LIMIT":
         raise SyntaxError_
     limit = parse_limit(args[5]) if len(args) == 6 else None
-    value = read_array(client, args[1])
-    return items_reply(client, islice(value.items(start, end), limit)) if value else EMPTY_ARRAY
+    value = arrays.lookup_read(client.db, args[1])
+    return items_reply(client, islice(value.items(start, end), limit))
 
 
 @command("arlastitems", arity=-3, flags="readonly", keys=key("RO access"), since="8.8.0", group="array")
@@ -223,8 +203,6 @@ def arlastitems(client: Client, args: list[bytes]) -> bytes:
         raise client.command.arity_error()
     if len(args) == 4 and args[3].upper() != b"REV":
         raise SyntaxError_
-    value = read_array(client, args[1])
-    if value is None:
-        return EMPTY_ARRAY
-    newest_first = [*islice(value.walk_back(value.cursor - 1), min(count, len(value)))]
+    value = arrays.lookup_read(client.db, args[1])
+    newest_first = [*islice(value.walk_back(value.cursor - 1), min(count, value.count))]
     return client.resp.bulks(newest_first if len(args) == 4 else newest_first[::-1])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from itertools import islice
+from operator import methodcaller
 from typing import Final
 
 from ...arguments.glob import Matcher, matcher
@@ -11,8 +12,9 @@ from ...arguments.regex import PATTERN_MAX_BYTES, Budget, Regex
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, SyntaxError_
-from ...resp.reply import EMPTY_ARRAY, array
-from ._common import index_reply, items_reply, parse_index, parse_limit, read_array
+from ...operations import arrays
+from ...resp.reply import array
+from ._common import index_reply, items_reply, parse_index, parse_limit
 
 PREDICATES_MAX: Final = 250
 
@@ -56,11 +58,9 @@ def _compile(kind: bytes, operand: bytes, nocase: bool, budget: Budget) -> Match
         return Regex(operand, budget, nocase=nocase).search
     if kind == b"GLOB":
         return matcher(operand, nocase)
-    fold = bytes.lower if nocase else bytes
-    wanted = fold(operand)
-    if kind == b"EXACT":
-        return lambda element: fold(element) == wanted
-    return lambda element: wanted in fold(element)
+    wanted = operand.lower() if nocase else operand
+    test: Matcher = wanted.__eq__ if kind == b"EXACT" else methodcaller("count", wanted)
+    return (lambda element: test(element.lower())) if nocase else test
 
 
 @command("argrep", arity=-6, flags="readonly", keys=key("RO access"), since="8.8.0", group="array")
@@ -70,15 +70,14 @@ def argrep(client: Client, args: list[bytes]) -> bytes:
     Searches a range of an array with one or more predicates. The range may use - and + for the array's ends.
     Complexity: O(M) for M bytes in the range, for each predicate
     """  # noqa: E501
-    bounds = [0 if arg == b"-" else None if arg == b"+" else parse_index(arg) for arg in args[2:4]]
+    start, end = [0 if arg == b"-" else None if arg == b"+" else parse_index(arg) for arg in args[2:4]]
     query, budget = _parse_query(args[4:]), Budget()
     tests = [_compile(kind, operand, query.nocase, budget) for kind, operand in query.predicates]
-    value = read_array(client, args[1])
-    if value is None:
-        return EMPTY_ARRAY
+    value = arrays.lookup_read(client.db, args[1])
     combine = all if query.needs_all else any
-    items = value.items(*(value.length - 1 if bound is None else bound for bound in bounds))
-    found = islice((item for item in items if combine(test(item[1]) for test in tests)), query.limit)
+    matches = tests[0] if len(tests) == 1 else lambda element: combine(test(element) for test in tests)
+    items = value.items(value.length - 1 if start is None else start, value.length - 1 if end is None else end)
+    found = islice((item for item in items if matches(item[1])), query.limit)
     if query.with_values:
         return items_reply(client, found)
     return array([index_reply(client, index) for index, _ in found])

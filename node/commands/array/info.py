@@ -8,9 +8,10 @@ from typing import Final
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import NoSuchKeyError, SyntaxError_
-from ...resp.reply import ZERO, bulk, integer
+from ...operations import arrays
+from ...resp.reply import integer
 from ...values.array import INDEX_MAX, Array
-from ._common import index_reply, read_array
+from ._common import index_reply
 
 _SLICE_INDEXES: Final = 4096
 _DIRECTORY_SLICES: Final = 2048
@@ -25,7 +26,7 @@ def arcount(client: Client, args: list[bytes]) -> bytes:
     Counts the elements of an array.
     Complexity: O(1)
     """
-    return integer(len(read_array(client, args[1]) or ()))
+    return integer(arrays.lookup_read(client.db, args[1]).count)
 
 
 @command("arlen", arity=2, flags="readonly fast", keys=key("RO access"), since="8.8.0", group="array")
@@ -35,8 +36,7 @@ def arlen(client: Client, args: list[bytes]) -> bytes:
     Returns the length of an array, including its gaps.
     Complexity: O(1)
     """
-    value = read_array(client, args[1])
-    return index_reply(client, value.length) if value else ZERO
+    return index_reply(client, arrays.lookup_read(client.db, args[1]).length)
 
 
 @command("arnext", arity=2, flags="readonly fast", keys=key("RO access"), since="8.8.0", group="array")
@@ -46,9 +46,7 @@ def arnext(client: Client, args: list[bytes]) -> bytes:
     Returns the index that ARINSERT would use next.
     Complexity: O(1)
     """
-    value = read_array(client, args[1])
-    if value is None:
-        return ZERO
+    value = arrays.lookup_read(client.db, args[1])
     return index_reply(client, value.cursor) if value.cursor <= INDEX_MAX else client.resp.null
 
 
@@ -62,8 +60,8 @@ def arinfo(client: Client, args: list[bytes]) -> bytes:
     is_full = len(args) > 2
     if is_full and (len(args) > 3 or args[2].upper() != b"FULL"):
         raise SyntaxError_
-    value = read_array(client, args[1])
-    if value is None:
+    value = arrays.lookup_read(client.db, args[1])
+    if not value.count:
         raise NoSuchKeyError
     slices = value.count_occupied(_SLICE_INDEXES)
     directory_indexes = _SLICE_INDEXES * _DIRECTORY_SLICES
@@ -79,7 +77,7 @@ def arinfo(client: Client, args: list[bytes]) -> bytes:
         b"slice-size": integer(_SLICE_INDEXES),
         **(_slice_statistics(client, value) if is_full else {}),
     }
-    return client.resp.map([part for name, reply in fields.items() for part in (bulk(name), reply)])
+    return client.resp.fields(fields)
 
 
 def _power_of_two(at_least: int) -> int:

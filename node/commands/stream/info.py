@@ -28,13 +28,6 @@ def _require_stream(client: Client, args: list[bytes]) -> Stream:
     return stream
 
 
-def _map(client: Client, fields: dict[bytes, bytes]) -> bytes:
-    """Encode a map from names to encoded values."""
-    parts = [b""] * (2 * len(fields))
-    parts[::2], parts[1::2] = map(bulk, fields), fields.values()
-    return client.resp.map(parts)
-
-
 def _position_fields(client: Client, stream: Stream, group: Group) -> dict[bytes, bytes]:
     read, lag = group.entries_read, stream.lag_of(group)
     return {
@@ -72,7 +65,9 @@ def _full_group(client: Client, stream: Stream, name: bytes, count: int) -> dict
         b"pel-count": integer(len(group)),
         b"nacked-count": ZERO if group.released is None else integer(len(group.released)),
         b"pending": _pending(group, count),
-        b"consumers": array([_map(client, _full_consumer(group, each, count)) for each in group.sorted_consumers()]),
+        b"consumers": array(
+            [client.resp.fields(_full_consumer(group, each, count)) for each in group.sorted_consumers()]
+        ),
     }
 
 
@@ -123,9 +118,9 @@ def xinfo_stream(client: Client, args: list[bytes]) -> bytes:
         fields[b"last-entry"] = format_entry(*stream.last_entry()) if stream.length else client.resp.null
     else:
         fields[b"entries"] = format_entries(*stream.range(0, ID_MAX, count))
-        groups = [_map(client, _full_group(client, stream, name, count)) for name in sorted(stream.groups)]
+        groups = [client.resp.fields(_full_group(client, stream, name, count)) for name in sorted(stream.groups)]
         fields[b"groups"] = array(groups)
-    return _map(client, fields)
+    return client.resp.fields(fields)
 
 
 @command("xinfo|groups", arity=3, flags="readonly", keys=key("RO access", 2), since="5.0.0", group="stream")
@@ -139,7 +134,7 @@ def xinfo_groups(client: Client, args: list[bytes]) -> bytes:
     replies = []
     for name, group in sorted(stream.groups.items()):
         fields = {b"name": bulk(name), b"consumers": integer(len(group.consumers)), b"pending": integer(len(group))}
-        replies.append(_map(client, fields | _position_fields(client, stream, group)))
+        replies.append(client.resp.fields(fields | _position_fields(client, stream, group)))
     return array(replies)
 
 
@@ -170,7 +165,7 @@ def xinfo_consumers(client: Client, args: list[bytes]) -> bytes:
             b"idle": integer(max(0, now_ms - consumer.seen_ms)),
             b"inactive": integer(NEVER if consumer.active_ms == NEVER else now_ms - consumer.active_ms),
         }
-        replies.append(_map(client, fields))
+        replies.append(client.resp.fields(fields))
     return array(replies)
 
 
