@@ -21,10 +21,7 @@ DOUBLE_MAX_CHARS = 5 * 1024
 """Redis: MAX_LONG_DOUBLE_CHARS."""
 
 SIMPLE_DECIMAL_MAX_CHARS = 300
-"""An unsigned decimal of this length without an exponent can neither overflow nor underflow a double."""
-
-EXACT_DIGITS_MAX = 15
-"""A double represents any integer with this many digits exactly."""
+"""A decimal of this length without an exponent can neither overflow nor underflow a double."""
 
 DECIMAL_FLOAT = re.compile(rb"([+-]?(?=\.?\d)\d*+)\.?(\d*+)(?:e([+-]?\d+))?", re.IGNORECASE)
 HEXADECIMAL_FLOAT = re.compile(rb"([+-]?0x(?=\.?[\da-f])[\da-f]*+)\.?([\da-f]*+)(?:p([+-]?\d+))?", re.IGNORECASE)
@@ -59,9 +56,10 @@ def format_integer(number: int) -> bytes:
 
 
 @overridden_in_c("parse_short_float")
-def parse_short_float(string: bytes) -> float | None:
-    """Parse a short unsigned decimal. This is a fast path: if it returns None, use `float_or_none`."""
-    return float(string) if len(string) <= EXACT_DIGITS_MAX and string.replace(b".", b"", 1).isdigit() else None
+def parse_short_float(string: bytes | bytearray) -> float | None:
+    """Parse a decimal without an exponent. This is a fast path: if it returns None, use `float_or_none`."""
+    is_simple = len(string) <= SIMPLE_DECIMAL_MAX_CHARS and string.removeprefix(b"-").replace(b".", b"", 1).isdigit()
+    return float(string) if is_simple else None
 
 
 def parse_integer(string: bytes | bytearray, message: str | None = None) -> int:
@@ -90,14 +88,8 @@ def float_or_none(string: bytes | bytearray) -> float | None:
 
     Decimals, hexadecimal floats, `inf` and `infinity` are valid. Spaces, NaN, overflow and underflow to zero are not.
     """
-    short = parse_short_float(string) if type(string) is bytes else None
-    if short is not None:
+    if (short := parse_short_float(string)) is not None:
         return short
-    whole_number = integer_or_none(string)
-    if whole_number is not None and whole_number:
-        return float(whole_number)
-    if len(string) <= SIMPLE_DECIMAL_MAX_CHARS and string.replace(b".", b"", 1).isdigit():
-        return float(string)
     if not string or len(string) >= DOUBLE_MAX_CHARS:
         return None
     matched = DECIMAL_FLOAT.fullmatch(string) or HEXADECIMAL_FLOAT.fullmatch(string)
@@ -113,16 +105,9 @@ def float_or_none(string: bytes | bytearray) -> float | None:
 
 def parse_float(string: bytes | bytearray, message: str | None = None) -> float:
     """Parse a double, or raise NotFloatError with an optional custom message."""
-    value = float_or_none(string)
-    if value is None:
+    if (value := parse_short_float(string)) is None and (value := float_or_none(string)) is None:
         raise NotFloatError(message)
     return value
-
-
-def parse_floats(strings: list[bytes]) -> list[float]:
-    """Parse a list of doubles, or raise NotFloatError."""
-    parsed = [*map(parse_short_float, strings)]
-    return [*map(parse_float, strings)] if None in parsed else parsed  # type: ignore[return-value]
 
 
 def parse_cursor(string: bytes) -> int:

@@ -8,22 +8,29 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import TypeVar
 
 from ..arguments.numbers import parse_float, parse_integer
 from ..arguments.options import Options, choice, flag, option
 from ..dispatch.client import Client
 from ..dispatch.command import KeySpec, command, key
 from ..errors import CommandError, SyntaxError_, as_text
-from ..native.binding import native
-from ..resp.reply import EMPTY_ARRAY, array, bulk, bulk_array, integer
-from ..values.geohash import LATITUDE_MAX, LONGITUDE_MAX, Box, Circle, Found, decode, distance_m, encode, inside
-from ..values.sorted_set import SortedSet
-from .zset.basic import add_one, read_sorted_set, store, zadd
+from ..operations import sorted_sets
+from ..resp.reply import array, bulk, bulk_array, integer
+from ..values.geohash import (
+    CIRCLE,
+    LATITUDE_MAX,
+    LONGITUDE_MAX,
+    Match,
+    Point,
+    decode,
+    distance_m,
+    encode,
+)
+from .zset.basic import AddOptions
 
 _UNITS_M = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
-_ALPHABET = "0123456789bcdefghjkmnpqrstuvwxyz"
-_HASH_CHARS = 11
+_ALPHABET = b"0123456789bcdefghjkmnpqrstuvwxyz"
+_DISTANCE, _MEMBER = itemgetter(0), itemgetter(1)
 _DISTANCE_SCALE = 10_000
 """Distances are reported with four decimals."""
 
@@ -31,7 +38,7 @@ _ROUNDED_MAX = float(1 << 63)
 """Scaled distances are capped here, where Redis's 64-bit rounding overflows."""
 
 
-def parse_coordinates(longitude: bytes, latitude: bytes) -> tuple[float, float]:
+def parse_coordinates(longitude: bytes, latitude: bytes) -> Point:
     """Parse a longitude and a latitude, or raise CommandError if they are out of range."""
     x, y = parse_float(longitude), parse_float(latitude)
     if not (abs(x) <= LONGITUDE_MAX and abs(y) <= LATITUDE_MAX):
@@ -56,15 +63,8 @@ def distance_reply(distance: float) -> bytes:
 
 def coordinates_reply(client: Client, score: float) -> bytes:
     """Encode a geohash score as [longitude, latitude]."""
-    return array([*map(client.resp.double, decode(score))])
-
-
-class _AddOptions(Options):
-    """The options of GEOADD, which are passed on to ZADD."""
-
-    nx: bool = flag("NX")
-    xx: bool = flag("XX")
-    changed: bool = flag("CH")
+    longitude, latitude = decode(score)
+    return b"*2\r\n" + client.resp.double(longitude) + client.resp.double(latitude)
 
 
 @command("geoadd", arity=-5, flags="write denyoom", keys=key("RW update"), since="3.2.0", group="geo", event="zadd")
@@ -75,28 +75,19 @@ def geoadd(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)) for each item added, where N is the number of elements in the sorted set.
     """
-    keyspace = client.db.keyspace
-    changes = keyspace.dirty
-    score = native.geo_score(args[2], args[3]) if len(args) == 5 and native is not None else None
-    if score is not None:
-        as_zadd = [b"ZADD", args[1], b"%d" % score, args[4]]
-        reply = add_one(client, args[1], client.db.lookup_write(args[1]), args[4], float(score))
-    else:
-        as_zadd = _as_zadd(args)
-        reply = zadd(client, as_zadd)
-    if keyspace.dirty != changes:
-        client.propagate_as(as_zadd)
-    return reply
-
-
-def _as_zadd(args: list[bytes]) -> list[bytes]:
-    options, first = _AddOptions.leading(args, 2)
-    if (len(args) - first) % 3 or (options.nx and options.xx):
+    options, first = AddOptions.leading(args, 2)
+    if (len(args) - first) % 3 or len(args) == first or (options.nx and options.xx):
         raise SyntaxError_
-    replaced = [b"ZADD", *args[1:first]]
+    pairs, as_zadd = [], [b"ZADD", *args[1:first]]
     for at in range(first, len(args), 3):
-        replaced += [b"%d" % encode(*parse_coordinates(args[at], args[at + 1])), args[at + 2]]
-    return replaced
+        score = encode(*parse_coordinates(args[at], args[at + 1]))
+        pairs.append((float(score), args[at + 2]))
+        as_zadd += b"%d" % score, args[at + 2]
+    zset = sorted_sets.lookup_write(client.db, args[1])
+    added, changed = sorted_sets.add(client.db, args[1], zset, pairs, options.admits if first > 2 else None)
+    if changed:
+        client.propagated = [as_zadd]
+    return integer(changed if options.changed else added)
 
 
 @command("geopos", arity=-2, flags="readonly", keys=key("RO access"), since="3.2.0", group="geo")
@@ -107,8 +98,8 @@ def geopos(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(1) for each member requested.
     """
-    zset = read_sorted_set(client, args[1])
-    scores = [None if zset is None else zset.scores.get(member) for member in args[2:]]
+    zset = sorted_sets.lookup_read(client.db, args[1])
+    scores = [sorted_sets.score_of(zset, member) for member in args[2:]]
     return array([client.resp.null_array if score is None else coordinates_reply(client, score) for score in scores])
 
 
@@ -123,11 +114,11 @@ def geodist(client: Client, args: list[bytes]) -> bytes:
     if len(args) > 5:
         raise SyntaxError_
     unit_m = parse_unit(args[4]) if len(args) == 5 else 1.0
-    zset = read_sorted_set(client, args[1])
-    one, other = (None, None) if zset is None else map(zset.scores.get, args[2:4])
+    zset = sorted_sets.lookup_read(client.db, args[1])
+    one, other = sorted_sets.score_of(zset, args[2]), sorted_sets.score_of(zset, args[3])
     if one is None or other is None:
         return client.resp.null
-    return distance_reply(distance_m(*decode(one), *decode(other)) / unit_m)
+    return distance_reply(distance_m(decode(one), decode(other)) / unit_m)
 
 
 @command("geohash", arity=-2, flags="readonly", keys=key("RO access"), since="3.2.0", group="geo")
@@ -138,39 +129,38 @@ def geohash(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(1) for each member requested.
     """
-    zset = read_sorted_set(client, args[1])
-    scores = [None if zset is None else zset.scores.get(member) for member in args[2:]]
+    zset = sorted_sets.lookup_read(client.db, args[1])
+    scores = [sorted_sets.score_of(zset, member) for member in args[2:]]
     return client.resp.bulks([None if score is None else _standard_geohash(score) for score in scores])
 
 
 def _standard_geohash(score: float) -> bytes:
     """Return the 11-character geohash.org string, which uses latitudes up to 90. The last character is always 0."""
-    bits = encode(*decode(score), latitude_max=90.0)
-    characters = [_ALPHABET[bits >> 47 - 5 * at & 31] for at in range(_HASH_CHARS - 1)]
-    return ("".join(characters) + _ALPHABET[0]).encode()
+    bits = encode(*decode(score), 90.0)
+    return bytes([_ALPHABET[bits >> shift & 31] for shift in range(47, 0, -5)]) + b"0"
 
 
 # Search options
 
 
-def _parse_size(arg: bytes, name: str) -> float:
-    return parse_float(arg, f"need numeric {name}")
+_Shape = tuple[float, float, float]
+"""The two lengths of an `Area`, and the meters per unit."""
 
 
-def _parse_radius(radius: bytes, unit: bytes) -> tuple[float, float]:
-    """Return (radius, meters per unit)."""
-    found = _parse_size(radius, "radius")
-    if found < 0:
+def _parse_radius(radius: bytes, unit: bytes) -> _Shape:
+    size = parse_float(radius, "need numeric radius")
+    if size < 0:
         raise CommandError("radius cannot be negative")
-    return found, parse_unit(unit)
+    unit_m = parse_unit(unit)
+    return size * unit_m, CIRCLE, unit_m
 
 
-def _parse_box(width: bytes, height: bytes, unit: bytes) -> tuple[float, float, float]:
-    """Return (width, height, meters per unit)."""
-    found = _parse_size(width, "width"), _parse_size(height, "height")
-    if min(found) < 0:
+def _parse_box(width: bytes, height: bytes, unit: bytes) -> _Shape:
+    across, up = parse_float(width, "need numeric width"), parse_float(height, "need numeric height")
+    if across < 0 or up < 0:
         raise CommandError("height or width cannot be negative")
-    return *found, parse_unit(unit)
+    unit_m = parse_unit(unit)
+    return across * unit_m, up * unit_m, unit_m
 
 
 def _parse_count(arg: bytes) -> int:
@@ -191,8 +181,8 @@ class _Options(Options):
     descending: bool | None = choice({"ASC": False, "DESC": True}, default=None)
 
     def check_storing(self, stores: str) -> None:
-        """Reject WITH options if the result is stored. `stores` names the storing command or option, or is empty."""
-        if stores and (self.with_distance or self.with_hash or self.with_coordinates):
+        """Reject WITH options. `stores` names the command or option that stores the result."""
+        if self.with_distance or self.with_hash or self.with_coordinates:
             raise CommandError(f"{stores} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
 
     def check_any(self) -> None:
@@ -208,42 +198,38 @@ class _RadiusOptions(_Options):
 
 class _SearchOptions(_Options):
     member: bytes | None = option("FROMMEMBER", bytes, None, group="from")
-    center: tuple[float, float] | None = option("FROMLONLAT", parse_coordinates, None, takes=2, group="from")
-    radius: tuple[float, float] | None = option("BYRADIUS", _parse_radius, None, takes=2, group="by")
-    box: tuple[float, float, float] | None = option("BYBOX", _parse_box, None, takes=3, group="by")
+    center: Point | None = option("FROMLONLAT", parse_coordinates, None, takes=2, group="from")
+    radius: _Shape | None = option("BYRADIUS", _parse_radius, None, takes=2, group="by")
+    box: _Shape | None = option("BYBOX", _parse_box, None, takes=3, group="by")
 
 
 class _SearchStoreOptions(_SearchOptions):
     distances: bool = flag("STOREDIST")
 
 
-_AnySearch = TypeVar("_AnySearch", bound=_SearchOptions)
-
-
 # Searching
 
 
-def _member_coordinates(zset: SortedSet, member: bytes) -> tuple[float, float]:
-    score = zset.scores.get(member)
-    if score is None:
+def _member_coordinates(zset: sorted_sets.Found, member: bytes) -> Point:
+    """Return a member's position, or an arbitrary one if the key is missing."""
+    score = sorted_sets.score_of(zset, member)
+    if score is None and sorted_sets.length(zset):
         raise CommandError("could not decode requested zset member")
-    return decode(score)
+    return decode(score or 0.0)
 
 
-def _search(zset: SortedSet, shape: Circle | Box, options: _Options) -> list[Found]:
+def _search(zset: sorted_sets.Found, center: Point, shape: _Shape, options: _Options) -> list[Match]:
     """Return the members inside a shape. COUNT keeps the nearest ones unless ANY is given. O(n + m log m)."""
-    found = inside(zset.index, shape, options.count if options.any else 0)
-    descending = options.descending
-    if descending is None and options.count and not options.any:
-        descending = False
-    if descending is not None:
-        found.sort(key=itemgetter(0), reverse=descending)
-    return found[: options.count] if options.count else found
+    count, descending = options.count, options.descending
+    found = sorted_sets.inside(zset, (center, shape[0], shape[1]), count if options.any else 0)
+    if descending is not None or (count and not options.any):
+        found.sort(key=_DISTANCE, reverse=descending is True)
+    return found[:count] if count else found
 
 
-def _reply(client: Client, found: list[Found], options: _Options, unit_m: float) -> bytes:
+def _reply(client: Client, found: list[Match], options: _Options, unit_m: float) -> bytes:
     if not (options.with_distance or options.with_hash or options.with_coordinates):
-        return bulk_array([member for _, member, _ in found])
+        return bulk_array([*map(_MEMBER, found)])
     header = b"*%d\r\n" % (1 + options.with_distance + options.with_hash + options.with_coordinates)
     parts = [b"*%d\r\n" % len(found)]
     for meters, member, score in found:
@@ -257,50 +243,40 @@ def _reply(client: Client, found: list[Found], options: _Options, unit_m: float)
     return b"".join(parts)
 
 
-def _store_results(client: Client, name: bytes, found: list[Found], unit_m: float | None) -> bytes:
+def _store_results(client: Client, name: bytes, found: list[Match], unit_m: float | None) -> bytes:
     """Store the results. If `unit_m` is given, the scores are distances in that unit."""
     scores = {member: score if unit_m is None else distance / unit_m for distance, member, score in found}
-    reply = store(client, name, scores)
-    if scores:
+    if sorted_sets.store(client.db, name, scores):
         client.db.keyspace.dirty += len(scores) - 1
-    return reply
+    return integer(len(scores))
 
 
 # GEOSEARCH
 
 
-def _search_area(zset: SortedSet, options: _SearchOptions) -> tuple[Circle | Box, float]:
-    """Return the search area and the meters per unit."""
-    assert options.center is not None or options.member is not None
-    center = options.center or _member_coordinates(zset, options.member or b"")
-    if options.box is not None:
-        width, height, unit_m = options.box
-        return Box(*center, width * unit_m, height * unit_m), unit_m
-    assert options.radius is not None
-    radius, unit_m = options.radius
-    return Circle(*center, radius * unit_m), unit_m
-
-
-def _parse_search(kind: type[_AnySearch], args: list[bytes], first: int, zset: SortedSet | None) -> _AnySearch:
-    """Parse the options. As in Redis, a missing FROMMEMBER is reported before errors in later options."""
+def _geosearch(client: Client, args: list[bytes], first: int, kind: type[_SearchOptions]) -> bytes:
+    """Run GEOSEARCH or GEOSEARCHSTORE. The options start at `first`, after the source key."""
+    zset = sorted_sets.lookup_read(client.db, args[first - 1])
     try:
-        return kind.parse(args, first)
-    except CommandError:
+        options = kind.parse(args, first)
+    except CommandError:  # As in Redis, a missing FROMMEMBER is reported before errors in later options.
         words = [arg.lower() for arg in args[first:-1]]
         origin = next((at for at, word in enumerate(words) if word in (b"frommember", b"fromlonlat")), None)
-        if zset is not None and origin is not None and words[origin] == b"frommember":
+        if origin is not None and words[origin] == b"frommember":
             _member_coordinates(zset, args[first + origin + 1])
         raise
-
-
-def _check_search(args: list[bytes], options: _SearchOptions, stores: str) -> None:
-    name = as_text(args[0])
-    options.check_storing(stores)
+    if kind is _SearchStoreOptions:
+        options.check_storing("GEOSEARCHSTORE")
     if options.member is None and options.center is None:
-        raise CommandError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
-    if options.radius is None and options.box is None:
-        raise CommandError(f"exactly one of BYRADIUS and BYBOX can be specified for {name}")
+        raise CommandError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {as_text(args[0])}")
+    shape = options.radius or options.box
+    if shape is None:
+        raise CommandError(f"exactly one of BYRADIUS and BYBOX can be specified for {as_text(args[0])}")
     options.check_any()
+    found = _search(zset, options.center or _member_coordinates(zset, options.member or b""), shape, options)
+    if isinstance(options, _SearchStoreOptions):
+        return _store_results(client, args[1], found, shape[2] if options.distances else None)
+    return _reply(client, found, options, shape[2])
 
 
 @command("geosearch", arity=-7, flags="readonly", keys=key("RO access"), since="6.2.0", group="geo")
@@ -311,13 +287,7 @@ def geosearch(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape
     """  # noqa: E501
-    zset = read_sorted_set(client, args[1])
-    options = _parse_search(_SearchOptions, args, 2, zset)
-    _check_search(args, options, "")
-    if zset is None:
-        return EMPTY_ARRAY
-    shape, unit_m = _search_area(zset, options)
-    return _reply(client, _search(zset, shape, options), options, unit_m)
+    return _geosearch(client, args, 2, _SearchOptions)
 
 
 @command(
@@ -335,13 +305,7 @@ def geosearchstore(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape
     """  # noqa: E501
-    zset = read_sorted_set(client, args[2])
-    options = _parse_search(_SearchStoreOptions, args, 3, zset)
-    _check_search(args, options, "GEOSEARCHSTORE")
-    if zset is None:
-        return _store_results(client, args[1], [], None)
-    shape, unit_m = _search_area(zset, options)
-    return _store_results(client, args[1], _search(zset, shape, options), unit_m if options.distances else None)
+    return _geosearch(client, args, 3, _SearchStoreOptions)
 
 
 # GEORADIUS and GEORADIUSBYMEMBER
@@ -364,23 +328,20 @@ def _radius_keys(start: int) -> tuple[KeySpec, ...]:
 
 def _georadius(client: Client, args: list[bytes], first: int, kind: type[_Options]) -> bytes:
     """Run any GEORADIUS variant. The options start at `first`, after the radius and its unit."""
-    zset = read_sorted_set(client, args[1])
-    center = (0.0, 0.0)
-    radius, unit_m = 0.0, 1.0
-    if first == 6:  # The center is a longitude and a latitude, not a member.
-        center = parse_coordinates(args[2], args[3])
-    elif zset is not None:
-        center = _member_coordinates(zset, args[2])
-    if first == 6 or zset is not None:
-        radius, unit_m = _parse_radius(args[first - 2], args[first - 1])
-    options = kind.parse(args, first) if len(args) > first else kind()
-    target = _store_position(args) if isinstance(options, _RadiusOptions) else 0
-    options.check_storing("STORE option in GEORADIUS" if target else "")
+    zset = sorted_sets.lookup_read(client.db, args[1])
+    is_by_member = first == 5
+    center = _member_coordinates(zset, args[2]) if is_by_member else parse_coordinates(args[2], args[3])
+    ignores_radius = is_by_member and not sorted_sets.length(zset)
+    shape = (0.0, CIRCLE, 1.0) if ignores_radius else _parse_radius(args[first - 2], args[first - 1])
+    options = kind.parse(args, first)
+    target = _store_position(args) if kind is _RadiusOptions and len(args) > first else 0
+    if target:
+        options.check_storing("STORE option in GEORADIUS")
     options.check_any()
-    found = [] if zset is None else _search(zset, Circle(*center, radius * unit_m), options)
+    found = _search(zset, center, shape, options)
     if not target:
-        return _reply(client, found, options, unit_m) if found else EMPTY_ARRAY
-    return _store_results(client, args[target], found, unit_m if args[target - 1].lower() == b"storedist" else None)
+        return _reply(client, found, options, shape[2])
+    return _store_results(client, args[target], found, shape[2] if args[target - 1].lower() == b"storedist" else None)
 
 
 @command(

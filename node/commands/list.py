@@ -7,6 +7,7 @@ Blocking commands are propagated as their non-blocking forms and never block ins
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 
 from ..arguments.multi_key import parse_multi_pop, parse_side
 from ..arguments.numbers import INT64_MAX, parse_integer, parse_integer_between, parse_non_negative
@@ -14,28 +15,12 @@ from ..arguments.options import Options, option
 from ..arguments.timeout import parse_timeout_ms
 from ..dispatch.client import Client
 from ..dispatch.command import KeySpec, command, key, keys, numkeys
-from ..errors import CommandError, NoSuchKeyError, OutOfRangeError, SyntaxError_
-from ..resp.reply import EMPTY_ARRAY, MINUS_ONE, OK, ZERO, array, bulk, bulk_array, integer
-from ..values.list.list import List
-from ..values.packed import is_scannable, length_of, strings_of
+from ..errors import CommandError, NoSuchKeyError
+from ..operations import lists
+from ..resp.reply import EMPTY_ARRAY, OK, ZERO, array, bulk, bulk_array, integer
+from ..values.list import List
 
 MOVE_KEYS = key("RW access delete") + key("RW insert", 2)
-
-
-def find_list(client: Client, name: bytes) -> List | None:
-    """Look up a list for writing. Return None if the key is missing, or raise WrongTypeError."""
-    value = client.db.lookup_write(name)
-    if value is None or type(value) is List:
-        return value
-    return client.db.unpack_for_write(name, value, List)
-
-
-def read_list(client: Client, name: bytes) -> List | None:
-    """Look up a list for reading. Return None if the key is missing, or raise WrongTypeError."""
-    value = client.db.lookup_read(name)
-    if value is None or type(value) is List:
-        return value
-    return client.db.unpack_for_read(name, value, List)
 
 
 # Pushing
@@ -48,26 +33,7 @@ def lpush(client: Client, args: list[bytes]) -> bytes:
     Prepends one or more elements to a list. Creates the key if it doesn't exist.
     Complexity: O(1) for each element added
     """
-    db = client.db
-    name = args[1]
-    value = db.lookup_write(name)
-    fill = client.config.list_max_listpack_size
-    if type(value) is not List:
-        length = db.push(name, args[2:], True, fill)
-        if length is not None:
-            return integer(length)
-    if value is None:
-        value = List()
-        db.put(name, value)
-    else:
-        if type(value) is not List:
-            value = db.unpack_for_write(name, value, List)
-        db.mark_modified(name)
-    if len(args) == 3:
-        return integer(value.appendleft(args[2], fill))
-    value.extendleft(args[2:], fill)
-    db.keyspace.dirty += len(args) - 3
-    return integer(len(value))
+    return integer(lists.push(client.db, args[1], args[2:], True))
 
 
 @command("rpush", arity=-3, flags="write denyoom fast", keys=key("RW insert"), since="1.0.0", group="list")
@@ -77,26 +43,7 @@ def rpush(client: Client, args: list[bytes]) -> bytes:
     Appends one or more elements to a list. Creates the key if it doesn't exist.
     Complexity: O(1) for each element added
     """
-    db = client.db
-    name = args[1]
-    value = db.lookup_write(name)
-    fill = client.config.list_max_listpack_size
-    if type(value) is not List:
-        length = db.push(name, args[2:], False, fill)
-        if length is not None:
-            return integer(length)
-    if value is None:
-        value = List()
-        db.put(name, value)
-    else:
-        if type(value) is not List:
-            value = db.unpack_for_write(name, value, List)
-        db.mark_modified(name)
-    if len(args) == 3:
-        return integer(value.append(args[2], fill))
-    value.extend(args[2:], fill)
-    db.keyspace.dirty += len(args) - 3
-    return integer(len(value))
+    return integer(lists.push(client.db, args[1], args[2:], False))
 
 
 @command(
@@ -114,7 +61,8 @@ def lpushx(client: Client, args: list[bytes]) -> bytes:
     Prepends one or more elements to a list only when the list exists.
     Complexity: O(1) for each element added
     """
-    return ZERO if find_list(client, args[1]) is None else lpush(client, args)
+    value = lists.lookup_write(client.db, args[1])
+    return ZERO if value is None else integer(lists.push(client.db, args[1], args[2:], True, found=value))
 
 
 @command(
@@ -132,7 +80,8 @@ def rpushx(client: Client, args: list[bytes]) -> bytes:
     Appends one or more elements to a list only when the list exists.
     Complexity: O(1) for each element added
     """
-    return ZERO if find_list(client, args[1]) is None else rpush(client, args)
+    value = lists.lookup_write(client.db, args[1])
+    return ZERO if value is None else integer(lists.push(client.db, args[1], args[2:], False, found=value))
 
 
 @command("linsert", arity=5, flags="write denyoom", keys=key("RW insert"), since="2.2.0", group="list")
@@ -142,17 +91,9 @@ def linsert(client: Client, args: list[bytes]) -> bytes:
     Inserts an element before or after another element in a list.
     Complexity: O(N) where N is the number of elements to traverse before seeing the value pivot
     """
-    where = args[2].lower()
-    if where not in (b"before", b"after"):
-        raise SyntaxError_
-    value = find_list(client, args[1])
-    if value is None:
-        return ZERO
-    fill = client.config.list_max_listpack_size
-    if not value.insert(args[3], args[4], fill, after=where == b"after"):
-        return MINUS_ONE
-    client.db.mark_modified(args[1])
-    return integer(len(value))
+    after = parse_side(args[2], (b"after", b"before"))
+    value = lists.lookup_write(client.db, args[1])
+    return ZERO if value is None else integer(lists.insert(client.db, args[1], value, args[3], args[4], after))
 
 
 # Popping
@@ -167,19 +108,8 @@ def lpop(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) != 2:
         return _pop_count(client, args, left=True)
-    db = client.db
-    name = args[1]
-    value = db.lookup_write(name)
-    if value is None:
-        return client.resp.null
-    if type(value) is not List:
-        value = db.unpack_for_write(name, value, List)
-    element = value.popleft(client.config.list_max_listpack_size)
-    if value.items:
-        db.mark_modified(name)
-    else:
-        db.mark_shrunk(name, value)
-    return bulk(element)
+    element = lists.pop(client.db, args[1], True)
+    return client.resp.null if element is None else bulk(element)
 
 
 @command("rpop", arity=-2, flags="write fast", keys=key("RW access delete"), since="1.0.0", group="list")
@@ -191,19 +121,8 @@ def rpop(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) != 2:
         return _pop_count(client, args, left=False)
-    db = client.db
-    name = args[1]
-    value = db.lookup_write(name)
-    if value is None:
-        return client.resp.null
-    if type(value) is not List:
-        value = db.unpack_for_write(name, value, List)
-    element = value.pop(client.config.list_max_listpack_size)
-    if value.items:
-        db.mark_modified(name)
-    else:
-        db.mark_shrunk(name, value)
-    return bulk(element)
+    element = lists.pop(client.db, args[1], False)
+    return client.resp.null if element is None else bulk(element)
 
 
 def _pop_count(client: Client, args: list[bytes], *, left: bool) -> bytes:
@@ -211,18 +130,10 @@ def _pop_count(client: Client, args: list[bytes], *, left: bool) -> bytes:
         assert client.command is not None
         raise client.command.arity_error()
     count = parse_non_negative(args[2])
-    value = find_list(client, args[1])
+    value = lists.lookup_write(client.db, args[1])
     if value is None:
         return client.resp.null_array
-    return bulk_array(take(client, args[1], value, count, left=left)) if count else EMPTY_ARRAY
-
-
-def take(client: Client, name: bytes, value: List, count: int, *, left: bool) -> list[bytes]:
-    """Pop up to `count` elements, and delete the key if the list becomes empty."""
-    taken = value.take(count, client.config.list_max_listpack_size, left=left)
-    client.db.mark_shrunk(name, value, b"lpop" if left else b"rpop")
-    client.db.keyspace.dirty += len(taken) - 1
-    return taken
+    return bulk_array(lists.take(client.db, args[1], value, count, left)) if count else EMPTY_ARRAY
 
 
 # Reading
@@ -235,7 +146,7 @@ def llen(client: Client, args: list[bytes]) -> bytes:
     Returns the length of a list.
     Complexity: O(1)
     """
-    return integer(client.db.read_length(args[1], List))
+    return integer(lists.length(lists.lookup_read(client.db, args[1])))
 
 
 @command("lindex", arity=3, flags="readonly", keys=key("RO access"), since="1.0.0", group="list")
@@ -245,14 +156,12 @@ def lindex(client: Client, args: list[bytes]) -> bytes:
     Returns an element from a list by its index.
     Complexity: O(N) where N is the number of elements between it and the nearer end
     """
-    value = read_list(client, args[1])
+    value = lists.lookup_read(client.db, args[1])
     if value is None:
         return client.resp.null
     index = parse_integer(args[2])
-    try:
-        return bulk(value[index])
-    except IndexError:
-        return client.resp.null
+    found = lists.between(value, index, index)
+    return bulk(found[0]) if found else client.resp.null
 
 
 @command("lrange", arity=4, flags="readonly", keys=key("RO access"), since="1.0.0", group="list")
@@ -262,24 +171,9 @@ def lrange(client: Client, args: list[bytes]) -> bytes:
     Returns a range of elements from a list.
     Complexity: O(S+N) where S is the distance of start from the nearer end and N the number of elements
     """
-    start, stop = parse_integer(args[2]), parse_integer(args[3])
-    value = client.db.lookup_read(args[1])
-    if value is None:
-        return EMPTY_ARRAY
-    if type(value) is not List:
-        if is_scannable(value, List):
-            return bulk_array(strings_of(value, *_bounds(start, stop, length_of(value))))
-        value = client.db.unpack_for_read(args[1], value, List)
-    start, stop = _bounds(start, stop, len(value))
-    return bulk_array(value.slice(start, stop)) if start < stop else EMPTY_ARRAY
-
-
-def _bounds(start: int, stop: int, length: int) -> tuple[int, int]:
-    """Convert an inclusive range, in which negative indexes count from the end, to a half-open range."""
-    if start < 0:
-        start = max(start + length, 0)
-    stop = stop + length + 1 if stop < 0 else min(stop + 1, length)
-    return (start, stop) if start < stop else (0, 0)
+    first, last = parse_integer(args[2]), parse_integer(args[3])
+    value = lists.lookup_read(client.db, args[1])
+    return EMPTY_ARRAY if value is None else bulk_array(lists.between(value, first, last))
 
 
 def _parse_rank(arg: bytes) -> int:
@@ -305,21 +199,14 @@ def lpos(client: Client, args: list[bytes]) -> bytes:
     Returns the index of matching elements in a list.
     Complexity: O(N) where N is the number of elements compared, at most MAXLEN
     """
-    options = _PositionOptions.parse(args, 3) if len(args) > 3 else _PositionOptions()
-    value = read_list(client, args[1])
-    found = []
-    if value is not None:
-        size = len(value)
-        found = value.positions(
-            args[2],
-            backward=options.rank < 0,
-            skip=abs(options.rank) - 1,
-            count=1 if options.count is None else options.count or size,
-            limit=min(options.limit, size) if options.limit else size,
-        )
+    options = _PositionOptions.parse(args, 3)
+    value = lists.lookup_read(client.db, args[1])
+    matches = () if value is None else lists.find(value, args[2], options.rank < 0, options.limit)
+    found = islice(matches, abs(options.rank) - 1, None)
     if options.count is not None:
-        return array([integer(index) for index in found])
-    return integer(found[0]) if found else client.resp.null
+        return array([*map(integer, islice(found, options.count or None))])
+    index = next(found, None)
+    return client.resp.null if index is None else integer(index)
 
 
 # Changing in place
@@ -332,15 +219,10 @@ def lset(client: Client, args: list[bytes]) -> bytes:
     Sets the value of an element in a list by its index.
     Complexity: O(N) where N is the distance from the nearer end
     """
-    value = find_list(client, args[1])
+    value = lists.lookup_write(client.db, args[1])
     if value is None:
         raise NoSuchKeyError
-    index = parse_integer(args[2])
-    try:
-        value.replace(index, args[3], client.config.list_max_listpack_size)
-    except IndexError:
-        raise OutOfRangeError from None
-    client.db.mark_modified(args[1])
+    lists.replace(client.db, args[1], value, parse_integer(args[2]), args[3])
     return OK
 
 
@@ -351,15 +233,7 @@ def lrem(client: Client, args: list[bytes]) -> bytes:
     Removes elements from a list. Deletes the list if the last element was removed.
     Complexity: O(N) where N is the length of the list
     """
-    count = parse_integer_between(args[2], -INT64_MAX, INT64_MAX)
-    value = find_list(client, args[1])
-    if value is None:
-        return ZERO
-    removed = value.remove(args[3], count, client.config.list_max_listpack_size)
-    if removed:
-        client.db.mark_shrunk(args[1], value)
-        client.db.keyspace.dirty += removed - 1
-    return integer(removed)
+    return integer(lists.remove(client.db, args[1], args[3], parse_integer_between(args[2], -INT64_MAX, INT64_MAX)))
 
 
 @command("ltrim", arity=4, flags="write", keys=key("RW delete"), since="1.0.0", group="list")
@@ -369,39 +243,21 @@ def ltrim(client: Client, args: list[bytes]) -> bytes:
     Removes elements from both ends of a list. Deletes the list if all elements were trimmed.
     Complexity: O(N) where N is the number of elements to be removed by the operation
     """
-    start, stop = parse_integer(args[2]), parse_integer(args[3])
-    value = client.db.lookup_write(args[1])
-    if value is None:
-        return OK
-    if type(value) is not List:
-        if is_scannable(value, List) and client.db.trim(args[1], *_bounds(start, stop, length_of(value))) is not None:
-            return OK
-        value = client.db.unpack_for_write(args[1], value, List)
-    start, stop = _bounds(start, stop, len(value))
-    removed = value.trim(start, stop, client.config.list_max_listpack_size)
-    client.db.mark_shrunk(args[1], value)
-    client.db.keyspace.dirty += removed - 1  # WATCH fails even if nothing was removed
+    lists.trim(client.db, args[1], parse_integer(args[2]), parse_integer(args[3]))
     return OK
 
 
 # Popping from several keys, and moving
 
 
-def first_list(client: Client, names: list[bytes]) -> tuple[bytes, List] | None:
-    """Return the first existing key and its list, or None."""
+def _multi_pop(client: Client, names: list[bytes], left: bool, count: int) -> bytes | None:
+    """Pop from the first existing key and return LMPOP's reply, or None."""
     for name in names:
-        value = find_list(client, name)
-        if value is not None:
-            return name, value
+        if (value := lists.lookup_write(client.db, name)) is not None:
+            taken = lists.take(client.db, name, value, count, left)
+            client.propagated = [[b"LPOP" if left else b"RPOP", name, b"%d" % len(taken)]]
+            return b"*2\r\n" + bulk(name) + bulk_array(taken)
     return None
-
-
-def pop_with_key(client: Client, found: tuple[bytes, List], count: int, *, left: bool) -> bytes:
-    """Pop elements and return LMPOP's reply. Propagate as LPOP or RPOP."""
-    name, value = found
-    taken = take(client, name, value, count, left=left)
-    client.propagate_as([b"LPOP" if left else b"RPOP", name, b"%d" % len(taken)])
-    return array([bulk(name), bulk_array(taken)])
 
 
 @command(
@@ -420,33 +276,7 @@ def lmpop(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N+M) where N is the number of provided keys and M is the number of elements returned
     """
     names, left, count = parse_multi_pop(args, 1)
-    found = first_list(client, names)
-    return client.resp.null_array if found is None else pop_with_key(client, found, count, left=left)
-
-
-def move(client: Client, source: bytes, destination: bytes, *, from_left: bool, to_left: bool) -> bytes | None:
-    """Move one element between lists and return it, or None if the source is missing."""
-    origin = find_list(client, source)
-    if origin is None:
-        return None
-    target = find_list(client, destination)
-    db = client.db
-    fill = client.config.list_max_listpack_size
-    element = origin.popleft(fill) if from_left else origin.pop(fill)
-    before = db.keyspace.dirty
-    pushed = b"lpush" if to_left else b"rpush"
-    if target is None:
-        target = List()
-        db.put(destination, target, pushed)
-    else:
-        db.mark_modified(destination, pushed)
-    if to_left:
-        target.appendleft(element, fill)
-    else:
-        target.append(element, fill)
-    db.mark_shrunk(source, origin, b"lpop" if from_left else b"rpop")
-    db.keyspace.dirty = before + 1  # a move counts as one change
-    return element
+    return _multi_pop(client, names, left, count) or client.resp.null_array
 
 
 @command("lmove", arity=5, flags="write denyoom", keys=MOVE_KEYS, since="6.2.0", group="list", event="")
@@ -456,8 +286,8 @@ def lmove(client: Client, args: list[bytes]) -> bytes:
     Returns an element after popping it from one list and pushing it to another.
     Complexity: O(1)
     """
-    from_left, to_left = parse_side(args[3]), parse_side(args[4])
-    return client.resp.bulk_or_null(move(client, args[1], args[2], from_left=from_left, to_left=to_left))
+    element = lists.move(client.db, args[1], args[2], parse_side(args[3]), parse_side(args[4]))
+    return client.resp.null if element is None else bulk(element)
 
 
 @command("rpoplpush", arity=3, flags="write denyoom", keys=MOVE_KEYS, since="1.2.0", group="list", event="")
@@ -467,7 +297,8 @@ def rpoplpush(client: Client, args: list[bytes]) -> bytes:
     Returns the last element of a list after removing and pushing it to another list.
     Complexity: O(1)
     """
-    return client.resp.bulk_or_null(move(client, args[1], args[2], from_left=False, to_left=True))
+    element = lists.move(client.db, args[1], args[2], False, True)
+    return client.resp.null if element is None else bulk(element)
 
 
 # Blocking
@@ -478,21 +309,19 @@ def _timeout_reply(client: Client) -> bytes:
 
 
 def _block(client: Client, args: list[bytes], names: list[bytes], timeout_ms: int) -> bytes:
+    if not client.may_block:
+        return client.resp.null_array
     return client.blocking.block(client, args, names, timeout_ms, _timeout_reply, value_type=List)
 
 
 def _blocking_pop(client: Client, args: list[bytes], *, left: bool) -> bytes:
     timeout_ms = parse_timeout_ms(args[-1], client.clock.unix_ms)
     names = args[1:-1]
-    found = first_list(client, names)
-    if found is None:
-        return _block(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
-    name, value = found
-    fill = client.config.list_max_listpack_size
-    element = value.popleft(fill) if left else value.pop(fill)
-    client.db.mark_shrunk(name, value)
-    client.propagate_as([b"LPOP" if left else b"RPOP", name])
-    return b"*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(element), element)
+    for name in names:
+        if (element := lists.pop(client.db, name, left)) is not None:
+            client.propagated = [[b"LPOP" if left else b"RPOP", name]]
+            return bulk_array([name, element])
+    return _block(client, args, names, timeout_ms)
 
 
 @command(
@@ -548,10 +377,7 @@ def blmpop(client: Client, args: list[bytes]) -> bytes:
     """
     names, left, count = parse_multi_pop(args, 2)
     timeout_ms = parse_timeout_ms(args[1], client.clock.unix_ms)
-    found = first_list(client, names)
-    if found is None:
-        return _block(client, args, names, timeout_ms) if client.may_block else client.resp.null_array
-    return pop_with_key(client, found, count, left=left)
+    return _multi_pop(client, names, left, count) or _block(client, args, names, timeout_ms)
 
 
 @command("blmove", arity=6, flags="write denyoom blocking", keys=MOVE_KEYS, since="6.2.0", group="list", event="")
@@ -561,8 +387,7 @@ def blmove(client: Client, args: list[bytes]) -> bytes:
     Pops an element from a list, pushes it to another list and returns it. Blocks until there is one.
     Complexity: O(1)
     """
-    from_left, to_left = parse_side(args[3]), parse_side(args[4])
-    return _blocking_move(client, args, [b"LMOVE", *args[1:5]], from_left=from_left, to_left=to_left)
+    return _blocking_move(client, args, b"LMOVE", parse_side(args[3]), parse_side(args[4]))
 
 
 @command("brpoplpush", arity=4, flags="write denyoom blocking", keys=MOVE_KEYS, since="2.2.0", group="list", event="")
@@ -572,16 +397,13 @@ def brpoplpush(client: Client, args: list[bytes]) -> bytes:
     Pops an element from a list, pushes it to another list and returns it. Blocks until there is one.
     Complexity: O(1)
     """
-    return _blocking_move(client, args, [b"RPOPLPUSH", *args[1:3]], from_left=False, to_left=True)
+    return _blocking_move(client, args, b"RPOPLPUSH", from_left=False, to_left=True)
 
 
-def _blocking_move(
-    client: Client, args: list[bytes], propagated: list[bytes], *, from_left: bool, to_left: bool
-) -> bytes:
+def _blocking_move(client: Client, args: list[bytes], propagated_name: bytes, from_left: bool, to_left: bool) -> bytes:
     timeout_ms = parse_timeout_ms(args[-1], client.clock.unix_ms)
-    if find_list(client, args[1]) is None:
+    element = lists.move(client.db, args[1], args[2], from_left, to_left)
+    if element is None:
         return _block(client, args, [args[1]], timeout_ms) if client.may_block else client.resp.null
-    element = move(client, args[1], args[2], from_left=from_left, to_left=to_left)
-    assert element is not None
-    client.propagate_as(propagated)
+    client.propagated = [[propagated_name, *args[1:-1]]]
     return bulk(element)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 from sys import getsizeof
 from typing import Final
 
 from ..encodings import listpack, rdb, ziplist
 from ..encodings.errors import RdbFormatError
-from ..values.list.limits import entry_bytes
-from ..values.list.list import LISTPACK, List
+from ..values.list import END_NODES, LISTPACK, List, Node, listpack_bytes
 from .base import Commands, Encoded, Limits, Loaded, ValueType, register
 from .digest import mix_ordered
 from .readers import PartsReader, StringsReader, read_blob
@@ -37,7 +37,11 @@ class ListType(ValueType[List]):
         return value.copy()
 
     def content_bytes(self, value: List, samples: int) -> int:
-        return getsizeof(value.items) + extrapolate(map(object_bytes, value.items), len(value.items), samples)
+        nodes, measure = value.nodes, partial(_node_bytes, samples=samples)
+        interior = range(END_NODES, len(nodes) - END_NODES)
+        ends_bytes = sum(map(measure, nodes[:END_NODES] + nodes[-END_NODES:] if interior else nodes))
+        interior_bytes = extrapolate((measure(nodes[at]) for at in interior), len(interior), samples)
+        return getsizeof(nodes) + ends_bytes + interior_bytes
 
     def digest(self, value: List, digest: int) -> int:
         return mix_ordered(digest, value)
@@ -54,6 +58,10 @@ class ListType(ValueType[List]):
 
     def rewrite(self, key: bytes, value: List) -> Commands:
         return batched_commands([b"RPUSH", key], value)
+
+
+def _node_bytes(node: Node, samples: int) -> int:
+    return getsizeof(node) + (extrapolate(map(object_bytes, node), len(node), samples) if type(node) is list else 0)
 
 
 def build_list(elements: list[bytes], limits: Limits) -> List | None:
@@ -75,7 +83,7 @@ def _node_lengths(value: List) -> list[int]:
     lengths = []
     count = used = 0
     for element in value:
-        size = entry_bytes(element)
+        size = listpack_bytes([element])
         if count and used + size > NODE_MAX_BYTES:
             lengths.append(count)
             count = used = 0

@@ -9,8 +9,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
-from ..values.hash import Hash
-from ..values.packed import is_scannable, length_of, strings_of, unpacked
+from ..values.packed import PACKED_HASH, Packed, length_of, strings_of, unpacked
 from .base import Commands, type_of
 from .payload import dump_value
 
@@ -26,7 +25,7 @@ def rewrite_key(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
     if type(value) is bytes and len(value) <= COMMAND_MAX_BYTES:
         yield [b"SET", key, value] if expiry_ms is None else [b"SET", key, value, b"PXAT", b"%d" % expiry_ms]
         return
-    if is_scannable(value, Hash) and (count := 2 * length_of(value)) <= ELEMENTS_MAX:
+    if type(value) is Packed and ord(value[0]) == PACKED_HASH and (count := 2 * length_of(value)) <= ELEMENTS_MAX:
         yield [b"HSET", key, *strings_of(value, 0, count)]  # The commonest collection, without unpacking it.
     else:
         yield from type_of(value).rewrite(key, unpacked(value))

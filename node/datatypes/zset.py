@@ -11,7 +11,7 @@ from ..encodings import listpack, rdb, ziplist
 from ..encodings.errors import RdbFormatError
 from ..native.binding import native
 from ..resp.doubles import format_double, format_grisu2
-from ..values.sorted_set import LISTPACK, SKIPLIST, SortedSet
+from ..values.sorted_set import LISTPACK, SortedSet
 from .base import Commands, Encoded, Limits, Loaded, ValueType, register
 from .digest import hash_pair, mix_unordered
 from .readers import CHUNK_ELEMENTS, PartsReader, read_blob
@@ -76,9 +76,7 @@ def build_sorted_set(members: list[bytes], scores: list[float], limits: Limits) 
         raise RdbFormatError("duplicate sorted set members")
     if any(map(isnan, scores)):
         raise RdbFormatError("sorted set score is not a number")
-    is_short = len(members) <= limits.zset_max_listpack_entries
-    is_small = is_short and max(map(len, members)) <= limits.zset_max_listpack_value
-    return SortedSet(by_member, LISTPACK if is_small else SKIPLIST)
+    return SortedSet.of(by_member, limits.zset_max_listpack_entries, limits.zset_max_listpack_value)
 
 
 def _build_from_pairs(elements: list[bytes], limits: Limits) -> SortedSet | None:

@@ -8,9 +8,9 @@ stored packed (see `values.packed`); packing and unpacking do not count as chang
 from __future__ import annotations
 
 from binascii import crc_hqx
-from collections.abc import Callable, Iterator, Sized
+from collections.abc import Callable, Iterator
 from itertools import compress
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag
 
@@ -20,15 +20,12 @@ from ..errors import WrongTypeError
 from ..native.binding import overridden_in_c
 from ..values.array import Array
 from ..values.expiry_index import AnyExpiryIndex, ExpiryIndex, SmallExpiryIndex, set_expiry_time
-from ..values.list.list import List
 from ..values.packed import (
     COLLECTIONS,
     Packed,
     first_expiry_in,
     has_field_ttls,
-    is_scannable,
     kind_of,
-    length_of,
     packed,
     unpack,
 )
@@ -37,7 +34,6 @@ from ..values.table import CompactDict, Mapping, Table, scan_keys
 from .accesses import Accesses
 from .expiry_rule import ExpiryPolicy
 from .observer import Event
-from .packed_values import PackedValues
 from .slots import AllKeys, Keys, key_slot, random_key, scan_slots
 from .unpacked import PackingQueue
 from .watch import Watch
@@ -52,9 +48,6 @@ Collection = TypeVar("Collection")
 
 SLOT_DICT_MAX_ENTRIES = 2048
 """A slot with more keys becomes a `Table`, so that SCAN and RANDOMKEY do bounded work."""
-
-TEMPORARY_COPY_MAX_BYTES = 512
-"""Up to this size, unpacking a temporary copy for each read is cheaper than keeping it and packing it again."""
 
 SLOTS_PER_STEP = 1024
 """The number of slots that `drop_empty_slots` visits between two yields."""
@@ -72,7 +65,7 @@ def _new_expiries(slots: list[Mapping[Value]]) -> ExpiryIndex:
     return ExpiryIndex()
 
 
-class Database(PackedValues):
+class Database:
     """One numbered database. Operations on a single key are O(1) unless stated otherwise."""
 
     __slots__ = (
@@ -434,31 +427,14 @@ class Database(PackedValues):
         self.unpacked.recent[key] = None
         return collection
 
-    def unpack_for_read(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
-        """Like `unpack_for_write`, but return a temporary copy of a very small value."""
-        if type(value) is Packed and len(value) <= TEMPORARY_COPY_MAX_BYTES and kind_of(value) is kind:
-            return cast(Collection, unpack(value))
-        return self.unpack_for_write(key, value, kind)
-
-    def read_length(self, key: bytes, kind: type[Sized]) -> int:
-        """Return the number of elements of a collection, or 0 if the key is missing. Raise WrongTypeError."""
-        value = self.lookup_read(key)
-        if value is None:
-            return 0
-        if type(value) is kind:
-            return len(value)
-        return length_of(value) if is_scannable(value, kind) else len(self.unpack_for_read(key, value, kind))
-
     def pack(self, key: bytes) -> None:
-        """Pack a small collection, or a bounded part of a large one. No command may be using the value."""
+        """Pack a small collection, or the open blocks of a stream. No command may be using the value."""
         keys = self.slots[key_slot(key)]
         value = keys.get(key)
         if type(value) in COLLECTIONS:
             compact = keys[key] = packed(value)
             if type(compact) is Stream:
                 compact.pack_open_blocks()
-            elif type(compact) is List and compact.pack_more():
-                self.unpacked.requeue(key)
 
     # TTLs
 

@@ -56,7 +56,3 @@ class PackingQueue:
             self._rotated_ms = now_ms
         aging = self._aging
         return [aging.popitem()[0] for _ in range(min(limit, len(aging)))]
-
-    def requeue(self, key: bytes) -> None:
-        """Make a partly packed key due again."""
-        self._aging[key] = None

@@ -66,7 +66,8 @@ def nullable_array(values: Sequence[object], null: bytes) -> bytes:
 
 
 @overridden_in_c("scored_array")
-def _scored_array(members: list[bytes], scores: list[float], nested: bool, is_resp3: bool) -> bytes:
+def scored_array(members: list[bytes], scores: list[float], nested: bool, is_resp3: bool) -> bytes:
+    """Encode an array of alternating members and scores or, if `nested`, of [member, score] pairs."""
     formatted = map(format_double, scores)
     if not nested and not is_resp3:
         flat = [b""] * (2 * len(members))
@@ -129,14 +130,6 @@ class Resp2:
         """Encode an already formatted double, which may have more precision than a float."""
         return bulk(digits)
 
-    def scored(self, member: bytes, score: float) -> bytes:
-        """Encode a [member, score] pair."""
-        return bulk_array([member, format_double(score)])
-
-    def scored_array(self, members: list[bytes], scores: list[float], nested: bool) -> bytes:
-        """Encode an array of alternating members and scores or, if `nested`, of [member, score] pairs."""
-        return _scored_array(members, scores, nested, self.version == 3)
-
     def boolean(self, value: bool) -> bytes:
         """Encode a boolean."""
         return self.true if value else self.false
@@ -179,9 +172,6 @@ class Resp3(Resp2):
 
     def decimal(self, digits: bytes) -> bytes:
         return b",%b\r\n" % digits
-
-    def scored(self, member: bytes, score: float) -> bytes:
-        return b"*2\r\n" + bulk(member) + self.double(score)
 
     def big_number(self, digits: bytes) -> bytes:
         return b"(%b\r\n" % digits

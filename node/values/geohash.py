@@ -5,12 +5,12 @@ Floating-point operations are done in the same order as in Redis, so that the re
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator
-from dataclasses import dataclass
 from math import asin, cos, hypot, isfinite, nan, pi, sin, sqrt
 
-from ..native.binding import native
-from .score_index import ScoreIndex
+from ..native.binding import overridden_in_c
+from .score_index import Blocks
 
 LONGITUDE_MAX = 180.0
 LATITUDE_MAX = 85.05112878
@@ -24,7 +24,14 @@ _MERCATOR_MAX_M = 20037726.37
 _RADIANS = pi / 180.0
 _UINT64 = 1 << 64
 
-Found = tuple[float, bytes, float]
+Point = tuple[float, float]
+"""A longitude and a latitude."""
+
+CIRCLE = -1.0
+Area = tuple[Point, float, float]
+"""The center, and either a box's width and height, or a radius and `CIRCLE`. Lengths are in meters."""
+
+Match = tuple[float, bytes, float]
 """The distance from the center in meters, the member and its score."""
 
 
@@ -43,12 +50,14 @@ def _interleave(x: int, y: int) -> int:
     return int(f"{x:b}", 4) << 1 | int(f"{y:b}", 4)
 
 
+@overridden_in_c("geo_encode")
 def encode(longitude: float, latitude: float, latitude_max: float = LATITUDE_MAX) -> int:
     """Return the score of a position."""
     return _interleave(_cell_index(longitude, LONGITUDE_MAX, STEPS_MAX), _cell_index(latitude, latitude_max, STEPS_MAX))
 
 
-def decode(score: float) -> tuple[float, float]:
+@overridden_in_c("geo_decode")
+def decode(score: float) -> Point:
     """Return the longitude and latitude of the center of a score's cell. Any score is accepted."""
     bits = int(score) % _UINT64 if abs(score) < _UINT64 else 0
     digits = f"{bits:064b}"
@@ -62,8 +71,10 @@ def _latitude_distance_m(latitude_1: float, latitude_2: float) -> float:
     return EARTH_RADIUS_M * abs(latitude_2 * _RADIANS - latitude_1 * _RADIANS)
 
 
-def distance_m(longitude_1: float, latitude_1: float, longitude_2: float, latitude_2: float) -> float:
+@overridden_in_c("geo_distance")
+def distance_m(one: Point, other: Point) -> float:
     """Return the great-circle distance in meters (haversine formula)."""
+    (longitude_1, latitude_1), (longitude_2, latitude_2) = one, other
     v = sin((longitude_2 * _RADIANS - longitude_1 * _RADIANS) / 2)
     if v == 0.0:
         return _latitude_distance_m(latitude_1, latitude_2)
@@ -72,47 +83,14 @@ def distance_m(longitude_1: float, latitude_1: float, longitude_2: float, latitu
     return 2.0 * EARTH_RADIUS_M * asin(min(sqrt(a), 1.0))  # rounding can push `a` above 1
 
 
-@dataclass(slots=True)
-class Circle:
-    """The search area of BYRADIUS."""
-
-    longitude: float
-    latitude: float
-    radius_m: float
-
-    @property
-    def measures(self) -> tuple[float, float, float, float, float]:
-        """The radius, -1, and the extent to the east, to the north and in any direction, all in meters."""
-        return self.radius_m, -1.0, self.radius_m, self.radius_m, self.radius_m
-
-    def distance_m(self, longitude: float, latitude: float) -> float | None:
-        """Return the distance from the center, or None for a position outside the area."""
-        distance = distance_m(self.longitude, self.latitude, longitude, latitude)
-        return distance if distance <= self.radius_m else None
-
-
-@dataclass(slots=True)
-class Box:
-    """The search area of BYBOX."""
-
-    longitude: float
-    latitude: float
-    width_m: float
-    height_m: float
-
-    @property
-    def measures(self) -> tuple[float, float, float, float, float]:
-        """The width, the height, and the extent to the east, to the north and in any direction, all in meters."""
-        east, north = self.width_m / 2, self.height_m / 2
-        return self.width_m, self.height_m, east, north, hypot(east, north)
-
-    def distance_m(self, longitude: float, latitude: float) -> float | None:
-        """Return the distance from the center, or None for a position outside the area."""
-        if _latitude_distance_m(latitude, self.latitude) > self.height_m / 2:
-            return None
-        if distance_m(longitude, latitude, self.longitude, latitude) > self.width_m / 2:
-            return None
-        return distance_m(self.longitude, self.latitude, longitude, latitude)
+def _distance_inside(area: Area, point: Point) -> float | None:
+    """Return the distance from the center, or None for a position outside the area."""
+    center, width_m, height_m = area
+    if height_m == CIRCLE:
+        return distance if (distance := distance_m(center, point)) <= width_m else None
+    if _latitude_distance_m(point[1], center[1]) > height_m / 2:
+        return None
+    return None if distance_m(point, (center[0], point[1])) > width_m / 2 else distance_m(center, point)
 
 
 # Choosing the cells to search
@@ -135,20 +113,20 @@ _DIRECTIONS = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, 
 """North, south, east, west and the diagonals."""
 
 
-def score_ranges(shape: Circle | Box) -> Iterator[tuple[float, float]]:
+def score_ranges(area: Area) -> Iterator[tuple[float, float]]:
     """Yield the half-open score ranges of the up to nine cells that intersect the area, the central one first.
 
     Redis: geohashCalculateAreasByShapeWGS84.
     """
-    _, _, width_m, height_m, reach_m = shape.measures
-    longitude, latitude = shape.longitude, shape.latitude
-    up = height_m / EARTH_RADIUS_M / _RADIANS
+    (longitude, latitude), width_m, height_m = area
+    east_m, north_m = (width_m, width_m) if height_m == CIRCLE else (width_m / 2, height_m / 2)
+    up = north_m / EARTH_RADIUS_M / _RADIANS
     # The edge nearer to the pole spans more degrees.
     edge = latitude - up if latitude < 0 else latitude + up
-    sideways = width_m / EARTH_RADIUS_M / (cos(edge * _RADIANS) if isfinite(edge) else nan) / _RADIANS
+    sideways = east_m / EARTH_RADIUS_M / (cos(edge * _RADIANS) if isfinite(edge) else nan) / _RADIANS
     west, east, south, north = longitude - sideways, longitude + sideways, latitude - up, latitude + up
 
-    steps = _steps(reach_m, latitude)
+    steps = _steps(width_m if height_m == CIRCLE else hypot(east_m, north_m), latitude)
     x, y = _cell_index(longitude, LONGITUDE_MAX, steps), _cell_index(latitude, LATITUDE_MAX, steps)
     last = (1 << steps) - 1
     if steps > 1 and (
@@ -185,17 +163,16 @@ def score_ranges(shape: Circle | Box) -> Iterator[tuple[float, float]]:
             before = cell
 
 
-def inside(index: ScoreIndex, shape: Circle | Box, limit: int) -> list[Found]:
+@overridden_in_c("geo_inside")
+def inside(blocks: Blocks, area: Area, limit: int) -> list[Match]:
     """Return the members inside the area, at most `limit` unless that is 0. O(log n + members in the cells)."""
-    if native is not None:
-        matches: list[Found] = native.geo_inside(*index.blocks, limit, shape.longitude, shape.latitude, *shape.measures)
-        return matches
-    found: list[Found] = []
-    for low, high in score_ranges(shape):
-        for score, member in zip(*index.between(low, high), strict=True):
-            distance = shape.distance_m(*decode(score))
-            if distance is not None:
-                found.append((distance, member, score))
-                if len(found) == limit:
-                    return found
+    maxima, scores, members = blocks
+    found: list[Match] = []
+    for low, high in score_ranges(area):
+        for block in range(len(maxima))[bisect_left(maxima, low) : bisect_left(maxima, high) + 1]:
+            for at in range(bisect_left(scores[block], low), bisect_left(scores[block], high)):
+                if (distance := _distance_inside(area, decode(scores[block][at]))) is not None:
+                    found.append((distance, members[block][at], scores[block][at]))
+                    if len(found) == limit:
+                        return found
     return found

@@ -18,21 +18,18 @@ from msgpack import Packer, unpackb
 
 from ..native.binding import native, overridden_in_c
 from . import hash as hash_values
+from . import list as list_values
 from . import set as set_values
 from . import sorted_set as sorted_set_values
 from .expiry_index import build_expiry_index
 from .hash import LISTPACK_EX, NO_TTL, Hash
-from .list import list as list_values
-from .list.list import List
+from .list import List
 from .score_index import Bound
 from .set import Set
 from .sorted_set import SortedSet
 from .stream.stream import Stream
 
 Packed = str
-
-Ranking = SortedSet | Packed
-"""A sorted set in either form."""
 
 PACKED_MAX_ELEMENTS: Final = 4096
 """Larger collections stay unpacked. Unpacking this many elements takes 0.1 ms."""
@@ -84,9 +81,7 @@ def _sorted_set(data: bytes) -> SortedSet:
 
 
 def _list(data: bytes, encoding: bytes) -> List:
-    elements = unpackb(data, raw=True)
-    size_bytes = elements.pop()
-    return List.small(elements, size_bytes, encoding)
+    return List(unpackb(data, raw=True), encoding)
 
 
 _HASH, _EXPIRING_HASH, _SET, _INTSET, _SORTED_SET, _LIST, _QUICKLIST = "hxsizlq"
@@ -96,7 +91,9 @@ PACKED_HASH, PACKED_SET, PACKED_INTSET, PACKED_SORTED_SET, PACKED_LIST, PACKED_Q
 """For the C extension, which writes packed values to snapshots without unpacking them."""
 PACKED_EXPIRING_HASH = ord(_EXPIRING_HASH)
 HASH_FORMATS, SET_FORMATS, INTSET_FORMAT = _HASH + _EXPIRING_HASH, _SET + _INTSET, _INTSET
+LIST_FORMATS, SORTED_SET_FORMAT = _LIST + _QUICKLIST, _SORTED_SET
 EMPTY_HASH, EMPTY_SET, EMPTY_INTSET = _HASH + "\x80", _SET + "\x90", _INTSET + "\x90"
+EMPTY_LIST, EMPTY_SORTED_SET = _LIST + "\x90", _SORTED_SET + "\x80"
 """These stand for a missing key. They are never stored."""
 _FORMATS: Final[dict[str, _Format]] = {
     _HASH: _Format(Hash, hash_values.LISTPACK, _hash),
@@ -107,10 +104,6 @@ _FORMATS: Final[dict[str, _Format]] = {
     _LIST: _Format(List, list_values.LISTPACK, lambda data: _list(data, list_values.LISTPACK)),
     _QUICKLIST: _Format(List, list_values.QUICKLIST, lambda data: _list(data, list_values.QUICKLIST)),
 }
-
-
-_SCANNED_KINDS: Final = {tag: each.kind for tag, each in _FORMATS.items() if native and tag != _EXPIRING_HASH}
-"""In pure Python, scanning a packed value costs as much as unpacking it."""
 
 
 def _of_hash(value: Hash) -> tuple[str, object] | None:
@@ -135,7 +128,7 @@ def _of_sorted_set(value: SortedSet) -> tuple[str, object] | None:
 def _of_list(value: List) -> tuple[str, object] | None:
     if value.size_bytes > PACKED_MAX_LIST_BYTES:
         return None
-    return _LIST if value.encoding is list_values.LISTPACK else _QUICKLIST, [*value, value.size_bytes]
+    return _LIST if value.encoding is list_values.LISTPACK else _QUICKLIST, [*value]
 
 
 _CONTENT: Final[dict[type, Callable[[Any], tuple[str, object] | None]]] = {
@@ -188,17 +181,11 @@ def first_expiry_in(value: Packed) -> int:
     return int(unpack(value).expiries.first_ms()) if value[0] == _EXPIRING_HASH else NO_TTL
 
 
-def is_scannable(value: Any, kind: type) -> bool:
-    """Return whether `value` is a packed `kind` without field TTLs, which is best read without unpacking it."""
-    return type(value) is Packed and _SCANNED_KINDS.get(value[0]) is kind and len(value) <= SCANNED_MAX_BYTES
-
-
 @overridden_in_c("packed_length")
 def length_of(value: Packed) -> int:
     """Return the number of elements or fields of a packed value. O(1)."""
     header = ord(value[1])  # A msgpack array or map, with its count in the low 4 bits or in the next 2 bytes.
-    count = header & 15 if header < 0xA0 else ord(value[2]) << 8 | ord(value[3])
-    return count - (value[0] in (_LIST, _QUICKLIST))
+    return header & 15 if header < 0xA0 else ord(value[2]) << 8 | ord(value[3])
 
 
 @overridden_in_c("packed_strings")
@@ -223,8 +210,14 @@ def filter_members(members: list[bytes], value: Packed, is_member: bool) -> list
     return [member for member in members if (member in entries) is is_member]
 
 
+@overridden_in_c("packed_indexes")
+def indexes_in(value: Packed, element: bytes) -> list[int]:
+    """Return the indexes at which a list has an element. O(n)."""
+    return [*unpack(value).find(element, False, PACKED_MAX_ELEMENTS)]
+
+
 @overridden_in_c("packed_count_before")
-def count_before(ranking: Ranking, bound: Bound) -> int:
+def count_before(ranking: SortedSet | Packed, bound: Bound) -> int:
     """Like `SortedSet.count_before`. O(n) for a packed set."""
     zset: SortedSet = unpacked(ranking)
     return zset.count_before(bound)
@@ -280,4 +273,27 @@ def without_entries(value: Packed, names: list[bytes]) -> tuple[Packed, int] | N
 @overridden_in_c("packed_with_expiry")
 def with_expiry(value: Packed, fields: list[bytes], when_ms: int) -> Packed | None:
     """Like `Hash.set_expiry`, for several fields."""
+    return None
+
+
+@overridden_in_c("packed_with_score")
+def with_score(
+    value: Packed, member: bytes, score: float, entries_max: int, member_max_bytes: int
+) -> tuple[Packed, float | None] | None:
+    """Set a member's score, if it fits the limits. Return the copy and the previous score."""
+    return None
+
+
+@overridden_in_c("packed_without_ranks")
+def without_ranks(value: Packed, start: int, stop: int) -> Packed | None:
+    """Remove the members with ranks in [start, stop). Return the copy, or "" if it would be empty."""
+    return None
+
+
+@overridden_in_c("packed_spliced")
+def spliced(value: object, start: int, stop: int, elements: list[bytes]) -> tuple[Packed, list[bytes]] | None:
+    """Replace a slice of a list. Return the copy, or "" if it would be empty, and the replaced elements.
+
+    It applies only to a packed listpack which, with the new elements, fits one node and the smallest size class.
+    """
     return None

@@ -30,6 +30,9 @@ _MEMBER, _SCORE = itemgetter(0), itemgetter(1)
 Position = tuple[int, int]
 """A position between two entries: the block, and the offset in it."""
 
+Blocks = tuple[list[float], list["array[float]"], list[list[bytes]]]
+"""The maximum score, the scores and the members of each block."""
+
 Bound = tuple[float | None, bytes | None, bool]
 """A place in the order: a score, a member (BYLEX) or both, and whether entries that equal it come before it.
 
@@ -41,7 +44,7 @@ def _is_sorted(scores: list[float], members: list[bytes]) -> bool:
     return all(map(lt, zip(scores, members, strict=True), islice(zip(scores, members, strict=True), 1, None)))
 
 
-def _sort(items: Iterable[tuple[bytes, float]]) -> tuple[list[float], list[bytes]]:
+def sort_by_score(items: Iterable[tuple[bytes, float]]) -> tuple[list[float], list[bytes]]:
     """Return the scores and the members in order. Sorting by score alone is much faster, and usually enough."""
     pairs = list(items)
     if pairs and pairs[0][1] > pairs[-1][1]:
@@ -65,7 +68,7 @@ class ScoreIndex:
     __slots__ = ("_max_members", "_max_scores", "_members", "_scores", "_size", "_tree")
 
     def __init__(self, items: Iterable[tuple[bytes, float]]) -> None:
-        scores, members = _sort(items)
+        scores, members = sort_by_score(items)
         steps = range(0, len(members), BUILT_BLOCK_ENTRIES)
         self._scores = [array("d", scores[at : at + BUILT_BLOCK_ENTRIES]) for at in steps]
         self._members = [members[at : at + BUILT_BLOCK_ENTRIES] for at in steps]
@@ -88,36 +91,17 @@ class ScoreIndex:
     @overridden_in_c("score_index_insert")
     def insert(self, member: bytes, score: float) -> None:
         """Add a member that is not in the index. O(log n)."""
-        maxima = self._max_scores
-        at = bisect_left(maxima, score)
-        if at < len(maxima):
-            if maxima[at] == score:
-                at = bisect_left(self._max_members, member, at, bisect_right(maxima, score, at))
-        elif not maxima:
-            self._scores.append(array("d", (score,)))
-            self._members.append([member])
-            maxima.append(score)
-            self._max_members.append(member)
-            self._size = 1
-            self._tree = None
-            return
-        if at == len(maxima):
-            at -= 1
-            scores = self._scores[at]
-            scores.append(score)
-            self._members[at].append(member)
-            maxima[at] = score
-            self._max_members[at] = member
-        else:
-            scores = self._scores[at]
-            members = self._members[at]
-            offset = bisect_left(scores, score)
-            if scores[offset] == score:
-                offset = bisect_left(members, member, offset, bisect_right(scores, score, offset))
-            scores.insert(offset, score)
-            members.insert(offset, member)
+        if not self._size:
+            self._scores, self._members, self._tree = [array("d")], [[]], None
+            self._max_scores, self._max_members = [score], [member]
+        at, offset = self.before(score, member) if self._size else (0, 0)
+        if at == len(self._members):
+            at, offset = at - 1, len(self._members[-1])
+            self._max_scores[at], self._max_members[at] = score, member
+        self._scores[at].insert(offset, score)
+        self._members[at].insert(offset, member)
         self._size += 1
-        if len(scores) > BLOCK_MAX_ENTRIES:
+        if len(self._members[at]) > BLOCK_MAX_ENTRIES:
             self._split(at)
         elif self._tree is not None:
             self._adjust(at, 1)
@@ -322,24 +306,9 @@ class ScoreIndex:
         return bool(self._scores) and self._scores[0][0] == self._max_scores[-1]
 
     @property
-    def blocks(self) -> tuple[list[float], list[array[float]], list[list[bytes]]]:
-        """The maximum score, the scores and the members of each block. Read-only, for the C extension."""
+    def blocks(self) -> Blocks:
+        """A read-only view."""
         return self._max_scores, self._scores, self._members
-
-    def between(self, low: float, high: float) -> tuple[array[float], list[bytes]]:
-        """Return the scores in [low, high) and their members. O(log n + m)."""
-        at, offset = self.position((low, None, False))
-        last, stop = self.position((high, None, False))
-        scores: array[float] = array("d")
-        members: list[bytes] = []
-        while at < last:
-            scores += self._scores[at][offset:]
-            members += self._members[at][offset:]
-            at, offset = at + 1, 0
-        if stop:
-            scores += self._scores[at][offset:stop]
-            members += self._members[at][offset:stop]
-        return scores, members
 
     def members(self, start: int, stop: int) -> list[bytes]:
         """Return the members with ranks in [start, stop). O(log n + m)."""

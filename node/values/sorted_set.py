@@ -9,11 +9,10 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from itertools import takewhile
 from math import isnan
-from random import Random
 
 from ..native.binding import overridden_in_c
 from .score_index import Bound, ScoreIndex
-from .table import Mapping, random_key, scan_entries, table_if_large
+from .table import Mapping, table_if_large
 
 UNORDERED_MAX_ENTRIES = 1024
 """Larger sets always have an index."""
@@ -39,13 +38,18 @@ class SortedSet:
 
     def __init__(self, scores: dict[bytes, float] | None = None, encoding: bytes = LISTPACK) -> None:
         self.encoding = LISTPACK if encoding == LISTPACK else SKIPLIST
-        if self.encoding is LISTPACK and scores:
+        if self.encoding is LISTPACK and scores and 0.0 in scores.values():
             scores = {member: score + 0.0 for member, score in scores.items()}
         scores = scores or {}
         self.scores: Mapping[float] = table_if_large(scores)
         self._index: ScoreIndex | None = None
         if len(scores) > UNORDERED_MAX_ENTRIES:
             self._index = ScoreIndex(scores.items())
+
+    @classmethod
+    def of(cls, scores: dict[bytes, float], entries_max: int, value_max: int) -> SortedSet:
+        """Build a sorted set in the encoding that the listpack limits call for. It takes ownership of `scores`."""
+        return cls(scores, LISTPACK if len(scores) <= entries_max and max(map(len, scores)) <= value_max else SKIPLIST)
 
     @classmethod
     def unordered(cls, scores: dict[bytes, float]) -> SortedSet:
@@ -144,9 +148,6 @@ class SortedSet:
 
     # Reading
 
-    def score(self, member: bytes) -> float | None:
-        return self.scores.get(member)
-
     def members(self, start: int = 0, stop: int | None = None) -> list[bytes]:
         """Return the members with ranks in [start, stop). O(log n + m)."""
         index = self._index
@@ -189,14 +190,6 @@ class SortedSet:
     def items(self, start: int = 0, stop: int | None = None) -> list[tuple[bytes, float]]:
         """Return the (member, score) pairs with ranks in [start, stop). O(log n + m)."""
         return list(zip(*self.index.ranked(start, len(self.scores) if stop is None else stop), strict=True))
-
-    def scan(self, cursor: int, count: int) -> tuple[int, list[bytes], list[float]]:
-        """Return the next cursor (0 at the end), some members and their scores. See `table.scan_keys`."""
-        return scan_entries(self.scores, cursor, count)
-
-    def random_member(self, rng: Random) -> bytes:
-        """Return a uniformly random member. Raise `KeyError` if the set is empty."""
-        return random_key(self.scores, rng)
 
     def _check(self) -> None:
         assert not any(isnan(score) for score in self.scores.values())

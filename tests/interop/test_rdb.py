@@ -20,7 +20,7 @@ from pyredis_cluster.node.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.persistence.rdb.load import FileLoad
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
 from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list.list import List
+from pyredis_cluster.node.values.list import List
 from pyredis_cluster.node.values.packed import unpacked
 from pyredis_cluster.node.values.set import Set
 from pyredis_cluster.node.values.sorted_set import SortedSet

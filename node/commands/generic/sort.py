@@ -17,7 +17,7 @@ from ...keyspace.database import Database
 from ...native.binding import native
 from ...operations import hashes
 from ...resp.reply import bulk_array, integer
-from ...values.list.list import List
+from ...values.list import List
 from ...values.packed import unpacked
 from ...values.set import Set
 from ...values.sorted_set import SortedSet

@@ -5,8 +5,10 @@ Sets are valid inputs, and their members have the score 1. As in Redis, a NaN su
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from itertools import islice, repeat
+from collections.abc import Callable, Sequence
+from itertools import islice
+from math import isnan
+from operator import add
 from typing import Any
 
 from ...arguments.multi_key import CardinalityOptions
@@ -14,81 +16,23 @@ from ...arguments.numbers import parse_float, parse_integer
 from ...arguments.options import Options, flag, option
 from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command, key, numkeys
-from ...errors import CommandError, SyntaxError_, WrongTypeError
-from ...keyspace.database import Value
+from ...errors import CommandError, SyntaxError_
+from ...operations import sorted_sets
 from ...resp.reply import bulk_array, integer
-from ...values.packed import unpacked
-from ...values.score_index import ScoreIndex
-from ...values.set import Set
-from ...values.sorted_set import SortedSet
+from ...values.score_index import sort_by_score
 from ...values.table import Mapping
-from .basic import pairs_reply, store
+from .basic import pairs_reply
 
-Combine = Callable[[float, float], float]
+_AGGREGATES: dict[bytes, Callable[[float, float], float]] = {b"sum": add, b"min": min, b"max": max, b"count": add}
 
-
-def _nan_to_zero(value: float) -> float:
-    return value if value == value else 0.0
-
-
-def _sum(total: float, score: float) -> float:
-    return _nan_to_zero(total + score)
+_Source = tuple[Mapping[Any], bool]
+"""The members of a set or a sorted set, and whether they map to scores."""
 
 
-def _smaller(least: float, score: float) -> float:
-    return score if score < least else least
-
-
-def _larger(most: float, score: float) -> float:
-    return score if score > most else most
-
-
-def _count(total: float, weight: float) -> float:
-    return _sum(total, weight)
-
-
-_COMBINE: dict[bytes, Combine] = {b"sum": _sum, b"min": _smaller, b"max": _larger, b"count": _count}
-
-
-class _Source:
-    """One weighted input: a set, a sorted set or a missing key."""
-
-    __slots__ = ("entries", "scored", "weight")
-
-    def __init__(self, value: Value | None) -> None:
-        value = unpacked(value)
-        self.weight = 1.0
-        self.scored = type(value) is SortedSet
-        self.entries: Mapping[Any] = {}
-        if type(value) is SortedSet:
-            self.entries = value.scores
-        elif type(value) is Set:
-            self.entries = value.entries
-        elif value is not None:
-            raise WrongTypeError
-
-    def __len__(self) -> int:
-        return len(self.entries)
-
-    def items(self) -> Iterable[tuple[bytes, float]]:
-        """Return each member with its weighted score."""
-        weight = self.weight
-        if not self.scored:
-            return zip(self.entries, repeat(weight))
-        if weight == 1:
-            return self.entries.items()
-        return ((member, _nan_to_zero(weight * score)) for member, score in self.entries.items())
-
-    def score(self, member: bytes) -> float:
-        """Return an existing member's unweighted score."""
-        return float(self.entries[member]) if self.scored else 1.0
-
-
-def _parse_aggregate(word: bytes) -> Combine:
-    combine = _COMBINE.get(word.lower())
-    if combine is None:
+def _parse_aggregate(word: bytes) -> bytes:
+    if word.lower() not in _AGGREGATES:
         raise SyntaxError_
-    return combine
+    return word.lower()
 
 
 def _parse_weights(*args: bytes) -> list[float]:
@@ -99,7 +43,7 @@ class _StoreOptions(Options):
     """The options of ZUNIONSTORE and ZINTERSTORE, whose numkeys is the third argument."""
 
     weights: Sequence[float] = option("WEIGHTS", _parse_weights, (), takes=lambda args, _: int(args[2]))
-    combine: Combine = option("AGGREGATE", _parse_aggregate, _sum)
+    aggregate: bytes = option("AGGREGATE", _parse_aggregate, b"sum")
 
 
 class _ScoresOptions(Options):
@@ -114,82 +58,80 @@ class _ReplyOptions(_StoreOptions, _ScoresOptions):
     weights: Sequence[float] = option("WEIGHTS", _parse_weights, (), takes=lambda args, _: int(args[1]))
 
 
-class _Inputs:
-    """A command's input keys and its way of combining scores (Redis: zunionInterDiffGenericCommand)."""
+def _lookup_sources(client: Client, args: list[bytes], at: int) -> tuple[list[_Source], int]:
+    """Look up the keys after the numkeys at position `at`. Also return the position of the first option."""
+    number = parse_integer(args[at])
+    if number < 1:
+        assert client.command is not None
+        raise CommandError(f"at least 1 input key is needed for '{client.command.name}' command")
+    stop = at + 1 + number
+    if stop > len(args):
+        raise SyntaxError_
+    return [sorted_sets.lookup_operand(client.db, name) for name in args[at + 1 : stop]], stop
 
-    __slots__ = ("combine", "first_option", "sources")
 
-    def __init__(self, client: Client, args: list[bytes], at: int) -> None:
-        """Look up the keys. `at` is the position of numkeys."""
-        number = parse_integer(args[at])
-        if number < 1:
-            assert client.command is not None
-            raise CommandError(f"at least 1 input key is needed for '{client.command.name}' command")
-        self.first_option = at + 1 + number
-        if self.first_option > len(args):
-            raise SyntaxError_
-        read = client.db.lookup_read
-        self.sources = [_Source(read(name)) for name in args[at + 1 : self.first_option]]
-        self.combine: Combine = _sum
+def _smallest_first(sources: list[_Source]) -> list[int]:
+    """Return the positions of the sources in the order in which Redis combines them, which affects rounding."""
+    return sorted(range(len(sources)), key=lambda at: len(sources[at][0]))
 
-    def apply_options(self, options: _StoreOptions) -> None:
-        """Apply WEIGHTS and AGGREGATE."""
-        self.combine = options.combine
-        for source, weight in zip(self.sources, options.weights, strict=False):
-            source.weight = weight
-        if self.combine is _count:
-            for source in self.sources:
-                source.scored = False  # COUNT treats every score as 1
 
-    def union(self) -> dict[bytes, float]:
-        """Return the union with combined scores. O(N)."""
-        combine = self.combine
-        found: dict[bytes, float] = {}
-        for source in sorted(self.sources, key=len):
-            if not found:
-                found.update(source.items())
-                continue
-            for member, score in source.items():
-                current = found.get(member)
-                found[member] = score if current is None else combine(current, score)
-        return found
+def _weighted(sources: list[_Source], at: int, options: _StoreOptions, members: list[bytes]) -> list[float]:
+    """Return the weighted scores that some members have in one source. COUNT treats every score as 1."""
+    (entries, has_scores), weight = sources[at], options.weights[at] if options.weights else 1.0
+    if not has_scores or options.aggregate == b"count":
+        return [weight] * len(members)
+    scores: list[Any] = [*map(entries.get, members)]
+    return scores if weight == 1 else [weight * score for score in scores]
 
-    def common(self) -> Iterable[tuple[bytes, float]]:
-        """Yield the members of all inputs with their weighted score in the smallest input. O(N*K)."""
-        first, *others = sorted(self.sources, key=len)
-        entries = [source.entries for source in others]
-        return (pair for pair in first.items() if all(pair[0] in present for present in entries))
 
-    def intersection(self) -> dict[bytes, float]:
-        """Return the intersection with combined scores. O(N*K) for K inputs, the smallest of size N."""
-        combine = self.combine
-        others = sorted(self.sources, key=len)[1:]
-        found: dict[bytes, float] = {}
-        for member, score in self.common():
-            for source in others:
-                score = combine(score, source.weight * source.score(member))
-            found[member] = score
-        return found
+def _without_nan(scores: list[float]) -> list[float]:
+    return [0.0 if isnan(score) else score for score in scores] if isnan(sum(scores)) else scores
 
-    def difference(self) -> dict[bytes, float]:
-        """Return the members that only the first input has, with their scores."""
-        left = dict(self.sources[0].items())
-        for source in sorted(self.sources[1:], key=len, reverse=True):
-            if len(source) < len(left):
-                for member in source.entries:
-                    left.pop(member, None)
-            else:
-                entries = source.entries
-                left = {member: score for member, score in left.items() if member not in entries}
-        return left
+
+def _union(sources: list[_Source], options: _StoreOptions) -> dict[bytes, float]:
+    combine = _AGGREGATES[options.aggregate]
+    found: dict[bytes, float] = {}
+    for at in _smallest_first(sources):
+        members = [*sources[at][0]]
+        for member, score in zip(members, _without_nan(_weighted(sources, at, options, members)), strict=True):
+            total = combine(found[member], score) if member in found else score
+            found[member] = total if total == total else 0.0
+    return found
+
+
+def _common(sources: list[_Source], limit: int = 0) -> list[bytes]:
+    """Return the members of all sources, at most `limit` unless that is 0. O(N*K) if the smallest of K has N."""
+    smallest, *others = sorted([entries for entries, _ in sources], key=len)
+    candidates, found = iter(smallest), list[bytes]()
+    while members := [*islice(candidates, limit - len(found) if limit else None)]:
+        for other in others:
+            members = [*filter(other.__contains__, members)]
+        found += members
+    return found
+
+
+def _intersection(sources: list[_Source], options: _StoreOptions) -> dict[bytes, float]:
+    combine, members = _AGGREGATES[options.aggregate], _common(sources)
+    first, *others = _smallest_first(sources)
+    scores = _without_nan(_weighted(sources, first, options, members))
+    for at in others:
+        scores = _without_nan([*map(combine, scores, _weighted(sources, at, options, members))])
+    return dict(zip(members, scores, strict=True))
+
+
+def _difference(sources: list[_Source]) -> dict[bytes, float]:
+    (first, has_scores), *others = sources
+    left = dict(first.items()) if has_scores else dict.fromkeys(first, 1.0)
+    for other, _ in others:
+        for member in other if len(other) <= len(left) else [*filter(other.__contains__, left)]:
+            left.pop(member, None)
+    return left
 
 
 def _reply(client: Client, scores: dict[bytes, float], with_scores: bool) -> bytes:
     """Encode the members in score order."""
-    index = ScoreIndex(scores.items())
-    if with_scores:
-        return pairs_reply(client, *index.ranked(0, len(scores)))
-    return bulk_array(index.members(0, len(scores)))
+    ordered, members = sort_by_score(scores.items())
+    return pairs_reply(client, members, ordered) if with_scores else bulk_array(members)
 
 
 _INPUT_KEYS = numkeys("RO access")
@@ -204,10 +146,9 @@ def zunion(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(N)+O(M*log(M)) with N the sum of the sizes of the inputs and M the size of the result
     """
-    inputs = _Inputs(client, args, 1)
-    options = _ReplyOptions.parse(args, inputs.first_option)
-    inputs.apply_options(options)
-    return _reply(client, inputs.union(), options.with_scores)
+    sources, at = _lookup_sources(client, args, 1)
+    options = _ReplyOptions.parse(args, at)
+    return _reply(client, _union(sources, options), options.with_scores)
 
 
 @command("zinter", arity=-3, flags="readonly movablekeys", keys=_INPUT_KEYS, since="6.2.0", group="sorted-set")
@@ -218,10 +159,9 @@ def zinter(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(N*K)+O(M*log(M)) with N the size of the smallest of K inputs and M that of the result
     """
-    inputs = _Inputs(client, args, 1)
-    options = _ReplyOptions.parse(args, inputs.first_option)
-    inputs.apply_options(options)
-    return _reply(client, inputs.intersection(), options.with_scores)
+    sources, at = _lookup_sources(client, args, 1)
+    options = _ReplyOptions.parse(args, at)
+    return _reply(client, _intersection(sources, options), options.with_scores)
 
 
 @command("zdiff", arity=-3, flags="readonly movablekeys", keys=_INPUT_KEYS, since="6.2.0", group="sorted-set")
@@ -232,9 +172,9 @@ def zdiff(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(L + K*log(K)) with L the sum of the sizes of the inputs and K the size of the result
     """
-    inputs = _Inputs(client, args, 1)
-    options = _ScoresOptions.parse(args, inputs.first_option)
-    return _reply(client, inputs.difference(), options.with_scores)
+    sources, at = _lookup_sources(client, args, 1)
+    options = _ScoresOptions.parse(args, at)
+    return _reply(client, _difference(sources), options.with_scores)
 
 
 @command("zintercard", arity=-3, flags="readonly movablekeys", keys=_INPUT_KEYS, since="7.0.0", group="sorted-set")
@@ -245,10 +185,8 @@ def zintercard(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(N*K) with N the size of the smallest of K inputs
     """
-    inputs = _Inputs(client, args, 1)
-    limit = CardinalityOptions.parse(args, inputs.first_option).limit
-    common = inputs.common()
-    return integer(sum(1 for _ in (islice(common, limit) if limit else common)))
+    sources, at = _lookup_sources(client, args, 1)
+    return integer(len(_common(sources, CardinalityOptions.parse(args, at).limit)))
 
 
 @command(
@@ -266,9 +204,8 @@ def zunionstore(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(N)+O(M*log(M)) with N the sum of the sizes of the inputs and M the size of the result
     """
-    inputs = _Inputs(client, args, 2)
-    inputs.apply_options(_StoreOptions.parse(args, inputs.first_option))
-    return store(client, args[1], inputs.union())
+    sources, at = _lookup_sources(client, args, 2)
+    return integer(sorted_sets.store(client.db, args[1], _union(sources, _StoreOptions.parse(args, at))))
 
 
 @command(
@@ -286,9 +223,8 @@ def zinterstore(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(N*K)+O(M*log(M)) with N the size of the smallest of K inputs and M that of the result
     """
-    inputs = _Inputs(client, args, 2)
-    inputs.apply_options(_StoreOptions.parse(args, inputs.first_option))
-    return store(client, args[1], inputs.intersection())
+    sources, at = _lookup_sources(client, args, 2)
+    return integer(sorted_sets.store(client.db, args[1], _intersection(sources, _StoreOptions.parse(args, at))))
 
 
 @command("zdiffstore", arity=-4, flags="write denyoom movablekeys", keys=_STORE_KEYS, since="6.2.0", group="sorted-set")
@@ -299,6 +235,7 @@ def zdiffstore(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(L + K*log(K)) with L the sum of the sizes of the inputs and K the size of the result
     """
-    inputs = _Inputs(client, args, 2)
-    Options.parse(args, inputs.first_option)  # reject any option
-    return store(client, args[1], inputs.difference())
+    sources, at = _lookup_sources(client, args, 2)
+    if at < len(args):
+        raise SyntaxError_
+    return integer(sorted_sets.store(client.db, args[1], _difference(sources)))

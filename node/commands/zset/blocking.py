@@ -11,57 +11,20 @@ from ...arguments.timeout import parse_timeout_ms
 from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command, key, keys, numkeys
 from ...errors import SyntaxError_
-from ...resp.reply import EMPTY_ARRAY, bulk
-from ...values.packed import Ranking, is_scannable
+from ...operations import sorted_sets
+from ...resp.reply import bulk, scored_array
 from ...values.sorted_set import SortedSet
-from .basic import find_ranking, pairs_reply, ranked, remove_ranks, size_of
 
 MIN_MAX = (b"min", b"max")
 
 
-def _take(
-    client: Client, name: bytes, zset: Ranking, count: int, lowest: bool, event: bytes | None = None
-) -> tuple[list[bytes], list[float]]:
-    """Pop up to `count` members and their scores from the low or the high end."""
-    if count == 1 and isinstance(zset, SortedSet):
-        member, score = zset.pop_lowest() if lowest else zset.pop_highest()
-        client.db.mark_shrunk(name, zset, event)
-        return [member], [score]
-    size = size_of(zset)
-    count = min(count, size)
-    start, stop = (0, count) if lowest else (size - count, size)
-    members, scores = ranked(zset, start, stop)
-    remove_ranks(client, name, zset, start, stop, event)
-    if not lowest:
-        scores.reverse()
-        members.reverse()
-    return members, scores
-
-
-def _pop_one(client: Client, name: bytes, lowest: bool) -> bytes:
-    """Run ZPOPMIN or ZPOPMAX without a count."""
-    zset = client.db.lookup_write(name)
-    if type(zset) is SortedSet:  # as in `_take`, whose call would add a quarter to the cost
-        member, score = zset.pop_lowest() if lowest else zset.pop_highest()
-        client.db.mark_shrunk(name, zset)
-    elif zset is None:
-        return EMPTY_ARRAY
-    else:
-        ranking = zset if is_scannable(zset, SortedSet) else client.db.unpack_for_write(name, zset, SortedSet)
-        (member,), (score,) = _take(client, name, ranking, 1, lowest)
-    return client.resp.scored(member, score)
-
-
 def _pop(client: Client, args: list[bytes], lowest: bool) -> bytes:
-    """Run ZPOPMIN or ZPOPMAX with a count (Redis: zpopMinMaxCommand)."""
+    """Run ZPOPMIN or ZPOPMAX (Redis: zpopMinMaxCommand)."""
+    has_count, is_resp3 = len(args) > 2, client.resp.version == 3
     if len(args) > 3:
         raise SyntaxError_
-    count = parse_non_negative(args[2])
-    name = args[1]
-    zset = find_ranking(client, name)
-    if zset is None or count == 0:
-        return EMPTY_ARRAY
-    return pairs_reply(client, *_take(client, name, zset, count, lowest))
+    members, scores = sorted_sets.pop(client.db, args[1], parse_non_negative(args[2]) if has_count else 1, lowest)
+    return scored_array(members, scores, has_count and is_resp3, is_resp3)
 
 
 @command("zpopmin", arity=-2, flags="write fast", keys=key("RW access delete"), since="5.0.0", group="sorted-set")
@@ -73,9 +36,7 @@ def zpopmin(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)*M) with N the size of the sorted set and M the number of members popped
     """
-    if len(args) == 2:
-        return _pop_one(client, args[1], lowest=True)
-    return _pop(client, args, lowest=True)
+    return _pop(client, args, True)
 
 
 @command("zpopmax", arity=-2, flags="write fast", keys=key("RW access delete"), since="5.0.0", group="sorted-set")
@@ -87,29 +48,20 @@ def zpopmax(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)*M) with N the size of the sorted set and M the number of members popped
     """
-    if len(args) == 2:
-        return _pop_one(client, args[1], lowest=False)
-    return _pop(client, args, lowest=False)
+    return _pop(client, args, False)
 
 
 # Popping from several keys
 
 
-def _first_sorted_set(client: Client, names: list[bytes]) -> tuple[bytes, Ranking] | None:
-    """Return the first existing key and its sorted set, or None."""
+def _multi_pop(client: Client, names: list[bytes], lowest: bool, count: int) -> bytes | None:
+    """Pop from the first existing key and return ZMPOP's reply, or None."""
     for name in names:
-        zset = find_ranking(client, name)
-        if zset is not None:
-            return name, zset
+        members, scores = sorted_sets.pop(client.db, name, count, lowest, b"zpopmin" if lowest else b"zpopmax")
+        if members:
+            client.propagated = [[b"ZPOPMIN" if lowest else b"ZPOPMAX", name, b"%d" % len(members)]]
+            return b"*2\r\n" + bulk(name) + scored_array(members, scores, True, client.resp.version == 3)
     return None
-
-
-def _pop_many(client: Client, found: tuple[bytes, Ranking], count: int, lowest: bool) -> bytes:
-    """Pop members and return ZMPOP's reply: [key, [[member, score], ...]]."""
-    name, zset = found
-    members, scores = _take(client, name, zset, count, lowest, b"zpopmin" if lowest else b"zpopmax")
-    client.propagate_as([b"ZPOPMIN" if lowest else b"ZPOPMAX", name, b"%d" % len(members)])
-    return b"*2\r\n" + bulk(name) + client.resp.scored_array(members, scores, True)
 
 
 @command(
@@ -130,8 +82,7 @@ def zmpop(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(K) + O(M*log(N)) with K the number of keys, N the size of the sorted set, M members popped
     """
     names, lowest, count = parse_multi_pop(args, 1, MIN_MAX)
-    found = _first_sorted_set(client, names)
-    return client.resp.null_array if found is None else _pop_many(client, found, count, lowest)
+    return _multi_pop(client, names, lowest, count) or client.resp.null_array
 
 
 # Blocking pops
@@ -151,13 +102,12 @@ def _blocking_pop(client: Client, args: list[bytes], lowest: bool) -> bytes:
     """Run BZPOPMIN or BZPOPMAX (Redis: blockingGenericZpopCommand)."""
     timeout_ms = parse_timeout_ms(args[-1], client.clock.unix_ms)
     names = args[1:-1]
-    found = _first_sorted_set(client, names)
-    if found is None:
-        return _block(client, args, names, timeout_ms)
-    name, zset = found
-    (member,), (score,) = _take(client, name, zset, 1, lowest)
-    client.propagate_as([b"ZPOPMIN" if lowest else b"ZPOPMAX", name])
-    return b"*3\r\n" + bulk(name) + bulk(member) + client.resp.double(score)
+    for name in names:
+        members, scores = sorted_sets.pop(client.db, name, 1, lowest)
+        if members:
+            client.propagated = [[b"ZPOPMIN" if lowest else b"ZPOPMAX", name]]
+            return b"*3\r\n" + bulk(name) + bulk(members[0]) + client.resp.double(scores[0])
+    return _block(client, args, names, timeout_ms)
 
 
 @command(
@@ -219,7 +169,4 @@ def bzmpop(client: Client, args: list[bytes]) -> bytes:
     """
     names, lowest, count = parse_multi_pop(args, 2, MIN_MAX)
     timeout_ms = parse_timeout_ms(args[1], client.clock.unix_ms)
-    found = _first_sorted_set(client, names)
-    if found is None:
-        return _block(client, args, names, timeout_ms)
-    return _pop_many(client, found, count, lowest)
+    return _multi_pop(client, names, lowest, count) or _block(client, args, names, timeout_ms)

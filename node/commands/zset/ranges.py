@@ -15,11 +15,11 @@ from ...arguments.options import Options, choice, flag, option
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError
-from ...resp.reply import EMPTY_ARRAY, ZERO, bulk_array, integer
-from ...values.packed import Ranking, count_before, ranked_in
+from ...operations import sorted_sets
+from ...operations.sorted_sets import Found, Range
+from ...resp.reply import bulk_array, integer
 from ...values.score_index import Bound
-from ...values.sorted_set import SortedSet
-from .basic import find_ranking, pairs_reply, ranked, read_ranking, remove_ranks, size_of, store
+from .basic import pairs_reply
 
 NOT_A_FLOAT = "min or max is not a float"
 NOT_A_LEX_ITEM = "min or max not valid string range item"
@@ -28,9 +28,6 @@ NO_SCORES_BY_LEX = "syntax error, WITHSCORES not supported in combination with B
 
 CACHED_MAX_ARGS = 11
 """Options are cached for calls of up to this length, which is the longest that repeats no option."""
-
-Range = slice | tuple[Bound, Bound]
-"""A range of ranks, or the bounds of a range of scores or members."""
 
 By = Callable[[bytes, bytes], Range]
 """The kind of a range, represented by the function that parses it."""
@@ -77,9 +74,7 @@ def _score_bound(arg: bytes, is_high: bool) -> Bound:
 
 def _parse_bound(arg: bytes) -> float:
     """Parse a bound as strtod does. Unlike a score, it may be empty (zero) or overflow (infinite)."""
-    value = parse_short_float(arg)
-    if value is None:
-        value = float_or_none(arg.lstrip(b" \t\n\v\f\r"))
+    value = float_or_none(arg.lstrip(b" \t\n\v\f\r"))
     if value is not None:
         return value
     if not arg:
@@ -98,8 +93,7 @@ def _parse_limit(offset: bytes, count: bytes) -> tuple[int, int]:
 
 
 class _RangeOptions(Options):
-    limit: tuple[int, int] = option("LIMIT", _parse_limit, (0, -1), takes=2)
-    """(offset, count). A negative offset selects nothing, and a negative count means no limit."""
+    limit: tuple[int, int] | None = option("LIMIT", _parse_limit, None, takes=2)
     with_scores: bool = False
 
 
@@ -138,54 +132,26 @@ def _parse_options(kind: type[_AnyOptions], args: list[bytes], first: int) -> _A
     return options
 
 
-def _parse_range(low: bytes, high: bytes, by: By, reverse: bool, options: _RangeOptions) -> Range:
-    """Parse a range and check that it is compatible with the options (Redis: zrangeGenericCommand)."""
-    if by is _by_rank:
-        if options.limit[1] != -1:
-            raise CommandError(LIMIT_NEEDS_BY)
-        return by(low, high)
+def _select(client: Client, args: list[bytes], by: By, reverse: bool, options: _RangeOptions) -> tuple[Found, int, int]:
+    """Parse `key min max` from position 1, and return the sorted set and the ranks (Redis: zrangeGenericCommand)."""
+    if by is _by_rank and options.limit is not None and options.limit[1] != -1:
+        raise CommandError(LIMIT_NEEDS_BY)
     if by is _by_lex and options.with_scores:
         raise CommandError(NO_SCORES_BY_LEX)
-    return by(high, low) if reverse else by(low, high)
-
-
-def _ranks(zset: Ranking, selection: Range, reverse: bool = False, limit: tuple[int, int] = (0, -1)) -> tuple[int, int]:
-    """Return the half-open range of ranks, which is empty if start >= stop. O(log n).
-
-    With `reverse`, indexes and LIMIT count from the highest member.
-    """
-    if isinstance(selection, slice):
-        size = size_of(zset)
-        start, stop, _ = selection.indices(size)
-        return (size - stop, size - start) if reverse else (start, stop)
-    start, stop = count_before(zset, selection[0]), count_before(zset, selection[1])
-    offset, count = limit
-    if offset < 0:
-        return 0, 0
-    if reverse:
-        stop -= offset
-        return (stop - count if 0 <= count < stop - start else start), stop
-    start += offset
-    return start, (start + count if 0 <= count < stop - start else stop)
+    selection = by(args[3], args[2]) if reverse and by is not _by_rank else by(args[2], args[3])
+    zset = sorted_sets.lookup_read(client.db, args[1])
+    start, stop = sorted_sets.ranks(zset, selection, reverse, options.limit)
+    return zset, start, stop
 
 
 def _zrange(client: Client, args: list[bytes], by: By, reverse: bool, options: _RangeOptions) -> bytes:
     """Run any ZRANGE variant."""
-    selection = _parse_range(args[2], args[3], by, reverse, options)
-    zset = read_ranking(client, args[1])
-    if zset is None:
-        return EMPTY_ARRAY
-    start, stop = _ranks(zset, selection, reverse, options.limit)
-    if start >= stop:
-        return EMPTY_ARRAY
-    if not options.with_scores:
-        members = zset.members(start, stop) if isinstance(zset, SortedSet) else ranked_in(zset, start, stop)[0]
-        return bulk_array(members[::-1] if reverse else members)
-    members, scores = ranked(zset, start, stop)
-    if reverse:
-        members.reverse()
-        scores.reverse()
-    return pairs_reply(client, members, scores)
+    zset, start, stop = _select(client, args, by, reverse, options)
+    if options.with_scores:
+        members, scores = sorted_sets.scored_at(zset, start, stop, reverse)
+        return pairs_reply(client, members, scores)
+    members = sorted_sets.members_at(zset, start, stop)
+    return bulk_array(members[::-1] if reverse else members)
 
 
 def _legacy_zrange(client: Client, args: list[bytes], by: By, *, reverse: bool) -> bytes:
@@ -278,23 +244,16 @@ def zrangestore(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(log(N)+M), N members of which M are stored
     """
     options = _parse_options(_StoreOptions, args, 5)
-    selection = _parse_range(args[3], args[4], options.by, options.reverse, options)
-    zset = read_ranking(client, args[2])
-    start, stop = (0, 0) if zset is None else _ranks(zset, selection, options.reverse, options.limit)
-    if zset is None or start >= stop:
-        return store(client, args[1], {})
-    return store(client, args[1], dict(zip(*ranked(zset, start, stop), strict=True)))
+    members, scores = sorted_sets.scored_at(*_select(client, args[1:], options.by, options.reverse, options))
+    return integer(sorted_sets.store(client.db, args[1], dict(zip(members, scores, strict=True))))
 
 
 # Counting
 
 
 def _count(client: Client, name: bytes, selection: Range) -> bytes:
-    zset = read_ranking(client, name)
-    if zset is None:
-        return ZERO
-    start, stop = _ranks(zset, selection)
-    return integer(max(0, stop - start))
+    start, stop = sorted_sets.ranks(sorted_sets.lookup_read(client.db, name), selection)
+    return integer(stop - start)
 
 
 @command("zcount", arity=4, flags="readonly fast", keys=key("RO access"), since="2.0.0", group="sorted-set")
@@ -324,13 +283,10 @@ def zlexcount(client: Client, args: list[bytes]) -> bytes:
 
 def _remove(client: Client, name: bytes, selection: Range) -> bytes:
     """Run a ZREMRANGEBY command (Redis: zremrangeGenericCommand)."""
-    zset = find_ranking(client, name)
-    if zset is None:
-        return ZERO
-    start, stop = _ranks(zset, selection)
-    if start >= stop:
-        return ZERO
-    remove_ranks(client, name, zset, start, stop)
+    zset = sorted_sets.lookup_write(client.db, name)
+    start, stop = sorted_sets.ranks(zset, selection)
+    if start < stop:
+        sorted_sets.remove_ranks(client.db, name, zset, start, stop)
     return integer(stop - start)
 
 

@@ -1,52 +1,16 @@
 /* Read-only access to private CPython structs, and the self-checks that flags it.
 
-   A forked snapshot process reads deques and arrays without taking references, because changing a reference count
+   A forked snapshot process reads arrays without taking references, because changing a reference count
    copies the page. CPython has no public API for that. If a self-check fails, the extension refuses to load. */
 
 #include "rdb/rdb.h"
-
-#define BLOCK_ITEMS 64 /* BLOCKLEN in CPython's _collectionsmodule.c */
-
-typedef struct Block {
-    struct Block *left;
-    PyObject *items[BLOCK_ITEMS];
-    struct Block *right;
-} Block;
-
-typedef struct {
-    PyVarObject head;
-    Block *first, *last;
-    Py_ssize_t first_index, last_index;
-} Deque;
 
 typedef struct {
     PyVarObject head;
     double *items;
 } Array;
 
-static PyTypeObject *deque_type, *array_type;
-
-bool native_iter_deque(PyObject *deque, DequeIter *items) {
-    if (deque == NULL || !Py_IS_TYPE(deque, deque_type)) {
-        return false;
-    }
-    *items =
-        (DequeIter){.block = ((Deque *)deque)->first, .index = ((Deque *)deque)->first_index, .left = Py_SIZE(deque)};
-    return true;
-}
-
-PyObject *native_next_item(DequeIter *items) {
-    if (items->left == 0) {
-        return NULL;
-    }
-    const Block *block = items->block;
-    if (items->index == BLOCK_ITEMS) {
-        items->block = block = block->right;
-        items->index = 0;
-    }
-    items->left--;
-    return block->items[items->index++];
-}
+static PyTypeObject *array_type;
 
 const double *native_array_items(PyObject *array) {
     return Py_IS_TYPE(array, array_type) ? ((const Array *)array)->items : NULL;
@@ -59,24 +23,6 @@ static PyTypeObject *import_type(const char *module_name, const char *name) {
     PyObject *type = module == NULL ? NULL : PyObject_GetAttrString(module, name);
     Py_XDECREF(module);
     return (PyTypeObject *)type;
-}
-
-/* Fill two blocks of a deque. Compare the integer fields first, so that no pointer is followed in an unknown layout. */
-static bool check_deque(void) {
-    PyObject *deque = PyObject_CallFunction((PyObject *)deque_type, "N",
-                                            PyObject_CallFunction((PyObject *)&PyRange_Type, "i", BLOCK_ITEMS));
-    const Deque *fields = (Deque *)deque;
-    DequeIter items;
-    bool ok = deque != NULL && deque_type->tp_basicsize >= (Py_ssize_t)sizeof(Deque) && Py_SIZE(deque) == BLOCK_ITEMS
-        && fields->first_index > 0 && fields->first_index < BLOCK_ITEMS && fields->last_index == fields->first_index - 1
-        && fields->first->right == fields->last && native_iter_deque(deque, &items);
-    for (Py_ssize_t i = 0; ok && i < BLOCK_ITEMS; i++) {
-        PyObject *expected = PySequence_GetItem(deque, i);
-        ok = native_next_item(&items) == expected;
-        Py_XDECREF(expected);
-    }
-    Py_XDECREF(deque);
-    return ok;
 }
 
 static bool check_array(void) {
@@ -123,17 +69,13 @@ bool native_check_internals(void) {
         PyErr_Format(PyExc_ImportError, "it was compiled for Python %d.%d", PY_MAJOR_VERSION, PY_MINOR_VERSION);
         return false;
     }
-    if (!(deque_type = import_type("collections", "deque")) || !(array_type = import_type("array", "array"))) {
+    if (!(array_type = import_type("array", "array"))) {
         return false;
     }
     static const struct {
         const char *name;
         bool (*passes)(void);
-    } checks[] = {{"deque", check_deque},
-                  {"array", check_array},
-                  {"bytearray", check_bytearray},
-                  {"hash", check_hash},
-                  {"int", check_zero}};
+    } checks[] = {{"array", check_array}, {"bytearray", check_bytearray}, {"hash", check_hash}, {"int", check_zero}};
     for (size_t i = 0; i < Py_ARRAY_LENGTH(checks); i++) {
         if (!checks[i].passes()) {
             PyErr_Format(PyExc_ImportError, "this Python's %s implementation failed the self-check", checks[i].name);

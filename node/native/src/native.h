@@ -272,10 +272,6 @@ PyObject *native_slot_item(PyObject *database, PyObject *key);
 /* Fill `entry` and return true if the key exists. `*fast_path` is false if the key may have expired. */
 bool native_lookup(PyObject *database, PyObject *key, Entry *entry, bool *fast_path);
 
-/* Store a packed value under a new key or over a packed value, and add `changes` to the dirty counter. Returns 1, or 0
-   if the fast path does not apply. */
-int native_put_packed(PyObject *database, PyObject *key, Slice packed, long long changes);
-
 /* The expiry times of a database's keys (key_expiries.c). */
 #define EXPIRY_GROUPS 128
 typedef struct {
@@ -367,6 +363,17 @@ bool native_next_entry(EntryIter *entries, Entry *entry);
 
 /* Return the mapping inside a Hash, Set or SortedSet (borrowed), or NULL for any other object. */
 PyObject *native_collection_mapping(PyObject *collection);
+
+/* Return the size of a list's strings in a listpack, or -1 if it is not a list of bytes. */
+Py_ssize_t native_listpack_bytes(PyObject *elements);
+
+/* Return a tuple of two stolen references, or NULL if either is NULL. */
+static inline PyObject *native_pair(PyObject *first, PyObject *second) {
+    PyObject *pair = first == NULL || second == NULL ? NULL : PyTuple_Pack(2, first, second);
+    Py_XDECREF(first);
+    Py_XDECREF(second);
+    return pair;
+}
 
 /* Return a uniformly random key. Also returns NULL if the fast path does not apply. */
 PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *fast_path);

@@ -20,7 +20,7 @@
     X("values.hash", Hash, hash, HASH_SLOTS) \
     X("journal.journal", Journal, journal, JOURNAL_SLOTS) \
     X("keyspace.keyspace", Keyspace, keyspace, KEYSPACE_SLOTS) \
-    X("values.list.list", List, list, LIST_SLOTS) \
+    X("values.list", List, list, LIST_SLOTS) \
     X("pubsub.events", KeyspaceEvents, keyspace_events, KEYSPACE_EVENTS_SLOTS) \
     X("replication.primary", PrimarySide, primary_side, PRIMARY_SIDE_SLOTS) \
     X("pubsub.channels", PubSub, pubsub, PUBSUB_SLOTS) \
@@ -29,7 +29,6 @@
     X("networking.reactor", Reactor, reactor, REACTOR_SLOTS) \
     X("replication.replica_link", ReplicaLink, replica_link, REPLICA_LINK_SLOTS) \
     X("resp.reply", Resp3, resp3, NO_SLOTS) \
-    X("keyspace.packed_values", PackedValues, packed_values, NO_SLOTS) \
     X("scripting.running", ScriptRunner, runner, RUNNER_SLOTS) \
     X("values.score_index", ScoreIndex, score_index, SCORE_INDEX_SLOTS) \
     X("values.stream.block", OpenBlock, open_block, OPEN_BLOCK_SLOTS) \
@@ -68,7 +67,7 @@
 #define JOURNAL_SLOTS(X) X(_depth) X(active) X(database) X(held) X(offset) X(subscribers)
 #define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(observers) X(on_miss) X(ready)
 #define KEYSPACE_EVENTS_SLOTS(X) X(_by_event) X(_by_key) X(_dispatcher) X(_pubsub) X(_wanted)
-#define LIST_SLOTS(X) X(_check_at_bytes) X(encoding) X(hidden) X(items) X(size_bytes)
+#define LIST_SLOTS(X) X(encoding) X(length) X(nodes) X(size_bytes)
 #define NO_SLOTS(X)
 #define PARSER_SLOTS(X) \
     X(_args) X(_args_bytes) X(_buffer) X(_bulk_bytes) X(_large) X(_large_bytes) X(_remaining) X(authenticated) \
@@ -125,12 +124,8 @@
     X(hash, hash_update, FASTCALL) \
     X(journal, journal_append, FASTCALL) \
     X(keyspace_events, keyspace_events_on_key_changed, FASTCALL) \
-    X(list, list_append, FASTCALL) \
-    X(list, list_appendleft, FASTCALL) \
-    X(packed_values, packed_values_push, FASTCALL) \
-    X(packed_values, packed_values_put_scores, FASTCALL) \
-    X(packed_values, packed_values_remove_ranks, FASTCALL) \
-    X(packed_values, packed_values_trim, FASTCALL) \
+    X(list, list_pop, FASTCALL) \
+    X(list, list_push, FASTCALL) \
     X(parser, parser_feed, O) \
     X(primary_side, primary_side_flush, NOARGS) \
     X(pubsub, pubsub__deliver, FASTCALL) \
@@ -207,7 +202,7 @@
     X(transaction, queue)
 
 /* X(name): attributes of built-in types, which `bind` does not check. */
-#define EACH_NAME(X) X(append) X(appendleft) X(errno) X(getrandbits) X(insert) \
+#define EACH_NAME(X) X(errno) X(getrandbits) X(insert) \
     X(recv) X(send)
 
 /* X(module, name): integers, available as `constants.NAME`. */
@@ -268,9 +263,10 @@
     X("scripting.engine", FAILED) \
     X("scripting.engine", UNCHECKED_STRING_BYTES) \
     X("scripting.running", LONG_CALL_NS) \
-    X("values.list.limits", ANY_FITS_BYTES) \
-    X("values.list.limits", HEADER_BYTES) \
-    X("values.list.limits", LONG_MIN_BYTES) \
+    X("values.list", ANY_FITS_BYTES) \
+    X("values.list", HEADER_BYTES) \
+    X("values.list", LONG_MIN_BYTES) \
+    X("values.list", NODE_MAX_ELEMENTS) \
     X("values.packed", PACKED_EXPIRING_HASH) \
     X("values.packed", PACKED_HASH) \
     X("values.packed", PACKED_INTSET) \

@@ -14,7 +14,7 @@ from ...encodings import rdb
 from ...encodings.crc64 import crc64
 from ...encodings.errors import RdbFormatError
 from ...values.hash import Hash
-from ...values.list.list import List
+from ...values.list import List
 from ...values.packed import Packed, has_field_ttls, packed
 from ...values.set import Set
 from ...values.sorted_set import SortedSet

@@ -17,7 +17,7 @@ from ...encodings.crc64 import crc64
 from ...encodings.errors import RdbFormatError
 from ...keyspace.database import Value
 from ...native.binding import overridden_in_c
-from ...values.list.limits import SAFETY_BYTES, size_class_bytes
+from ...values.list import SAFETY_BYTES, size_class_bytes
 from ...values.packed import PACKED_MAX_ELEMENTS
 from ...values.table import DICT_MAX_ENTRIES
 

@@ -1,4 +1,4 @@
-"""Random hash and set commands have the same effects whether their values are kept packed or unpacked."""
+"""Random collection commands have the same effects whether their values are kept packed or unpacked."""
 
 from __future__ import annotations
 
@@ -20,21 +20,36 @@ HGETEX h PERSIST FIELDS 2 f f; HSETEX h PX t FIELDS 2 f v f v; HSETEX h KEEPTTL 
 SADD s f; SADD s f f v; SREM s f f; SMOVE s s f; SMISMEMBER s f f; SMEMBERS s; SCARD s; SSCAN s 0; SINTER s s; SPOP s 99
 SDIFF s s; SUNION s s; SINTERCARD 2 s s LIMIT 2; SUNIONSTORE s s s; SDIFFSTORE s s s; SINTERSTORE s s s
 COPY h h REPLACE; RENAME h h; DEL h; HSET s f v; SADD h f; DEL s; DUMP h; DUMP s; OBJECT ENCODING h; OBJECT ENCODING s
+LPUSH l f; RPUSH l f f b; LPUSH l f f f; RPUSH l f f; RPUSHX l b; LPOP l; RPOP l; LPOP l i; RPOP l i; LMOVE l l d d
+LMPOP 2 l l d COUNT 2; LSET l i b; LINSERT l AFTER f b; LINSERT l BEFORE f f; LREM l i f; LTRIM l i i; LINDEX l i
+LRANGE l i i; LPOS l f RANK i COUNT i MAXLEN i; LPOS l f; LLEN l; DUMP l; OBJECT ENCODING l; LMOVE l z d d; LPOP z
+ZADD z n f; ZADD z n f n v n f; ZADD z c CH n f n f; ZADD z c INCR n f; ZINCRBY z n v; ZREM z f f; ZPOPMIN z; DEL z
+ZPOPMAX z i; ZMPOP 2 z z MAX; ZREMRANGEBYRANK z i i; ZREMRANGEBYSCORE z n n; ZRANGE z i i REV WITHSCORES; ZSCORE z f
+ZRANGEBYSCORE z n n LIMIT i i; ZREVRANGEBYSCORE z n n LIMIT i i; ZREVRANK z f; ZRANGESTORE z z i i; ZREM l f
+ZUNIONSTORE z 2 z s WEIGHTS n n; ZINTER 2 z z WITHSCORES; ZDIFF 2 z s; ZRANDMEMBER z 99; DUMP z; OBJECT ENCODING z
+GEOADD z i i f; GEOSEARCH z FROMLONLAT i i BYRADIUS 300 km WITHDIST; GEOPOS z f
 """
 CHOICES = {
     "h": ["h1", "h2"],
     "s": ["s1", "s2", "s3"],
+    "l": ["l1", "l2"],
+    "z": ["z1", "z2"],
+    "b": ["1", "b" * 64, "b" * 1300, "b" * 2700],
+    "d": ["LEFT", "RIGHT"],
+    "i": ["-30", "-2", "-1", "0", "1", "2", "30"],
+    "n": ["-inf", "-1.5", "-0", "0", "1", "2", "inf"],
     "f": ["1", "2", "3", "10", "-4", "", "f" * 32],
     "v": ["1", "22", "", "v" * 31, "v" * 64] * 9 + ["v" * 65],
     "t": ["0", "5", "30", "9000"],
     "c": ["NX", "XX", "GT", "LT"],
     "e": ["FNX", "FXX"],
 }
-STEPS = 1500
+STEPS = 3000
 
 
 def effects(seed: int, *, pack: bool) -> Iterator[object]:
     node = Node(hash_max_listpack_entries="6", set_max_listpack_entries="5", set_max_intset_entries="4")
+    node.ask("CONFIG", "SET", "zset-max-listpack-entries", 5, "list-max-listpack-size", 4 if seed % 4 == 3 else -1)
     db, rng, events = node.client.db, Random(seed), []
     keyspace = db.keyspace
     keyspace.observe(SimpleNamespace(on_key_changed=lambda _, *change: events.append(change)), wanted=seed % 2 == 0)
@@ -42,7 +57,7 @@ def effects(seed: int, *, pack: bool) -> Iterator[object]:
         keyspace.expiry_policy = ExpiryPolicy.HIDE
     for template in rng.choices(TEMPLATES.strip().replace("\n", ";").split(";"), k=STEPS):
         args = [rng.choice(CHOICES.get(word, [word])).encode() for word in template.split()]
-        for key in map(str.encode, CHOICES["h"] + CHOICES["s"]):
+        for key in map(str.encode, CHOICES["h"] + CHOICES["s"] + CHOICES["l"] + CHOICES["z"]):
             if pack:
                 db.pack(key)
             elif type(value := db.get_raw(key)) is Packed:

@@ -154,7 +154,7 @@ def test_search_finds_members_within_radius(
     near = {
         b"%d" % number
         for number, place in enumerate(places)
-        if distance_m(*centre, *decode(encode(*place))) <= radius and abs(place[0] - centre[0]) < 180
+        if distance_m(centre, decode(encode(*place))) <= radius and abs(place[0] - centre[0]) < 180
     }
     assert {*node.ask("GEOSEARCH", "g", "FROMLONLAT", *centre, "BYRADIUS", radius, "m")} == near
 

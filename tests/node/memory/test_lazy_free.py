@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.node.memory.lazy_free import FREED_AT_ONCE_MAX_ELEMENTS, LazyFree
 from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list.list import List
+from pyredis_cluster.node.values.list import List
 from pyredis_cluster.node.values.set import Set
 from pyredis_cluster.node.values.sorted_set import SortedSet
 from pyredis_cluster.node.values.stream.groups import Group

@@ -17,7 +17,6 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgpack import Packer
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.clock import Clock
@@ -29,7 +28,7 @@ from pyredis_cluster.node.native.binding import native, originals
 from pyredis_cluster.node.resp import doubles, reply
 from pyredis_cluster.node.values.expiry_index import ExpiryIndex
 from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list.list import List
+from pyredis_cluster.node.values.list import List
 from pyredis_cluster.node.values.set import HASHTABLE, Set
 from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, SortedSet
 from pyredis_cluster.node.values.table import Table, random_key, table_if_large
@@ -70,13 +69,6 @@ def test_bulk_replies_match(values: list[bytes | bytearray]) -> None:
     assert native.bulk_array(values) == b"*%d\r\n%b" % (len(values), b"".join(bulks))
 
 
-@given(st.lists(st.binary(max_size=70), max_size=40), st.sampled_from([0, 31, 32, 255, 256, 65_535, 65_536]))
-def test_list_blocks_match_msgpack(elements: list[bytes], long_bytes: int) -> None:
-    assert native is not None
-    elements.append(b"\xff" * long_bytes)
-    assert native.packed_string(elements) == Packer(use_bin_type=False).pack(elements).decode("latin-1")
-
-
 @pytest.mark.parametrize("name", ["format_double", "format_grisu2"])
 def test_double_formatting_matches(name: str) -> None:
     with_c, python = getattr(doubles, name), getattr(in_python(doubles), name)
@@ -86,14 +78,14 @@ def test_double_formatting_matches(name: str) -> None:
 @given(st.dictionaries(st.binary(max_size=12), st.floats()), st.booleans())
 def test_replies_with_scores_match(pairs: dict[bytes, float], nested: bool) -> None:
     members, scores = [*pairs], [*pairs.values()]
-    for resp, python in ((reply.RESP2, PYTHON_REPLIES.RESP2), (reply.RESP3, PYTHON_REPLIES.RESP3)):
-        assert resp.scored_array(members, scores, nested) == python.scored_array(members, scores, nested)
+    for arguments in ((members, scores, nested, False), (members, scores, nested, True)):
+        assert reply.scored_array(*arguments) == PYTHON_REPLIES.scored_array(*arguments)
 
 
-@given(st.from_regex(rb"[0-9]{1,17}", fullmatch=True) | st.binary(max_size=4))
+@given(st.from_regex(rb"-?[0-9.]{0,20}", fullmatch=True) | st.binary(max_size=4))
 def test_short_float_parsing_matches(text: bytes) -> None:
     assert native is not None
-    is_short = text.replace(b".", b"", 1).isdigit() and len(text) <= 15
+    is_short = text.removeprefix(b"-").replace(b".", b"", 1).isdigit()
     assert native.parse_short_float(text) == (float(text) if is_short else None)
 
 
@@ -221,7 +213,7 @@ def assert_same_in_both_modes(work: Callable[[], list[Any]]) -> None:
 def test_handling_of_shrunk_and_empty_collections_matches() -> None:
     def work() -> list[Any]:
         database = Keyspace(Config(), 1, Clock(), Random(1)).databases[0]
-        created = [Hash.of([], 9, 9), Set(), SortedSet(), List()]
+        created = [Hash.of([], 9, 9), Set(), SortedSet(), List([])]
         created += [Hash.of([(b"f", b"v")], 9, 9), Set([b"m"]), SortedSet({b"m": 1.0}), Set(map(str.encode, "abc"))]
         for number, value in enumerate(created):
             database.put(b"%d" % number, value)
@@ -351,13 +343,13 @@ def test_set_operations_match(size: int, members: list[int | bytes]) -> None:
     st.lists(st.tuples(st.booleans(), st.sampled_from([0, 1, 59, 63, 64, 5000])), max_size=60),
     st.sampled_from([-5, -2, -1, 0, 1, 128]),
 )
-def test_list_pushes_match(size: int, pushes: list[tuple[bool, int]], fill: int) -> None:
+def test_list_pushes_and_pops_match(size: int, pushes: list[tuple[bool, int]], fill: int) -> None:
     def work() -> list[Any]:
         value = List.of([b"%d" % number for number in range(size)], fill)
         seen = []
         for left, length in pushes:
-            (value.appendleft if left else value.append)(b"x" * length, fill)
-            seen.append((value.encoding, value.size_bytes))
+            result = value.pop(left, fill) if length < 2 and value else value.push([b"x" * length], left, fill)
+            seen.append((result, value.encoding, value.size_bytes))
         value._check()
         return [*seen, [*value]]
 

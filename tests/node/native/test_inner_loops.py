@@ -9,10 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.node.arguments import long_double
-from pyredis_cluster.node.arguments.numbers import parse_float
 from pyredis_cluster.node.errors import NotFloatError
 from pyredis_cluster.node.keyspace import slots
-from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.values import bits, geohash, hyperloglog
 from pyredis_cluster.node.values.score_index import ScoreIndex
 from pyredis_cluster.node.values.table import CompactDict, Table
@@ -49,11 +47,8 @@ def test_geo_search_matches(
     points: list[tuple[float, float]], center: tuple[float, float], width: float, height: float, limit: int
 ) -> None:
     index = ScoreIndex((b"%d" % number, float(geohash.encode(*point))) for number, point in enumerate(points))
-    for kind, sizes in (("Circle", (width,)), ("Box", (width, height))):
-        with_c, in_pure_python = (
-            module.inside(index, getattr(module, kind)(*center, *sizes), limit) for module in (geohash, PYTHON_GEOHASH)
-        )
-        assert with_c == in_pure_python
+    for area in ((center, width, geohash.CIRCLE), (center, width, height)):
+        assert geohash.inside(index.blocks, area, limit) == PYTHON_GEOHASH.inside(index.blocks, area, limit)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -129,11 +124,11 @@ def test_decimal_sums_match(first: bytes, second: bytes) -> None:
     assert sums[0] == sums[1]
 
 
-@given(longitude=DECIMALS | st.from_regex(rb"\A-?[0-9]{0,2}\.?[0-9]{0,9}\Z"))
-def test_geo_scores_match(longitude: bytes) -> None:
-    assert native is not None
-    score = native.geo_score(longitude, b"-1.5")
-    assert score is None or score == geohash.encode(parse_float(longitude), -1.5)
+@given(one=POINTS, other=POINTS, score=st.floats(allow_nan=False) | st.integers(-(1 << 65), 1 << 65).map(float))
+def test_geohashes_and_distances_match(one: geohash.Point, other: geohash.Point, score: float) -> None:
+    assert geohash.encode(*one) == PYTHON_GEOHASH.encode(*one)
+    assert geohash.decode(score) == PYTHON_GEOHASH.decode(score)
+    assert geohash.distance_m(one, other) == PYTHON_GEOHASH.distance_m(one, other)
 
 
 @given(

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list.list import List
+from pyredis_cluster.node.values.list import List
 from pyredis_cluster.node.values.packed import (
     PACKED_MAX_ELEMENTS,
     count_before,
@@ -62,10 +62,7 @@ def test_member_bounds_do_not_depend_on_the_form(
 
 @given(st.lists(elements, min_size=1, max_size=40), st.data())
 def test_list_slices_match(items: list[bytes], data: st.DataObject) -> None:
-    built = List()
-    for item in items:
-        built.append(item, -2)
-    value = packed(built)
+    value = packed(List(items))
     start, stop = draw_range(data, len(items))
     assert (length_of(value), strings_of(value, start, stop)) == (len(items), items[start:stop])
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.values.list.list import LISTPACK, QUICKLIST, List
+from pyredis_cluster.node.values.list import END_NODES, LISTPACK, QUICKLIST, List
 
 FILL = -2
 
@@ -20,7 +20,7 @@ class Model:
 
     def __init__(self, fill: int) -> None:
         self.fill = fill
-        self.value = List()
+        self.value = List([])
         self.expected: list[bytes] = []
 
     def check(self) -> None:
@@ -29,39 +29,26 @@ class Model:
         assert len(self.value) == len(self.expected)
 
     def push(self, elements: list[bytes], left: bool) -> None:
-        if left:
-            self.value.extendleft(elements, self.fill)
-            self.expected[:0] = reversed(elements)
-        else:
-            self.value.extend(elements, self.fill)
-            self.expected += elements
-
-    def push_one(self, element: bytes, left: bool) -> None:
-        if left:
-            self.value.appendleft(element, self.fill)
-            self.expected.insert(0, element)
-        else:
-            self.value.append(element, self.fill)
-            self.expected.append(element)
+        self.expected = elements[::-1] + self.expected if left else self.expected + elements
+        assert self.value.push(elements, left, self.fill) == len(self.expected)
 
     def pop(self, left: bool) -> None:
         if self.expected:
-            pop = self.value.popleft if left else self.value.pop
-            assert pop(self.fill) == self.expected.pop(0 if left else -1)
+            assert self.value.pop(left, self.fill) == self.expected.pop(0 if left else -1)
 
-    def take(self, count: int, left: bool) -> None:
-        source = self.expected if left else self.expected[::-1]
-        assert self.value.take(count, self.fill, left=left) == source[:count]
-        self.expected = source[count:] if left else source[count:][::-1]
+    def drop(self, count: int, left: bool) -> None:
+        count = min(count, len(self.expected))
+        self.value.drop(count, left, self.fill)
+        self.expected = self.expected[count:] if left else self.expected[: len(self.expected) - count]
 
     def insert(self, pivot: bytes, element: bytes, after: bool) -> None:
         there = pivot in self.expected
-        assert self.value.insert(pivot, element, self.fill, after=after) is there
+        assert self.value.insert(pivot, element, after, self.fill) is there
         if there:
             self.expected.insert(self.expected.index(pivot) + after, element)
 
     def replace(self, index: int, element: bytes) -> None:
-        if -len(self.expected) <= index < len(self.expected):
+        if 0 <= index < len(self.expected):
             self.value.replace(index, element, self.fill)
             self.expected[index] = element
         else:
@@ -70,26 +57,23 @@ class Model:
 
     def remove(self, element: bytes, count: int) -> None:
         found = [at for at, item in enumerate(self.expected) if item == element]
-        gone = found[count:] if count < 0 else found[: count or None]
+        gone = set(found[count:] if count < 0 else found[: count or None])
         assert self.value.remove(element, count, self.fill) == len(gone)
         self.expected = [item for at, item in enumerate(self.expected) if at not in gone]
 
-    def trim(self, start: int, stop: int) -> None:
-        start, stop = sorted((min(start, len(self.expected)), min(stop, len(self.expected))))
-        removed = len(self.expected) - (stop - start)
-        assert self.value.trim(start, stop, self.fill) == removed
-        self.expected = self.expected[start:stop]
+    def find(self, element: bytes, backward: bool, limit: int) -> None:
+        order = range(len(self.expected))[:: -1 if backward else 1][:limit]
+        assert [*self.value.find(element, backward, limit)] == [at for at in order if self.expected[at] == element]
 
 
 STEPS = st.one_of(
     st.tuples(st.just("push"), st.lists(ELEMENTS, max_size=100), st.booleans()),
-    st.tuples(st.just("push_one"), ELEMENTS, st.booleans()),
     st.tuples(st.just("pop"), st.booleans()),
-    st.tuples(st.just("take"), st.integers(1, 90), st.booleans()),
+    st.tuples(st.just("drop"), st.integers(1, 90), st.booleans()),
     st.tuples(st.just("insert"), ELEMENTS, ELEMENTS, st.booleans()),
     st.tuples(st.just("replace"), st.integers(-8, 8), ELEMENTS),
     st.tuples(st.just("remove"), ELEMENTS, st.integers(-30, 30)),
-    st.tuples(st.just("trim"), st.integers(0, 150), st.integers(0, 150)),
+    st.tuples(st.just("find"), ELEMENTS, st.booleans(), st.integers(0, 150)),
 )
 
 
@@ -99,19 +83,6 @@ def test_list_equals_a_python_list_after_any_operations(fill: int, steps: list[t
     for name, *arguments in steps:
         getattr(model, str(name))(*arguments)
         model.check()
-
-
-@given(
-    st.lists(ELEMENTS, max_size=40), ELEMENTS, st.booleans(), st.integers(0, 3), st.integers(1, 5), st.integers(0, 40)
-)
-def test_positions_returns_matches_in_search_order(
-    elements: list[bytes], wanted: bytes, backward: bool, skip: int, count: int, limit: int
-) -> None:
-    value = List.of(elements, FILL)
-    order = range(len(elements) - 1, -1, -1) if backward else range(len(elements))
-    matches = [index for index in order[:limit] if elements[index] == wanted]
-    found = value.positions(wanted, backward=backward, skip=skip, count=count, limit=limit)
-    assert found == matches[skip : skip + count]
 
 
 @pytest.mark.parametrize("start", [0, 5, 999, 1001, 2500, 4000, 4990])
@@ -125,33 +96,33 @@ def test_slice_is_the_same_wherever_it_starts(start: int) -> None:
 
 def test_size_class_limits_a_listpack() -> None:
     for fill, size in ((-1, 4096), (-2, 8192), (-3, 16384), (-4, 32768), (-5, 65536), (-6, 65536)):
-        value = List()
-        value.append(b"x" * (size - 7), fill)
+        value = List([])
+        value.push([b"x" * (size - 7)], False, fill)
         assert value.encoding is LISTPACK
-        value.append(b"", fill)
+        value.push([b""], False, fill)
         assert value.encoding is QUICKLIST
 
 
 def test_entries_limit_a_listpack_and_zero_counts_as_one() -> None:
     for fill, entries in ((0, 1), (1, 1), (3, 3)):
-        value = List()
+        value = List([])
         for _ in range(entries):
-            value.append(b"a", fill)
+            value.push([b"a"], False, fill)
         assert value.encoding is LISTPACK
-        value.append(b"a", fill)
+        value.push([b"a"], False, fill)
         assert value.encoding is QUICKLIST
 
 
 def test_quicklist_converts_back_at_half_the_limit() -> None:
     value = List.of([b"a", b"b", b"c", b"d"], 3)
     assert value.encoding is QUICKLIST
-    value.pop(3)
-    value.pop(3)
+    value.pop(False, 3)
+    value.pop(False, 3)
     assert value.encoding is QUICKLIST
-    value.pop(3)
+    value.pop(False, 3)
     assert value.encoding is LISTPACK
     large = List.of([b"x" * 4000, b"y" * 3000], -1)
-    large.popleft(-1)
+    large.pop(True, -1)
     assert large.encoding is QUICKLIST
     large.replace(0, b"y" * 2000, -1)
     assert large.encoding is LISTPACK
@@ -160,134 +131,50 @@ def test_quicklist_converts_back_at_half_the_limit() -> None:
 def test_copy_is_independent_and_keeps_the_encoding() -> None:
     value = List.of([b"a", b"b"], 1)
     twin = value.copy()
-    twin.append(b"c", 1)
+    twin.push([b"c"], False, 1)
     assert [*value] == [b"a", b"b"]
     assert twin.encoding is value.encoding is QUICKLIST
     twin._check()
 
 
-def long_model(count: int = 6000) -> Model:
-    model = Model(FILL)
-    model.push([b"%d" % (number % 4000) for number in range(count)], left=False)
-    while model.value.pack_more():
-        pass
-    assert model.value.hidden > count // 2
-    model.check()
-    return model
-
-
 @pytest.mark.parametrize("seed", range(4))
 def test_list_with_blocks_equals_a_python_list_after_any_operations(seed: int) -> None:
-    rng = Random(seed)
-    model = long_model()
-    value, expected = model.value, model.expected
-    for step in range(300):
-        match rng.randrange(9):
-            case 0 | 1:
-                model.push([b"new:%d" % number for number in range(rng.choice((1, 7, 300)))], left=rng.random() < 0.5)
-                expected = model.expected
+    rng, model = Random(seed), Model(FILL)
+    for step in range(200):
+        flag, new = rng.random() < 0.5, b"new:%d" % step
+        if len(model.expected) < 3000:
+            model.push([b"%d" % rng.randrange(500) for _ in range(3000)], flag)
+        index = rng.randrange(len(model.expected))
+        match rng.randrange(7):
+            case 0:
+                model.push([new] * rng.choice((1, 7, 300)), flag)
+            case 1:
+                model.drop(rng.choice((0, 1, 128, 900)), flag)
             case 2:
-                left = rng.random() < 0.5
-                taken = value.take(rng.choice((1, 5, 700)), FILL, left=left)
-                assert taken == (expected[: len(taken)] if left else expected[: -len(taken) - 1 : -1])
-                expected[:] = expected[len(taken) :] if left else expected[: -len(taken)]
+                for _ in range(200):
+                    model.pop(flag)
             case 3:
-                start = rng.randrange(len(expected))
-                stop = start + rng.choice((0, 1, 100, 3000))
-                stop = min(stop, len(expected))
-                assert value.slice(start, stop) == expected[start:stop]
+                model.replace(index, new)
             case 4:
-                index = rng.randrange(-len(expected), len(expected))
-                assert value[index] == expected[index]
-                value.replace(index, b"at:%d" % step, FILL)
-                expected[index] = b"at:%d" % step
+                model.insert(model.expected[index], new, flag)
             case 5:
-                pivot, after = rng.choice(expected), rng.random() < 0.5
-                assert value.insert(pivot, b"in:%d" % step, FILL, after=after)
-                expected.insert(expected.index(pivot) + after, b"in:%d" % step)
-            case 6:
-                element, count = rng.choice(expected), rng.choice((-1, 0, 1, 2))
-                indexes = [index for index, item in enumerate(expected) if item == element]
-                gone = indexes[count:] if count < 0 else indexes[:count] if count else indexes
-                assert value.remove(element, count, FILL) == len(gone)
-                for index in reversed(gone):
-                    del expected[index]
-            case 7:
-                element, backward = rng.choice(expected), rng.random() < 0.5
-                indexes = [index for index, item in enumerate(expected) if item == element]
-                found = value.positions(element, backward=backward, skip=0, count=9, limit=len(expected))
-                assert found == (indexes[::-1] if backward else indexes)[:9]
+                model.remove(model.expected[index], rng.choice((-200, -1, 0, 1, 2)))
             case _:
-                value.pack_more()
-        assert len(value) == len(expected)
-        assert value.slice(0, 600) == expected[:600]
-        if step % 20 == 0:
-            model.check()
-    twin = value.copy()
-    start, stop = len(expected) // 3, len(expected) // 2
-    assert value.trim(start, stop, FILL) == len(expected) - (stop - start)
-    assert [*value] == expected[start:stop]
-    assert [*twin] == expected
-    twin._check()
-    value._check()
+                model.find(model.expected[index], flag, index)
+                model.value = model.value.copy()
+        start, stop = sorted(rng.choices(range(len(model.expected) + 1), k=2))
+        assert model.value.slice(start, stop) == model.expected[start:stop]
+        model.check()
 
 
-def test_list_used_as_queue_keeps_its_blocks() -> None:
-    model = long_model()
-    for number in range(20_000):
-        model.value.appendleft(b"%d" % number, FILL)
-        model.value.pop(FILL)
-    assert len(model.value) == 6000
-    assert model.value.hidden > 3000
-    model.value._check()
-
-
-def test_list_being_drained_is_not_packed() -> None:
-    value = List()
-    for _ in range(50_000):
-        value.append(b"xxx", FILL)
-    packed = 0
-    while len(value) > 2000:
-        hidden = value.hidden
-        value.pop(FILL)
-        packed += value.hidden > hidden
-    assert packed <= 1, "what came before the first pop may be packed once"
-    value._check()
-
-
-@pytest.mark.parametrize("size_bytes", [3, 16])
-@pytest.mark.parametrize("way", ["loaded", "pushed one by one", "pushed at once"])
-def test_interior_of_long_list_is_packed_in_blocks(way: str, size_bytes: int) -> None:
-    elements = [b"%0*d" % (size_bytes, number % 1000) for number in range(50_000)]
-    if way == "loaded":
-        value = List.of(elements, FILL)
-    elif way == "pushed at once":
-        value = List()
-        value.extend(elements, FILL)
-    else:
-        value = List()
-        for element in elements:
-            value.append(element, FILL)
-    assert len(value.items) < 6000
-    assert [*value] == elements
-    value._check()
-
-
-def test_idle_list_repacks_opened_blocks_incrementally() -> None:
-    value = List.of([b"%d" % number for number in range(100_000)], FILL)
-    for index in range(20_000, 70_000, 128):
-        value.replace(index, b"new", FILL)
-    elements, entries = [*value], len(value.items)
-    assert entries > 50_000
-    steps = 1
-    while value.pack_more():
-        steps += 1
-    assert steps > 5
-    assert len(value.items) < entries // 5
-    assert [*value] == elements
+def test_list_used_as_queue_keeps_its_interior_packed() -> None:
+    value = List.of([b"old"] * 6000, FILL)
+    for number in range(10_000):
+        value.push([b"%d" % number], True, FILL)
+        value.pop(False, FILL)
+    assert sum(isinstance(node, list) for node in value.nodes) <= 2 * END_NODES
     value._check()
 
 
 def test_large_elements_are_not_packed() -> None:
-    value = List.of([b"x" * 1000] * 5000, FILL)
-    assert value.hidden == 0
+    assert {*map(type, List.of([b"x" * 1000] * 5000, FILL).nodes)} == {list}

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.node.values.score_index import BLOCK_MAX_ENTRIES, ScoreIndex
 from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, UNORDERED_MAX_ENTRIES, SortedSet
-from pyredis_cluster.node.values.table import Table
+from pyredis_cluster.node.values.table import Table, scan_entries
 
 MEMBERS = st.binary(max_size=2)
 SCORES = st.sampled_from([float("-inf"), -1.5, 0.0, 1.0, 2.0, float("inf")])
@@ -143,7 +143,7 @@ def test_scan_returns_members_present_throughout() -> None:
     zset, model = large(4000, rng, 100)
     cursor, seen = 0, set()
     while True:
-        cursor, members, scores = zset.scan(cursor, 10)
+        cursor, members, scores = scan_entries(zset.scores, cursor, 10)
         pairs = [*zip(members, scores, strict=True)]
         seen.update(member for member, _ in pairs)
         if not cursor:
@@ -152,9 +152,3 @@ def test_scan_returns_members_present_throughout() -> None:
         zset.remove(b"member:%d" % number)
         zset.put(b"new:%d" % cursor, 1.0)
     assert {member for member in model if int(member.split(b":")[1]) >= 2000} <= seen
-
-
-def test_random_members_are_members() -> None:
-    zset, model = large(2000, Random(1), 5)
-    rng = Random(2)
-    assert {zset.random_member(rng) for _ in range(100)} <= set(model)

@@ -230,20 +230,6 @@ static int finish_store(PyObject *database, PyObject *key, int done, PyObject *e
     return failed ? -1 : signal_modified(database, key, done == PUT_ADDED, event);
 }
 
-int native_put_packed(PyObject *database, PyObject *key, Slice packed, long long changes) {
-    Entry entry = {.key = slice_of(key), .kind = KIND_PACKED, .string = packed};
-    PyObject *keys = mapping_for(database, key);
-    bool fast_path = keys != NULL;
-    int done = fast_path ? native_mapping_store(keys, key, &entry, false, NULL, &fast_path) : PUT_SKIPPED;
-    if (!fast_path) {
-        return 0;
-    }
-    PyObject *keyspace = FIELD(database, database, keyspace);
-    return finish_store(database, key, done, NULL) < 0 || native_add(&FIELD(keyspace, keyspace, dirty), changes - 1) < 0
-        ? -1
-        : 1;
-}
-
 /* Store a string or packed collection. Python overwrites values that are not flat. */
 static PyObject *put(PyObject *self, PyObject *key, PyObject *value, PyObject *event) {
     bool is_simple = PyBytes_CheckExact(value) || PyUnicode_CheckExact(value) || PyByteArray_CheckExact(value);
@@ -331,7 +317,9 @@ PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t
     if (PyUnicode_CheckExact(args[1]) && PyUnicode_GET_LENGTH(args[1]) > 0) {
         return put(self, args[0], args[1], count == 3 ? args[2] : NULL);
     }
-    if (native_mapping_size(native_collection_mapping(args[1])) <= 0 || !has_keyspace(self)) {
+    bool has_elements = IS(args[1], list) ? !is_zero(FIELD(args[1], list, length))
+                                          : native_mapping_size(native_collection_mapping(args[1])) > 0;
+    if (!has_elements || !has_keyspace(self)) {
         return native_fallback_args(ORIGINAL(database_mark_shrunk), self, args, count);
     }
     if (signal_modified(self, args[0], false, count == 3 ? args[2] : NULL) < 0) {

@@ -1,5 +1,5 @@
 /* Iteration over a collection's elements in any representation: a dict or Table, a packed value
-   (node/values/packed.py), or a list's deque with its packed blocks (node/values/list/blocks.py). */
+   (node/values/packed.py), or a list's nodes (node/values/list.py). */
 
 #include "rdb.h"
 
@@ -78,7 +78,7 @@ bool native_iter_packed(ElementIter *elements, Slice packed) {
     return open_packed(&elements->packed, (Slice){packed.data + 1, packed.size - 1});
 }
 
-/* -- Mappings and deques */
+/* -- Mappings and lists */
 
 /* Return the entry's value. `data` is NULL if it is not a string. */
 static Slice string_of(const Entry *entry) {
@@ -109,25 +109,25 @@ bool native_iter_mapping(ElementIter *elements, PyObject *mapping, bool has_valu
     return native_iter_entries(mapping, &elements->entries);
 }
 
-static bool next_of_items(ElementIter *elements, Slice *string) {
-    if (native_next_packed(&elements->packed, string)) {
-        return true;
+static bool next_of_nodes(ElementIter *elements, Slice *string) {
+    while (!native_next_packed(&elements->packed, string)) {
+        if (elements->node == PyList_GET_SIZE(elements->nodes)) {
+            return false;
+        }
+        PyObject *node = PyList_GET_ITEM(elements->nodes, elements->node);
+        if (PyUnicode_CheckExact(node)) {
+            open_packed(&elements->packed, (Slice){(char *)PyUnicode_DATA(node) + 1, PyUnicode_GET_LENGTH(node) - 1});
+        } else if (elements->offset < PyList_GET_SIZE(node)) {
+            *string = slice_of(PyList_GET_ITEM(node, elements->offset++));
+            return true;
+        }
+        elements->node++;
+        elements->offset = 0;
     }
-    Entry entry = {0};
-    PyObject *item = native_next_item(&elements->items);
-    if (item == NULL) {
-        return false;
-    }
-    native_describe(item, &entry);
-    if (entry.kind == KIND_PACKED) {
-        return open_packed(&elements->packed, entry.string) && native_next_packed(&elements->packed, string);
-    }
-    *string = string_of(&entry);
-    elements->failed = elements->failed || string->data == NULL;
-    return !elements->failed;
+    return true;
 }
 
-bool native_iter_list(ElementIter *elements, PyObject *items) {
-    *elements = (ElementIter){.next = next_of_items};
-    return native_iter_deque(items, &elements->items);
+bool native_iter_list(ElementIter *elements, PyObject *nodes) {
+    *elements = (ElementIter){.next = next_of_nodes, .nodes = nodes};
+    return nodes != NULL && PyList_CheckExact(nodes);
 }

@@ -234,16 +234,6 @@ static PyObject *read_sorted_set(Loader *loader, Input *in, size_t members) {
         : build_packed(loader, constants.PACKED_SORTED_SET, (Py_ssize_t)members, 0x80, 0xDE);
 }
 
-/* Append an integer in its shortest msgpack encoding. */
-static void add_number(Output *body, uint32_t number) {
-    int width = number < 128 ? 0 : number <= UINT8_MAX ? 1 : number <= UINT16_MAX ? 2 : 4;
-    unsigned char bytes[5] = {(unsigned char)(width == 0 ? number : width == 1 ? 0xCC : width == 2 ? 0xCD : 0xCE)};
-    for (int i = 0; i < width; i++) {
-        bytes[i + 1] = (unsigned char)(number >> (8 * (width - 1 - i)));
-    }
-    native_put(body, bytes, 1 + (size_t)width);
-}
-
 static void add_element(Loader *loader, Slice string) {
     add_string(loader, string);
     loader->list_bytes += string.size + (string.size < constants.LONG_MIN_BYTES ? 2 : 4);
@@ -276,10 +266,9 @@ static PyObject *read_list(Loader *loader, size_t nodes) {
     }
     bool is_small =
         loader->list_bytes <= loader->threshold[LIST_BYTES] && loader->count <= loader->threshold[LIST_ENTRIES];
-    add_number(&loader->body, (uint32_t)loader->list_bytes);
     return loader->count == 0 ? NULL
                               : build_packed(loader, is_small ? constants.PACKED_LIST : constants.PACKED_QUICKLIST,
-                                             loader->count + 1, 0x90, 0xDC);
+                                             loader->count, 0x90, 0xDC);
 }
 
 /* Read a collection that is stored as one listpack. */

@@ -73,17 +73,6 @@ bool native_next_listpack_string(Input *in, Slice *string);
 
 /* -- CPython internals (internals.c) */
 
-typedef struct {
-    const void *block;
-    Py_ssize_t index, left;
-} DequeIter; /* an iterator over a deque */
-
-/* Start iterating. Returns false if the object is not a deque. */
-bool native_iter_deque(PyObject *deque, DequeIter *items);
-
-/* Return the next item (borrowed), or NULL at the end. */
-PyObject *native_next_item(DequeIter *items);
-
 /* Return the items of an array("d"), or NULL if the object is not an array. */
 const double *native_array_items(PyObject *array);
 
@@ -101,8 +90,9 @@ typedef struct ElementIter {
     bool has_value; /* `value` has not been returned yet */
     Slice value;
     PackedIter packed;
-    DequeIter items;
-    bool failed; /* an element was not a string */
+    PyObject *nodes;         /* borrowed: those of a List */
+    Py_ssize_t node, offset; /* the next element in them */
+    bool failed;             /* an element was not a string */
 } ElementIter;
 
 /* Iterate over a mapping's keys, or keys and values. These functions return false for an unknown type. */
@@ -111,8 +101,8 @@ bool native_iter_mapping(ElementIter *elements, PyObject *mapping, bool has_valu
 /* Iterate over a packed collection (node/values/packed.py). */
 bool native_iter_packed(ElementIter *elements, Slice packed);
 
-/* Iterate over a List's deque. */
-bool native_iter_list(ElementIter *elements, PyObject *items);
+/* Iterate over a List's nodes. */
+bool native_iter_list(ElementIter *elements, PyObject *nodes);
 
 /* Read the next string, the next score of a packed sorted set, or both. */
 bool native_next_packed(PackedIter *packed, Slice *string);

@@ -312,7 +312,6 @@ static int begin_packed(ValueWriter *writer, Slice value) {
         return begin_packed_sorted_set(writer);
     }
     if (form == constants.PACKED_LIST || form == constants.PACKED_QUICKLIST) {
-        writer->elements.packed.left--; /* the last item is the list's size in bytes */
         return begin_list(writer, form == constants.PACKED_LIST);
     }
     return -1;
@@ -352,7 +351,7 @@ int native_begin_value(ValueWriter *writer, const Entry *entry) {
     if (IS(value, sorted_set)) {
         return begin_sorted_set(writer, value);
     }
-    if (IS(value, list) && native_iter_list(&writer->elements, FIELD(value, list, items))) {
+    if (IS(value, list) && native_iter_list(&writer->elements, FIELD(value, list, nodes))) {
         return begin_list(writer, has_encoding(FIELD(value, list, encoding), "listpack"));
     }
     return -1;

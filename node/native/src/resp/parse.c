@@ -172,23 +172,29 @@ static PyObject *int64(PyObject *module, PyObject *text) {
 
 #define EXACT_DIGITS_MAX 15 /* a double represents every integer of this many digits exactly */
 
+#define SIMPLE_DECIMAL_MAX_CHARS 300
+
 static PyObject *parse_short_float(PyObject *module, PyObject *text) {
-    if (!PyBytes_CheckExact(text) || PyBytes_GET_SIZE(text) == 0 || PyBytes_GET_SIZE(text) > EXACT_DIGITS_MAX) {
+    if (!PyBytes_CheckExact(text) || PyBytes_GET_SIZE(text) > SIMPLE_DECIMAL_MAX_CHARS) {
         Py_RETURN_NONE;
     }
-    long long number = 0, scale = 0; /* `scale` is 0 before the decimal point */
-    for (const char *p = PyBytes_AS_STRING(text), *end = p + PyBytes_GET_SIZE(text); p < end; p++) {
+    const char *start = PyBytes_AS_STRING(text), *end = start + PyBytes_GET_SIZE(text);
+    double number = 0, scale = 0; /* `scale` is 0 before the decimal point */
+    int digits = 0;
+    for (const char *p = start + (*start == '-'); p < end; p++) {
         if (*p >= '0' && *p <= '9') {
             number = number * 10 + (*p - '0');
             scale *= 10;
-        } else if (*p == '.' && scale == 0 && PyBytes_GET_SIZE(text) > 1) {
-            scale = 1;
-        } else {
+            digits++;
+        } else if (*p != '.' || scale++ != 0) {
             Py_RETURN_NONE;
         }
     }
+    if (digits == 0 || digits > EXACT_DIGITS_MAX) {
+        return digits == 0 ? Py_NewRef(Py_None) : PyFloat_FromString(text);
+    }
     /* Both operands are exact, so the quotient is rounded only once and equals strtod's result. */
-    return PyFloat_FromDouble(scale == 0 ? (double)number : (double)number / (double)scale);
+    return PyFloat_FromDouble((*start == '-' ? -number : number) / (scale == 0 ? 1 : scale));
 }
 
 static PyObject *format_integer(PyObject *module, PyObject *number) {

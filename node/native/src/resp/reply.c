@@ -265,39 +265,7 @@ unsigned char *native_put_packed_header(unsigned char *at, size_t count, unsigne
     return at;
 }
 
-static PyObject *packed_string(PyObject *module, PyObject *values) {
-    if (!PyList_CheckExact(values)) {
-        PyErr_SetString(PyExc_TypeError, "expected a list");
-        return NULL;
-    }
-    unsigned char header[PACKED_HEADER_MAX_BYTES];
-    Py_ssize_t count = PyList_GET_SIZE(values);
-    Py_ssize_t size = native_put_packed_header(header, (size_t)count, 0x90, 15, 0xdc) - header;
-    for (Py_ssize_t i = 0; i < count; i++) {
-        PyObject *value = PyList_GET_ITEM(values, i);
-        if (!PyBytes_CheckExact(value) || PyBytes_GET_SIZE(value) > UINT32_MAX) {
-            PyErr_SetString(PyExc_TypeError, "expected bytes shorter than 4 GB");
-            return NULL;
-        }
-        size += native_put_packed_header(header, (size_t)PyBytes_GET_SIZE(value), 0xa0, 31, 0xda) - header
-            + PyBytes_GET_SIZE(value);
-    }
-    PyObject *text = PyUnicode_New(size, 255); /* the header is never ASCII */
-    if (text == NULL) {
-        return NULL;
-    }
-    unsigned char *at = native_put_packed_header(PyUnicode_1BYTE_DATA(text), (size_t)count, 0x90, 15, 0xdc);
-    for (Py_ssize_t i = 0; i < count; i++) {
-        PyObject *value = PyList_GET_ITEM(values, i);
-        at = native_put_packed_header(at, (size_t)PyBytes_GET_SIZE(value), 0xa0, 31, 0xda);
-        memcpy(at, PyBytes_AS_STRING(value), (size_t)PyBytes_GET_SIZE(value));
-        at += PyBytes_GET_SIZE(value);
-    }
-    return text;
-}
-
 PyMethodDef native_reply_functions[] = {
-    {"packed_string", packed_string, METH_O},
     {"scored_array", (PyCFunction)scored_array, METH_FASTCALL},
     {"integer", integer, METH_O},
     {"bulk", bulk, METH_O},

@@ -1,4 +1,4 @@
-/* The inner loops of GEOADD and GEOSEARCH.
+/* Geohashes, distances and the search of an area.
 
    Floating-point operations are in the same order as in node/values/geohash.py and in Redis, so the results are
    identical. */
@@ -8,7 +8,6 @@
 
 #define LONGITUDE_MAX 180.0
 #define LATITUDE_MAX 85.05112878
-#define DECIMAL_MAX_CHARS 31
 #define STEPS_MAX 26
 #define CELLS (1ull << STEPS_MAX)
 #define MERCATOR_MAX_M 20037726.37
@@ -57,9 +56,7 @@ static double middle(uint32_t place, double limit) {
 }
 
 static Point decode(double score) {
-    uint64_t bits = score >= 0 && score < 18446744073709551616.0 ? (uint64_t)score
-        : score < 0 && score >= -9223372036854775808.0           ? (uint64_t)(int64_t)score
-                                                                 : 0;
+    uint64_t size = fabs(score) < 0x1p64 ? (uint64_t)fabs(score) : 0, bits = score < 0 ? -size : size;
     return (Point){middle(even_bits(bits >> 1), LONGITUDE_MAX), middle(even_bits(bits), LATITUDE_MAX)};
 }
 
@@ -95,24 +92,26 @@ static double distance_inside(Point center, double width, double height, Point p
     return distance_m(center, place);
 }
 
-/* Parse a short decimal without an exponent. Returns false for anything else. */
-static bool parse_decimal(PyObject *text, double *value) {
-    const char *start = PyBytes_CheckExact(text) ? PyBytes_AS_STRING(text) : "";
-    size_t size = strspn(start, "0123456789.-");
-    char *end = NULL;
-    *value = size > 0 && size <= DECIMAL_MAX_CHARS ? PyOS_string_to_double(start, &end, NULL) : 0;
-    PyErr_Clear();
-    return end == start + size && end == start + PyBytes_GET_SIZE(text);
-}
-
-static PyObject *geo_score(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    double longitude, latitude;
-    if (count != 2 || !parse_decimal(args[0], &longitude) || !parse_decimal(args[1], &latitude)
-        || fabs(longitude) > LONGITUDE_MAX || fabs(latitude) > LATITUDE_MAX) {
-        Py_RETURN_NONE;
+static PyObject *geo_encode(PyObject *module, PyObject *args) {
+    double longitude, latitude, latitude_max = LATITUDE_MAX;
+    if (!PyArg_ParseTuple(args, "dd|d", &longitude, &latitude, &latitude_max)) {
+        return NULL;
     }
     return PyLong_FromUnsignedLongLong(
-        interleave(cell_index(longitude, LONGITUDE_MAX, STEPS_MAX), cell_index(latitude, LATITUDE_MAX, STEPS_MAX)));
+        interleave(cell_index(longitude, LONGITUDE_MAX, STEPS_MAX), cell_index(latitude, latitude_max, STEPS_MAX)));
+}
+
+static PyObject *geo_decode(PyObject *module, PyObject *score) {
+    Point point = decode(PyFloat_AsDouble(score));
+    return PyErr_Occurred() ? NULL
+                            : native_pair(PyFloat_FromDouble(point.longitude), PyFloat_FromDouble(point.latitude));
+}
+
+static PyObject *geo_distance(PyObject *module, PyObject *args) {
+    Point one, other;
+    bool is_valid =
+        PyArg_ParseTuple(args, "(dd)(dd)", &one.longitude, &one.latitude, &other.longitude, &other.latitude);
+    return is_valid ? PyFloat_FromDouble(distance_m(one, other)) : NULL;
 }
 
 static int steps_for(double reach_m, double latitude) {
@@ -184,7 +183,7 @@ static int cells_of(Point center, double east_m, double north_m, double reach_m,
 /* For a circle, `height_m` is negative and `width_m` is the radius. */
 typedef struct {
     Point center;
-    double width_m, height_m, east_m, north_m, reach_m;
+    double width_m, height_m;
     Py_ssize_t limit;
 } Search;
 
@@ -226,13 +225,15 @@ static int search_block(const Search *search, Range range, PyObject *block, PyOb
 static PyObject *geo_inside(PyObject *module, PyObject *args) {
     PyObject *maxima, *blocks, *members;
     Search search;
-    if (!PyArg_ParseTuple(args, "O!O!O!nddddddd", &PyList_Type, &maxima, &PyList_Type, &blocks, &PyList_Type, &members,
-                          &search.limit, &search.center.longitude, &search.center.latitude, &search.width_m,
-                          &search.height_m, &search.east_m, &search.north_m, &search.reach_m)) {
+    if (!PyArg_ParseTuple(args, "(O!O!O!)((dd)dd)n", &PyList_Type, &maxima, &PyList_Type, &blocks, &PyList_Type,
+                          &members, &search.center.longitude, &search.center.latitude, &search.width_m,
+                          &search.height_m, &search.limit)) {
         return NULL;
     }
     Range cells[CELLS_MAX];
-    int count = cells_of(search.center, search.east_m, search.north_m, search.reach_m, cells);
+    double east_m = search.width_m / 2, north_m = search.height_m / 2, radius_m = search.width_m;
+    int count = search.height_m < 0 ? cells_of(search.center, radius_m, radius_m, radius_m, cells)
+                                    : cells_of(search.center, east_m, north_m, hypot(east_m, north_m), cells);
     Py_ssize_t size = PyList_GET_SIZE(maxima);
     if (PyList_GET_SIZE(blocks) != size || PyList_GET_SIZE(members) != size) {
         PyErr_SetString(PyExc_ValueError, "the block lists differ in length");
@@ -263,7 +264,9 @@ static PyObject *geo_inside(PyObject *module, PyObject *args) {
 }
 
 PyMethodDef native_geo_functions[] = {
-    {"geo_score", (PyCFunction)geo_score, METH_FASTCALL},
+    {"geo_encode", geo_encode, METH_VARARGS},
+    {"geo_decode", geo_decode, METH_O},
+    {"geo_distance", geo_distance, METH_VARARGS},
     {"geo_inside", geo_inside, METH_VARARGS},
     {NULL},
 };

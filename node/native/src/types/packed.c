@@ -1,7 +1,6 @@
-/* Reading and writing small collections in packed form (node/values/packed.py, node/keyspace/packed_values.py).
+/* Reading and writing small collections in packed form (node/values/packed.py).
 
-   Fast path: the key is new or already packed, few elements are added, and the encoding does not change. Operations
-   scan the elements linearly, as with Redis's listpacks. */
+   Operations scan the elements linearly, as with Redis's listpacks. */
 
 #include "../rdb/rdb.h"
 
@@ -12,7 +11,6 @@
 #define NEVER_STAMP ((1LL << 8 * STAMP_BYTES) - 1)
 #define NO_TTL -1
 #define NO_FIELD -2
-#define PUSHED_MAX_ELEMENTS 64 /* a longer list is probably a queue, which is faster as a deque */
 #define SCORE_BYTES 9
 #define SCORE_MARK 0xCB
 
@@ -34,25 +32,6 @@ typedef struct {
     int strings;
     bool is_scored;
 } Shape;
-
-/* Copy a value into the edit buffer, or start empty for NULL. Returns false if out of memory or if the format
-   differs. */
-static bool begin(const Shape *shape, const Entry *value) {
-    ElementIter strings = {0};
-    edited.out.size = 0;
-    edited.out.failed = false;
-    edited.count = 0;
-    native_put(&edited.out, "form", HEAD_BYTES);
-    if (value != NULL) {
-        if (value->kind != KIND_PACKED || (unsigned char)value->string.data[0] != shape->form
-            || !native_iter_packed(&strings, value->string)) {
-            return false;
-        }
-        edited.count = strings.packed.left / (size_t)shape->strings; /* a map's key and value count separately */
-        native_put(&edited.out, strings.packed.at, (size_t)(strings.packed.end - strings.packed.at));
-    }
-    return !edited.out.failed;
-}
 
 /* Write the header and return the complete packed value. */
 static Slice end(const Shape *shape, bool is_map, size_t elements) {
@@ -106,6 +85,10 @@ static inline bool next_string(PackedIter *packed, Slice *string) {
     return true;
 }
 
+static inline bool next_scored(PackedIter *packed, Scored *scored) {
+    return next_string(packed, &scored->member) && native_next_score(packed, &scored->score);
+}
+
 /* Advance to just after `key`. Returns false if it is absent. */
 static bool find(PackedIter *packed, const Shape *shape, Slice key) {
     Slice string, value;
@@ -127,10 +110,6 @@ static PackedIter iter_edited(const Shape *shape) {
     return (PackedIter){data + HEAD_BYTES, data + edited.out.size, edited.count * (size_t)shape->strings};
 }
 
-typedef struct {
-    size_t added, changed;
-} Changes;
-
 /* Append a key, and return where its value of `value_bytes` goes. NULL if out of memory. */
 static unsigned char *append(Slice key, size_t value_bytes) {
     unsigned char *data = splice(edited.out.size, 0, data_bytes(key) + value_bytes);
@@ -141,55 +120,10 @@ static unsigned char *append(Slice key, size_t value_bytes) {
     return put_string(data, key);
 }
 
-/* Set a member's score, and keep the entries in order. */
-static bool put_scored(const Shape *shape, Scored new, Changes *changes) {
-    PackedIter packed = iter_edited(shape);
-    size_t size = data_bytes(new.member) + SCORE_BYTES, place = HEAD_BYTES, old_place = 0;
-    Scored entry;
-    for (const unsigned char *at = packed.at; native_next_scored(&packed, &entry); at = packed.at) {
-        if (entry.member.size != new.member.size || compare_slices(entry.member, new.member) != 0) {
-            place += compare_scored(entry, new) < 0 ? (size_t)(packed.at - at) : 0;
-        } else if (entry.score == new.score) {
-            return true;
-        } else {
-            old_place = (size_t)(at - (unsigned char *)edited.out.data);
-        }
-    }
-    if (old_place != 0) {
-        splice(old_place, size, 0);
-        changes->changed++;
-    } else {
-        edited.count++;
-        changes->added++;
-    }
-    unsigned char *data = splice(place, 0, size);
-    if (data != NULL) {
-        put_score(put_string(data, new.member), new.score + 0.0); /* a listpack has no negative zero */
-    }
-    return data != NULL;
-}
-
-/* -- Hashes, sets and sorted sets */
+/* -- Arguments */
 
 static Py_ssize_t limit(PyObject *argument) {
     return PyLong_CheckExact(argument) ? PyNumber_AsSsize_t(argument, NULL) : -1;
-}
-
-/* Start editing the key's value to add up to `more` entries. Returns false if the fast path does not apply. */
-static bool begin_value(PyObject *database, PyObject *key, const Shape *shape, Py_ssize_t more,
-                        Py_ssize_t entries_max) {
-    Entry entry;
-    bool fast_path;
-    bool is_present = native_lookup(database, key, &entry, &fast_path);
-    entries_max = entries_max < constants.PACKED_MAX_ELEMENTS ? entries_max : constants.PACKED_MAX_ELEMENTS;
-    return fast_path && more > 0 && more <= ADDED_MAX_ELEMENTS && begin(shape, is_present ? &entry : NULL)
-        && (Py_ssize_t)edited.count + more <= entries_max;
-}
-
-/* Store the value if it changed. Returns `result`, or None if the fast path does not apply. */
-static PyObject *finish(PyObject *database, PyObject *key, Slice value, size_t changes, size_t result) {
-    int done = edited.out.failed ? 0 : changes == 0 ? 1 : native_put_packed(database, key, value, (long long)changes);
-    return done < 0 ? NULL : done == 0 ? Py_NewRef(Py_None) : PyLong_FromSize_t(result);
 }
 
 static bool are_short(PyObject *const *strings, Py_ssize_t count, Py_ssize_t value_max) {
@@ -201,155 +135,12 @@ static bool are_short(PyObject *const *strings, Py_ssize_t count, Py_ssize_t val
     return true;
 }
 
-PyObject *packed_values_put_scores(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    const Shape shape = {constants.PACKED_SORTED_SET, 2, true};
-    if (count != 5 || !PyList_CheckExact(args[1]) || !PyList_CheckExact(args[2]) || !PyBytes_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError, "expected put_scores(key, members, scores, entries_max, value_max_bytes)");
-    }
-    PyObject *const *members = &PyList_GET_ITEM(args[1], 0);
-    Py_ssize_t given = PyList_GET_SIZE(args[1]);
-    Changes changes = {0};
-    bool fast_path = given == PyList_GET_SIZE(args[2]) && are_short(members, given, limit(args[4]))
-        && begin_value(self, args[0], &shape, given, limit(args[3]));
-    for (Py_ssize_t i = 0; fast_path && i < given; i++) {
-        PyObject *score = PyList_GET_ITEM(args[2], i);
-        fast_path = PyFloat_CheckExact(score)
-            && put_scored(&shape, (Scored){PyFloat_AS_DOUBLE(score), slice_of(members[i])}, &changes);
-    }
-    return !fast_path
-        ? Py_NewRef(Py_None)
-        : finish(self, args[0], end(&shape, true, edited.count), changes.added + changes.changed, changes.added);
-}
-
 /* Skip `count` members of a sorted set, and return the address of the next one. */
 static const unsigned char *skip_scored(PackedIter *packed, Py_ssize_t count) {
-    for (Scored skipped; count > 0 && native_next_scored(packed, &skipped);) {
+    for (Scored skipped; count > 0 && next_scored(packed, &skipped);) {
         count--;
     }
     return packed->at;
-}
-
-PyObject *packed_values_remove_ranks(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    const Shape shape = {constants.PACKED_SORTED_SET, 2, true};
-    Py_ssize_t start = count == 3 ? limit(args[1]) : -1, stop = count == 3 ? limit(args[2]) : -1;
-    if (start < 0 || stop < start || !PyBytes_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError, "expected remove_ranks(key, start, stop)");
-    }
-    Entry entry;
-    size_t removed = (size_t)(stop - start);
-    bool fast_path, is_present = native_lookup(self, args[0], &entry, &fast_path);
-    if (!is_present || !fast_path || !begin(&shape, &entry) || (size_t)stop > edited.count || removed == edited.count) {
-        Py_RETURN_NONE;
-    }
-    PackedIter packed = iter_edited(&shape);
-    const unsigned char *first = skip_scored(&packed, start), *last = skip_scored(&packed, stop - start);
-    splice((size_t)(first - (unsigned char *)edited.out.data), (size_t)(last - first), 0);
-    return finish(self, args[0], end(&shape, true, edited.count - removed), removed, removed);
-}
-
-/* -- Lists. The elements are followed by the list's size as a listpack. */
-
-static size_t number_bytes(uint64_t number) {
-    return number < 0x80 ? 1 : number <= 0xFF ? 2 : 3;
-}
-
-/* Write a msgpack integer of up to 65,535. */
-static void put_number(unsigned char *at, uint64_t number) {
-    size_t size = number_bytes(number);
-    if (size > 1) {
-        *at++ = size == 2 ? 0xCC : 0xCD;
-    }
-    for (; size > 1; size--) {
-        *at++ = (unsigned char)(number >> (8 * (size - 2)));
-    }
-    if (number < 0x80) {
-        *at = (unsigned char)number;
-    }
-}
-
-/* Remove the trailing size from the edit buffer. Returns false if its encoding is unexpected. */
-static bool take_number(uint64_t *number) {
-    const unsigned char *data = (const unsigned char *)edited.out.data, *last = data + edited.out.size;
-    PackedIter packed = {data + HEAD_BYTES, last, edited.count};
-    Slice string;
-    while (packed.left > 0) {
-        if (!native_next_packed(&packed, &string)) {
-            return false;
-        }
-    }
-    size_t size = (size_t)(last - packed.at);
-    *number = size <= 2 ? last[-1] : (uint64_t)last[-2] << 8 | last[-1];
-    edited.out.size -= size;
-    return size == number_bytes(*number);
-}
-
-static uint64_t listpack_bytes(Slice string) {
-    return (uint64_t)string.size + (string.size < constants.LONG_MIN_BYTES ? 2 : 4);
-}
-
-PyObject *packed_values_push(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    const Shape shape = {constants.PACKED_LIST, 1, false};
-    if (count != 4 || !PyList_CheckExact(args[1]) || !PyBytes_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError, "expected push(key, elements, at_head, fill)");
-    }
-    PyObject *const *elements = &PyList_GET_ITEM(args[1], 0);
-    Py_ssize_t given = PyList_GET_SIZE(args[1]);
-    bool fast_path = limit(args[3]) < 0 && !PyErr_Occurred() && are_short(elements, given, constants.ANY_FITS_BYTES)
-        && begin_value(self, args[0], &shape, given, PUSHED_MAX_ELEMENTS);
-    uint64_t size_bytes = (uint64_t)constants.HEADER_BYTES;
-    if (fast_path && edited.count > 0) {
-        edited.count--;
-        fast_path = take_number(&size_bytes);
-    }
-    for (Py_ssize_t i = 0; fast_path && i < given; i++) {
-        Slice element = slice_of(elements[i]);
-        unsigned char *data = splice(args[2] == Py_True ? HEAD_BYTES : edited.out.size, 0, data_bytes(element));
-        fast_path = data != NULL;
-        if (fast_path) {
-            put_string(data, element);
-            edited.count++;
-            size_bytes += listpack_bytes(element);
-        }
-    }
-    unsigned char *last = fast_path && size_bytes <= (uint64_t)constants.ANY_FITS_BYTES
-        ? splice(edited.out.size, 0, number_bytes(size_bytes))
-        : NULL;
-    if (last == NULL) {
-        Py_RETURN_NONE;
-    }
-    put_number(last, size_bytes);
-    return finish(self, args[0], end(&shape, false, edited.count + 1), (size_t)given, edited.count);
-}
-
-PyObject *packed_values_trim(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    const Shape shape = {constants.PACKED_LIST, 1, false};
-    Py_ssize_t start = count == 3 ? limit(args[1]) : -1, stop = count == 3 ? limit(args[2]) : -1;
-    if (start < 0 || stop < 0 || !PyBytes_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError, "expected trim(key, start, stop)");
-    }
-    Entry entry;
-    bool fast_path, is_present = native_lookup(self, args[0], &entry, &fast_path);
-    if (!is_present || !fast_path || !begin(&shape, &entry) || start >= stop || (size_t)stop >= edited.count) {
-        Py_RETURN_NONE;
-    }
-    PackedIter packed = iter_edited(&shape);
-    size_t length = edited.count - 1, skipped_bytes = 0;
-    uint64_t size_bytes = (uint64_t)constants.HEADER_BYTES;
-    Slice element;
-    for (Py_ssize_t at = 0; at < stop && native_next_packed(&packed, &element); at++) {
-        skipped_bytes += at < start ? data_bytes(element) : 0;
-        size_bytes += at < start ? 0 : listpack_bytes(element);
-    }
-    edited.out.size = (size_t)(packed.at - (unsigned char *)edited.out.data);
-    splice(HEAD_BYTES, skipped_bytes, 0);
-    unsigned char *last = size_bytes <= UINT16_MAX ? splice(edited.out.size, 0, number_bytes(size_bytes)) : NULL;
-    if (last == NULL) {
-        Py_RETURN_NONE;
-    }
-    put_number(last, size_bytes);
-    size_t kept = (size_t)(stop - start);
-    int done = native_put_packed(self, args[0], end(&shape, false, kept + 1), (long long)(length - kept));
-    return done < 0 ? NULL : done == 0 ? Py_NewRef(Py_None) : PyLong_FromSize_t(length - kept);
 }
 
 /* -- Reading */
@@ -408,8 +199,7 @@ static PyObject *packed_length(PyObject *module, PyObject *value) {
     if (!open_view(value, &view)) {
         return PyErr_Format(PyExc_TypeError, "expected length_of(packed)");
     }
-    return PyLong_FromSize_t(
-        view.count - (view.shape.form == constants.PACKED_LIST || view.shape.form == constants.PACKED_QUICKLIST));
+    return PyLong_FromSize_t(view.count);
 }
 
 static PyObject *packed_find(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -446,24 +236,39 @@ static PyObject *packed_first_expiry(PyObject *module, PyObject *value) {
                                    : PyErr_Format(PyExc_TypeError, "expected first_expiry_in(packed)");
 }
 
+static void skip_strings(PackedIter *packed, Py_ssize_t count) {
+    for (Slice skipped; count > 0 && next_string(packed, &skipped);) {
+        count--;
+    }
+}
+
+/* Return a list of the next `count` strings. */
+static PyObject *take_strings(PackedIter *packed, Py_ssize_t count) {
+    PyObject *found = PyList_New(count);
+    for (Py_ssize_t at = 0; found != NULL && at < count; at++) {
+        Slice string;
+        if (!next_string(packed, &string)) {
+            Py_SETREF(found, PyErr_Format(PyExc_TypeError, "expected a packed string"));
+        } else if ((PyList_GET_ITEM(found, at) = PyBytes_FromStringAndSize(string.data, string.size)) == NULL) {
+            Py_CLEAR(found);
+        }
+    }
+    return found;
+}
+
+static PyObject *listpack_bytes(PyObject *module, PyObject *elements) {
+    Py_ssize_t size = native_listpack_bytes(elements);
+    return size < 0 ? PyErr_Format(PyExc_TypeError, "expected a list of bytes") : PyLong_FromSsize_t(size);
+}
+
 static PyObject *packed_strings(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     ElementIter strings;
     Py_ssize_t start = count == 3 ? limit(args[1]) : -1, stop = count == 3 ? limit(args[2]) : -1;
     if (start < 0 || stop < start || !iter_packed_object(args[0], &strings) || (size_t)stop > strings.packed.left) {
         return PyErr_Format(PyExc_TypeError, "expected packed_strings(packed, start, stop)");
     }
-    PyObject *found = PyList_New(stop - start);
-    for (Py_ssize_t at = 0; found != NULL && at < stop; at++) {
-        Slice string;
-        if (!next_string(&strings.packed, &string)) {
-            Py_SETREF(found, PyErr_Format(PyExc_TypeError, "element %zd is not a string", at));
-        } else if (at >= start
-                   && (PyList_GET_ITEM(found, at - start) = PyBytes_FromStringAndSize(string.data, string.size))
-                       == NULL) {
-            Py_CLEAR(found);
-        }
-    }
-    return found;
+    skip_strings(&strings.packed, start);
+    return take_strings(&strings.packed, stop - start);
 }
 
 /* Return the cell of an open-addressing table that holds a string, or the empty one where it belongs. */
@@ -499,6 +304,20 @@ static PyObject *packed_filter(PyObject *module, PyObject *const *args, Py_ssize
     return found;
 }
 
+static PyObject *packed_indexes(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count != 2 || !PyBytes_CheckExact(args[1]) || !open_view(args[0], &view)) {
+        return PyErr_Format(PyExc_TypeError, "expected indexes_in(packed, element)");
+    }
+    PyObject *found = PyList_New(0);
+    while (found != NULL && find(&view.packed, &view.shape, slice_of(args[1]))) {
+        if (native_append_item(found, PyLong_FromSize_t(view.count - view.packed.left - 1)) < 0) {
+            Py_CLEAR(found);
+        }
+    }
+    return found;
+}
+
 static PyObject *packed_count_before(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     ElementIter strings;
     Scored bound, entry;
@@ -510,7 +329,7 @@ static PyObject *packed_count_before(PyObject *module, PyObject *const *args, Py
         return PyErr_Format(PyExc_TypeError, "expected count_before(ranking, bound)");
     }
     size_t before = 0;
-    while (native_next_scored(&strings.packed, &entry) && compare_scored(entry, bound) < inclusive) {
+    while (next_scored(&strings.packed, &entry) && compare_scored(entry, bound) < inclusive) {
         before++;
     }
     return PyLong_FromSize_t(before);
@@ -526,7 +345,7 @@ static PyObject *packed_ranked(PyObject *module, PyObject *const *args, Py_ssize
     PyObject *members = PyList_New(stop - start), *scores = PyList_New(stop - start);
     for (Py_ssize_t at = 0; members != NULL && scores != NULL && at < stop - start; at++) {
         Scored entry;
-        if (!native_next_scored(&strings.packed, &entry)) {
+        if (!next_scored(&strings.packed, &entry)) {
             Py_SETREF(members, PyErr_Format(PyExc_TypeError, "element %zd has no score", start + at));
         } else if ((PyList_GET_ITEM(scores, at) = PyFloat_FromDouble(entry.score)) == NULL
                    || (PyList_GET_ITEM(members, at) = PyBytes_FromStringAndSize(entry.member.data, entry.member.size))
@@ -534,20 +353,28 @@ static PyObject *packed_ranked(PyObject *module, PyObject *const *args, Py_ssize
             Py_CLEAR(members);
         }
     }
-    return Py_BuildValue("(NN)", members, scores);
+    return native_pair(members, scores);
 }
 
-/* -- Edited copies. Each function takes a packed value and a list of strings, and returns None if it does not apply. */
+/* -- Edited copies. Each function returns None if it does not apply. */
 
-/* Copy the value into the edit buffer. */
+/* Copy the elements into the edit buffer. Returns false if out of memory. */
+static bool begin(const View *view) {
+    edited.out.size = 0;
+    edited.out.failed = false;
+    edited.count = view->count;
+    native_put(&edited.out, "form", HEAD_BYTES);
+    native_put(&edited.out, view->packed.at, (size_t)(view->packed.end - view->packed.at));
+    return !edited.out.failed;
+}
+
+/* Like `begin`, with the stamps, for a function that takes a packed value and a list of strings. */
 static bool begin_copy(PyObject *const *args, Py_ssize_t string_max, View *view) {
     if (!open_view(args[0], view) || view->count > ENTRIES_MAX || !PyList_CheckExact(args[1])
         || Py_SIZE(args[1]) > ADDED_MAX_ELEMENTS * view->shape.strings
-        || !are_short(PySequence_Fast_ITEMS(args[1]), Py_SIZE(args[1]), string_max) || !begin(&view->shape, NULL)) {
+        || !are_short(PySequence_Fast_ITEMS(args[1]), Py_SIZE(args[1]), string_max) || !begin(view)) {
         return false;
     }
-    edited.count = view->count;
-    native_put(&edited.out, view->packed.at, (size_t)(view->packed.end - view->packed.at));
     if (view->shape.form == constants.PACKED_HASH) {
         memset(edited.stamps, NO_TTL, (view->count + (size_t)Py_SIZE(args[1]) / 2) * STAMP_BYTES);
     }
@@ -566,15 +393,6 @@ static PyObject *end_copy(Shape shape, bool may_have_ttls) {
     Slice value = end(&shape, shape.strings == 2, edited.count);
     return edited.out.failed ? PyErr_NoMemory()
                              : PyUnicode_DecodeLatin1(value.data, edited.count ? value.size : 0, NULL);
-}
-
-/* Return (copy, count). Steals `copy`. */
-static PyObject *with_count(PyObject *copy, size_t count) {
-    PyObject *number = copy == NULL ? NULL : PyLong_FromSize_t(count);
-    PyObject *pair = number == NULL ? NULL : PyTuple_Pack(2, copy, number);
-    Py_XDECREF(copy);
-    Py_XDECREF(number);
-    return pair;
 }
 
 /* Set a field, and its expiry time unless that is NULL. Returns false if out of memory. */
@@ -619,7 +437,8 @@ static PyObject *packed_with_entries(PyObject *module, PyObject *const *args, Py
     if (!fits || (Py_ssize_t)edited.count > entries_max) {
         Py_RETURN_NONE;
     }
-    return with_count(end_copy(view.shape, view.stamps != NULL || when_ms != NO_TTL), edited.count - view.count);
+    return native_pair(end_copy(view.shape, view.stamps != NULL || when_ms != NO_TTL),
+                       PyLong_FromSize_t(edited.count - view.count));
 }
 
 static PyObject *packed_without_entries(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -644,7 +463,7 @@ static PyObject *packed_without_entries(PyObject *module, PyObject *const *args,
         }
         splice((size_t)(start - (unsigned char *)edited.out.data), (size_t)(packed.at - start), 0);
     }
-    return with_count(end_copy(view.shape, view.stamps != NULL), view.count - edited.count);
+    return native_pair(end_copy(view.shape, view.stamps != NULL), PyLong_FromSize_t(view.count - edited.count));
 }
 
 static PyObject *packed_with_expiry(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -661,7 +480,80 @@ static PyObject *packed_with_expiry(PyObject *module, PyObject *const *args, Py_
     return end_copy(view.shape, true);
 }
 
+static PyObject *packed_with_score(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count != 5 || !open_view(args[0], &view) || !are_short(args + 1, 1, limit(args[4]))
+        || !PyFloat_CheckExact(args[2]) || !begin(&view)) {
+        Py_RETURN_NONE;
+    }
+    Scored new = {PyFloat_AS_DOUBLE(args[2]) + 0.0, slice_of(args[1])}, entry; /* a listpack has no negative zero */
+    size_t size = data_bytes(new.member) + SCORE_BYTES, place = HEAD_BYTES;
+    double before = NAN;
+    const unsigned char *first = view.packed.at;
+    for (const unsigned char *at = first; next_scored(&view.packed, &entry); at = view.packed.at) {
+        if (entry.member.size == new.member.size && compare_slices(entry.member, new.member) == 0) {
+            before = entry.score;
+            splice(HEAD_BYTES + (size_t)(at - first), size, 0);
+        } else if (compare_scored(entry, new) < 0) {
+            place += (size_t)(view.packed.at - at);
+        }
+    }
+    bool fits = !isnan(before) || (Py_ssize_t)edited.count++ < Py_MIN(limit(args[3]), ENTRIES_MAX);
+    unsigned char *data = fits ? splice(place, 0, size) : NULL;
+    if (data == NULL) {
+        Py_RETURN_NONE;
+    }
+    put_score(put_string(data, new.member), new.score);
+    return native_pair(end_copy(view.shape, false), isnan(before) ? Py_NewRef(Py_None) : PyFloat_FromDouble(before));
+}
+
+static PyObject *packed_without_ranks(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    Py_ssize_t start = count == 3 ? limit(args[1]) : -1, stop = count == 3 ? limit(args[2]) : -1;
+    if (start < 0 || stop < start || !open_view(args[0], &view) || (size_t)stop > view.count || !begin(&view)) {
+        Py_RETURN_NONE;
+    }
+    PackedIter packed = iter_edited(&view.shape);
+    const unsigned char *first = skip_scored(&packed, start), *last = skip_scored(&packed, stop - start);
+    splice((size_t)(first - (unsigned char *)edited.out.data), (size_t)(last - first), 0);
+    edited.count -= (size_t)(stop - start);
+    return end_copy(view.shape, false);
+}
+
+static PyObject *packed_spliced(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count != 4 || !PyUnicode_CheckExact(args[0]) || !open_view(args[0], &view)
+        || view.shape.form != constants.PACKED_LIST) {
+        Py_RETURN_NONE;
+    }
+    Py_ssize_t length = (Py_ssize_t)view.count, start = limit(args[1]), stop = limit(args[2]);
+    Py_ssize_t more_bytes = native_listpack_bytes(args[3]);
+    /* An element takes at most one byte more in a listpack than in msgpack. */
+    Py_ssize_t size_bytes = constants.HEADER_BYTES + PyUnicode_GET_LENGTH(args[0]) + length + more_bytes;
+    if (more_bytes < 0 || size_bytes > constants.ANY_FITS_BYTES
+        || length + Py_SIZE(args[3]) > constants.NODE_MAX_ELEMENTS) {
+        Py_RETURN_NONE;
+    }
+    Py_ssize_t replaced = PySlice_AdjustIndices(length, &start, &stop, 1);
+    PackedIter rest = view.packed;
+    skip_strings(&rest, start);
+    view.packed.end = rest.at;
+    PyObject *removed = take_strings(&rest, replaced);
+    begin(&view);
+    for (Py_ssize_t i = 0; !edited.out.failed && i < Py_SIZE(args[3]); i++) {
+        append(slice_of(PyList_GET_ITEM(args[3], i)), 0);
+    }
+    native_put(&edited.out, rest.at, (size_t)(rest.end - rest.at));
+    edited.count -= (size_t)replaced;
+    return native_pair(edited.out.failed ? PyErr_NoMemory() : end_copy(view.shape, false), removed);
+}
+
 PyMethodDef native_packed_functions[] = {
+    {"packed_indexes", (PyCFunction)packed_indexes, METH_FASTCALL},
+    {"packed_spliced", (PyCFunction)packed_spliced, METH_FASTCALL},
+    {"packed_with_score", (PyCFunction)packed_with_score, METH_FASTCALL},
+    {"packed_without_ranks", (PyCFunction)packed_without_ranks, METH_FASTCALL},
+    {"listpack_bytes", listpack_bytes, METH_O},
     {"packed_strings", (PyCFunction)packed_strings, METH_FASTCALL},
     {"packed_filter", (PyCFunction)packed_filter, METH_FASTCALL},
     {"packed_expiry", (PyCFunction)packed_expiry, METH_FASTCALL},

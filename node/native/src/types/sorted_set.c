@@ -240,16 +240,8 @@ PyObject *score_index_pop_first(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     if (!needs_no_merge(&index, 0, block.size - 1)) {
         return native_fallback(ORIGINAL(score_index_pop_first), self, NULL, NULL);
     }
-    PyObject *pair = PyTuple_New(2);
-    PyObject *number = PyFloat_FromDouble(block.score[0]);
-    if (pair == NULL || number == NULL) {
-        Py_XDECREF(pair);
-        Py_XDECREF(number);
-        return NULL;
-    }
-    PyTuple_SET_ITEM(pair, 0, Py_NewRef(PyList_GET_ITEM(block.members, 0)));
-    PyTuple_SET_ITEM(pair, 1, number);
-    if (remove_at(&index, 0, 0, &block) < 0) {
+    PyObject *pair = native_pair(Py_NewRef(PyList_GET_ITEM(block.members, 0)), PyFloat_FromDouble(block.score[0]));
+    if (pair != NULL && remove_at(&index, 0, 0, &block) < 0) {
         Py_CLEAR(pair);
     }
     return pair;
