@@ -75,14 +75,15 @@ def setbit(client: Client, args: list[bytes]) -> bytes:
     at, mask = offset >> 3, 128 >> (offset & 7)
     if value is None or at >= len(value):
         value = make_writable(client, value, at + 1)
-    elif is_set is (value[at] & mask != 0):
-        return ONE if is_set else ZERO
-    else:
+        value[at] = mask if is_set else 0
+        client.db.put(args[1], value)
+        return ZERO
+    was_set = value[at] & mask != 0
+    if was_set is not is_set:
         value = strings.mutable(value)
-    before = value[at]
-    value[at] = before | mask if is_set else before & ~mask
-    client.db.put(args[1], value)
-    return ONE if before & mask else ZERO
+        value[at] ^= mask
+        client.db.put(args[1], value)
+    return ONE if was_set else ZERO
 
 
 # BITCOUNT and BITPOS

@@ -9,23 +9,14 @@ from collections.abc import Callable
 
 from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import command, key, keys
-from ..errors import CommandError, WrongTypeError, as_text
-from ..operations import strings
+from ..errors import CommandError, as_text
+from ..operations import hyperloglogs, strings
 from ..resp.reply import OK, ONE, ZERO, array, bulk, integer, simple
 from ..values import hyperloglog as hll
 
 _SELF_TEST_ELEMENTS = 100_000
 _SELF_TEST_ERRORS = 6
 """The tolerated error, as a multiple of the standard error."""
-
-
-def _require_hll(value: object) -> bytes | bytearray:
-    """Return the value, or raise an error if it is not a HyperLogLog."""
-    if not isinstance(value, strings.CLASSES):
-        raise WrongTypeError
-    if not hll.is_valid(value):
-        raise CommandError("Key is not a valid HyperLogLog string value.", "WRONGTYPE")
-    return value
 
 
 @command("pfadd", arity=-2, flags="write denyoom fast", keys=key("RW insert"), since="2.8.9", group="hyperloglog")
@@ -35,29 +26,7 @@ def pfadd(client: Client, args: list[bytes]) -> bytes:
     Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.
     Complexity: O(1) to add every element.
     """
-    db = client.db
-    found = db.lookup_write(args[1])
-    value = strings.mutable(hll.EMPTY if found is None else _require_hll(found))
-    changes = (found is None) + hll.add(value, args[2:], client.config.hll_sparse_max_bytes)
-    if not changes:
-        return ZERO
-    hll.touch(value)
-    db.put(args[1], value)
-    db.keyspace.dirty += changes - 1
-    return ONE
-
-
-def _merge_registers(client: Client, names: list[bytes]) -> tuple[bytes, bool]:
-    """Return the maximum of each register over the keys, and whether any of them is dense."""
-    merged = bytes(hll.REGISTERS)
-    dense = False
-    for name in names:
-        found = client.db.lookup_read(name)
-        if found is not None:
-            value = _require_hll(found)
-            dense = dense or hll.is_dense(value)
-            merged = hll.union(merged, hll.registers(value))
-    return merged, dense
+    return ONE if hyperloglogs.add(client.db, args[1], args[2:]) else ZERO
 
 
 @command(
@@ -77,11 +46,11 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1) with a very small average constant time when called with a single key. O(N) with N being the number of keys, and much bigger constant times, when called with multiple keys.
     """  # noqa: E501
     if len(args) > 2:
-        return integer(hll.estimate(_merge_registers(client, args[1:])[0]))
+        return integer(hll.estimate(hyperloglogs.union(client.db, args[1:])[0]))
     found = client.db.lookup_read(args[1])
     if found is None:
         return ZERO
-    value = _require_hll(found)
+    value = hyperloglogs.require(found)
     count = hll.cached_count(value)
     if count is None:
         count = hll.cardinality(value)
@@ -108,12 +77,7 @@ def pfmerge(client: Client, args: list[bytes]) -> bytes:
     Merges one or more HyperLogLog values into a single key.
     Complexity: O(N) to merge N HyperLogLogs, but with high constant times.
     """
-    merged, dense = _merge_registers(client, args[1:])
-    found = client.db.lookup_write(args[1])
-    present = hll.EMPTY if found is None else _require_hll(found)
-    value = hll.merge_registers(present, merged, client.config.hll_sparse_max_bytes, dense=dense)
-    hll.touch(value)
-    client.db.put(args[1], value)
+    hyperloglogs.merge(client.db, args[1:])
     return OK
 
 
@@ -176,7 +140,7 @@ def pfdebug(client: Client, args: list[bytes]) -> bytes:
     found = client.db.lookup_write(args[2])
     if found is None:
         raise CommandError("The specified key does not exist")
-    value = _require_hll(found)
+    value = hyperloglogs.require(found)
     run = _DEBUG.get(args[1].lower())
     if run is None:
         raise CommandError(f"Unknown PFDEBUG subcommand '{as_text(args[1])}'")

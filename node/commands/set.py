@@ -216,8 +216,8 @@ def srandmember(client: Client, args: list[bytes]) -> bytes:
     """
     db = client.db
     if len(args) == 2:
-        members = sets.sample(db, sets.lookup_read(db, args[1]), 1)
-        return bulk(members[0]) if members else client.resp.null
+        member = sets.random_member(db, sets.lookup_read(db, args[1]))
+        return client.resp.null if member is None else bulk(member)
     if len(args) > 3:
         raise SyntaxError_
     count = parse_integer_between(args[2], -INT64_MAX, INT64_MAX)

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import chain
-from typing import Final
 
 from ..keyspace.database import Database, Value
 from ..keyspace.expiry_rule import ExpiryPolicy
@@ -20,13 +19,12 @@ from ..values.hash import NO_FIELD, NO_TTL, Hash
 from ..values.packed import (
     EMPTY_HASH,
     HASH_FORMATS,
-    SCANNED_MAX_BYTES,
     Packed,
     entries_at,
     expiry_in,
     find_in,
-    first_expiry_in,
     has_field_ttls,
+    is_readable,
     kind_of,
     length_of,
     strings_of,
@@ -34,12 +32,10 @@ from ..values.packed import (
     with_expiry,
     without_entries,
 )
-from ..values.table import SAMPLE_ALL_FACTOR, random_keys, random_positions, scan_entries
+from ..values.table import SAMPLE_ALL_FACTOR, Mapping, random_keys, random_positions, scan_entries
 
 Found = Hash | Packed
 """The result of a lookup. If it is packed, none of its fields has expired."""
-
-KEEP_TTL: Final = None
 
 DELETED_MAX_FIELDS = 1024
 """The most expired fields that are deleted before random fields are chosen."""
@@ -61,14 +57,7 @@ def lookup_write(db: Database, key: bytes) -> Found:
 
 
 def _readable(db: Database, key: bytes, value: Value | None) -> Found:
-    if type(value) is Hash:
-        return value
-    if (
-        type(value) is Packed
-        and value[0] in HASH_FORMATS
-        and len(value) <= SCANNED_MAX_BYTES
-        and not 0 <= first_expiry_in(value) <= db.keyspace.clock.unix_ms
-    ):
+    if type(value) is Hash or is_readable(value, HASH_FORMATS, db.keyspace.clock.unix_ms):
         return value
     return EMPTY_HASH if value is None else db.unpack_for_write(key, value, Hash)
 
@@ -101,6 +90,8 @@ def get_many(db: Database, key: bytes, fields: list[bytes], value: Found) -> lis
     """Return each field's value, or None."""
     if isinstance(value, Packed):
         return [find_in(value, field) for field in fields]
+    if value.expiries is None:
+        return [*map(value.fields.get, fields)]
     expired = _expire_lazily(db, key, value, fields)
     return [None if field in expired else value.fields.get(field) for field in fields]
 
@@ -110,10 +101,23 @@ def get_all(db: Database, key: bytes) -> list[bytes]:
     value = _readable(db, key, db.lookup_read(key))
     if isinstance(value, Packed):
         return strings_of(value, 0, 2 * length_of(value))
-    items: Iterable[tuple[bytes, bytes]] = value.fields.items()
-    if expired := _expired(db, value, value.fields):
-        items = (item for item in items if item[0] not in expired)
-    return [*chain.from_iterable(items)]
+    return [*chain.from_iterable(_unexpired(db, value).items())]
+
+
+def get_column(db: Database, key: bytes, *, values: bool) -> list[bytes]:
+    """Return only the values, or only the fields."""
+    value = _readable(db, key, db.lookup_read(key))
+    if isinstance(value, Packed):
+        return strings_of(value, 0, 2 * length_of(value))[values::2]
+    fields = _unexpired(db, value)
+    return [*(fields.values() if values else fields)]
+
+
+def _unexpired(db: Database, value: Hash) -> Mapping[bytes]:
+    if value.expiries is None or value.expiries.first_ms() > db.keyspace.clock.unix_ms:
+        return value.fields
+    expired = _expired(db, value, value.expiries)
+    return {field: string for field, string in value.fields.items() if field not in expired}
 
 
 def scan(db: Database, value: Found, cursor: int, count: int) -> tuple[int, list[bytes], list[bytes]]:
@@ -147,8 +151,7 @@ def _sample_unexpired(db: Database, key: bytes, count: int, value: Hash) -> list
     if due and keyspace.expiry_policy is ExpiryPolicy.DELETE:
         _expire(db, key, value, due)
     if type(fields) is dict or abs(count) * SAMPLE_ALL_FACTOR > len(fields):
-        expired = _expired(db, value, fields)
-        return random_keys({field: None for field in fields if field not in expired}, count, keyspace.rng)
+        return random_keys(_unexpired(db, value), count, keyspace.rng)
     chosen: list[bytes] = []
     for _ in range(DRAWS_MAX):
         chosen += [field for field in random_keys(fields, count, keyspace.rng) if not _expired(db, value, [field])]
@@ -161,7 +164,7 @@ def _sample_unexpired(db: Database, key: bytes, count: int, value: Hash) -> list
 # Writing
 
 
-def put(db: Database, key: bytes, pairs: list[bytes], when_ms: int | None = NO_TTL, found: Found | None = None) -> int:
+def put(db: Database, key: bytes, pairs: list[bytes], when_ms: int = NO_TTL, found: Found | None = None) -> int:
     """Set alternating fields and values, and return the number of new fields.
 
     Args:
@@ -171,28 +174,23 @@ def put(db: Database, key: bytes, pairs: list[bytes], when_ms: int | None = NO_T
     if value is None:
         value = EMPTY_HASH
     config = db.config
-    if (
-        type(value) is Packed
-        and value[0] in HASH_FORMATS
-        and (
-            edit := with_entries(
-                value, pairs, config.hash_max_listpack_entries, config.hash_max_listpack_value, when_ms
-            )
-        )
-    ):
+    edit = None
+    if type(value) is Packed and value[0] in HASH_FORMATS:
+        edit = with_entries(value, pairs, config.hash_max_listpack_entries, config.hash_max_listpack_value, when_ms)
+    if edit:
         value, added = edit
         db.put(key, value)
     else:
         if type(value) is not Hash:
             value = Hash() if value is EMPTY_HASH else db.unpack_for_write(key, value, Hash)
         added = value.update(pairs, config)
-        if when_ms is not None and (when_ms != NO_TTL or value.expiries is not None):
+        if when_ms >= 0 or (value.expiries is not None and when_ms == NO_TTL):
             _set_expiries(db, key, value, pairs[::2], when_ms)
         if added and added == len(value.fields):
             db.put(key, value)
         else:
             db.mark_modified(key)
-    if when_ms is not None and when_ms != NO_TTL:
+    if when_ms >= 0:
         db.schedule_field_expiry(key, when_ms)
     if len(pairs) > 2:
         db.keyspace.dirty += len(pairs) // 2 - 1

@@ -10,16 +10,17 @@ from itertools import chain, filterfalse, islice
 
 from ..keyspace.database import Database, Value
 from ..keyspace.observer import Event
+from ..values.hash import NO_TTL
 from ..values.packed import (
     EMPTY_INTSET,
     EMPTY_SET,
     INTSET_FORMAT,
-    SCANNED_MAX_BYTES,
     SET_FORMATS,
     Packed,
     entries_at,
     filter_members,
     find_in,
+    is_readable,
     length_of,
     packed,
     strings_of,
@@ -46,7 +47,7 @@ def lookup_write(db: Database, key: bytes) -> Found:
 
 
 def _readable(db: Database, key: bytes, value: Value | None) -> Found:
-    if type(value) is Set or (type(value) is Packed and value[0] in SET_FORMATS and len(value) <= SCANNED_MAX_BYTES):
+    if type(value) is Set or is_readable(value, SET_FORMATS):
         return value
     return EMPTY_SET if value is None else db.unpack_for_write(key, value, Set)
 
@@ -77,6 +78,14 @@ def scan(value: Found, cursor: int, count: int) -> tuple[int, list[bytes]]:
     return (0, members_of(value)) if isinstance(value, Packed) else value.scan(cursor, count)
 
 
+def random_member(db: Database, value: Found) -> bytes | None:
+    """Return a random member, or None if there is none."""
+    if isinstance(value, Set):
+        return random_key(value.entries, db.keyspace.rng)
+    at = int(db.keyspace.rng.random() * length_of(value))
+    return None if value is EMPTY_SET else strings_of(value, at, at + 1)[0]
+
+
 def sample(db: Database, value: Found, count: int) -> list[bytes]:
     """Return random members. See `table.random_positions` for `count`."""
     size = length(value)
@@ -94,25 +103,24 @@ def add(db: Database, key: bytes, members: list[bytes], event: Event = None, fou
     """Add members and return how many were new."""
     value = db.lookup_write(key) if found is None else found
     config = db.config
-    is_new = value is None or value is EMPTY_SET
-    if is_new:
-        value = EMPTY_INTSET if all(map(is_integer, members)) else EMPTY_SET
-    if type(value) is Packed and value[0] in SET_FORMATS:
-        entries_max = config.set_max_intset_entries if value[0] == INTSET_FORMAT else config.set_max_listpack_entries
-        if edit := with_entries(value, members, entries_max, config.set_max_listpack_value, None):
-            value, added = edit
-            if added:
-                db.put(key, value, event)
-                db.keyspace.dirty += added - 1
-            return added
     if type(value) is not Set:
+        is_new = value is None or value is EMPTY_SET
+        if is_new:
+            value = EMPTY_INTSET if all(map(is_integer, members)) else EMPTY_SET
+        if type(value) is Packed and value[0] in SET_FORMATS:
+            size_max = config.set_max_intset_entries if value[0] == INTSET_FORMAT else config.set_max_listpack_entries
+            if edit := with_entries(value, members, size_max, config.set_max_listpack_value, NO_TTL):
+                value, added = edit
+                if added:
+                    db.put(key, value, event)
+                    db.keyspace.dirty += added - 1
+                return added
         value = Set.for_adding(members[0], len(members), config) if is_new else db.unpack_for_write(key, value, Set)
-    added = value.update(members, config)
-    if is_new:
-        db.put(key, value, event)
-    elif added:
-        db.mark_modified(key, event)
-    if added > 1:
+    if added := value.update(members, config):
+        if added == len(value.entries):
+            db.put(key, value, event)
+        else:
+            db.mark_modified(key, event)
         db.keyspace.dirty += added - 1
     return added
 
@@ -141,8 +149,10 @@ def pop(db: Database, key: bytes) -> bytes | None:
         del value.entries[member]
         db.mark_shrunk(key, value)
         return member
-    members = sample(db, value, 1)
-    return members[0] if remove(db, key, members, None, value) else None
+    chosen = random_member(db, value)
+    if chosen is not None:
+        remove(db, key, [chosen], None, value)
+    return chosen
 
 
 def store(db: Database, key: bytes, members: list[bytes]) -> int:

@@ -43,6 +43,7 @@ def simple(string: bytes) -> bytes:
     return b"+%b\r\n" % string
 
 
+@overridden_in_c("reply_array")
 def array(items: Sequence[bytes]) -> bytes:
     """Encode an array of already encoded replies."""
     return b"*%d\r\n%b" % (len(items), b"".join(items))

@@ -22,6 +22,8 @@ HASHTABLE = b"hashtable"
 NO_TTL = -1
 NO_FIELD = -2
 """These take the place of an expiry time, as in the reply to HPEXPIRETIME."""
+KEEP_TTL = -3
+"""As the expiry time of a write, this leaves any TTL unchanged."""
 
 
 class HashLimits(Protocol):

@@ -253,20 +253,6 @@ def raise_register(value: bytearray, register: int, number: int, sparse_max_byte
     return raised is not False
 
 
-def add(value: bytearray, elements: list[bytes], sparse_max_bytes: int) -> int:
-    """Add elements and return how many raised a register. `CorruptedError` leaves the value unchanged."""
-    backup = bytes(value) if len(elements) > 1 and not is_dense(value) else value
-    raised = 0
-    try:
-        for element in elements:
-            register, number = register_of(element)
-            raised += raise_register(value, register, number, sparse_max_bytes)
-    except CorruptedError:
-        value[:] = backup
-        raise
-    return raised
-
-
 def _merge_runs(value: bytearray, at: int) -> None:
     """Merge adjacent runs of the same value, among the first few from offset `at`."""
     for _ in range(_MERGE_RUNS):

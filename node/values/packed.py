@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeGuard
 
 from msgpack import Packer, unpackb
 
@@ -181,6 +181,13 @@ def first_expiry_in(value: Packed) -> int:
     return int(unpack(value).expiries.first_ms()) if value[0] == _EXPIRING_HASH else NO_TTL
 
 
+@overridden_in_c("packed_is_readable")
+def is_readable(value: Any, formats: str, now_ms: int = 0) -> TypeGuard[Packed]:
+    """Return whether `value` is packed in one of the formats, is small enough to scan, and has no expired field."""
+    is_small = type(value) is Packed and value[0] in formats and len(value) <= SCANNED_MAX_BYTES
+    return is_small and not 0 <= first_expiry_in(value) <= now_ms
+
+
 @overridden_in_c("packed_length")
 def length_of(value: Packed) -> int:
     """Return the number of elements or fields of a packed value. O(1)."""
@@ -255,11 +262,11 @@ def encoding_of(value: Packed) -> bytes:
 
 @overridden_in_c("packed_with_entries")
 def with_entries(
-    value: Packed, strings: list[bytes], entries_max: int, string_max_bytes: int, when_ms: int | None
+    value: Packed, strings: list[bytes], entries_max: int, string_max_bytes: int, when_ms: int
 ) -> tuple[Packed, int] | None:
     """Add set members, or set alternating fields and values, if they fit the limits and the encoding.
 
-    The fields get `when_ms`, which may be `NO_TTL`, unless it is None. Return the copy and the number of new entries.
+    Fields get `when_ms`, which may be `NO_TTL` or `KEEP_TTL`. Return the copy and the number of new entries.
     """
     return None
 

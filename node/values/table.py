@@ -192,19 +192,16 @@ class Table(Generic[V]):
                 yield partition
 
     def __iter__(self) -> Iterator[bytes]:
-        for partition in self._distinct_partitions():
-            yield from partition
+        return chain.from_iterable(self._distinct_partitions())
 
     def keys(self) -> Iterator[bytes]:
         return iter(self)
 
     def values(self) -> Iterator[V]:
-        for partition in self._distinct_partitions():
-            yield from partition.values()
+        return chain.from_iterable(partition.values() for partition in self._distinct_partitions())
 
     def items(self) -> Iterator[tuple[bytes, V]]:
-        for partition in self._distinct_partitions():
-            yield from partition.items()
+        return chain.from_iterable(partition.items() for partition in self._distinct_partitions())
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[CompactDict[bytes, V]]]:
         """Return the next cursor (0 at the end) and partitions with about `count` entries, which are not copies.
@@ -307,8 +304,8 @@ def random_keys(mapping: Mapping[V], count: int, rng: Random) -> list[bytes]:
     """Pick keys as `random_positions` picks numbers. O(count)."""
     if not isinstance(mapping, Table) or abs(count) * SAMPLE_ALL_FACTOR > len(mapping):
         return [*map([*mapping].__getitem__, random_positions(len(mapping), count, rng))]
-    if count < 0:
-        return [mapping.random_key(rng) for _ in range(-count)]
+    if count < 2:
+        return [mapping.random_key(rng) for _ in range(abs(count))]
     chosen: dict[bytes, None] = {}
     while len(chosen) < count:
         chosen[mapping.random_key(rng)] = None

@@ -16,7 +16,7 @@ from ...errors import CommandError, WrongTypeError
 from ...keyspace.database import Database
 from ...native.binding import native
 from ...operations import hashes
-from ...resp.reply import bulk_array, integer
+from ...resp.reply import integer
 from ...values.list import List
 from ...values.packed import unpacked
 from ...values.set import Set
@@ -101,7 +101,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
     options = SortOptions.parse(args, 2)
     found = _run_sort(client, args, options, storing=options.store is not None)
     if options.store is None:
-        return client.resp.bulks(found) if options.get else bulk_array(found)  # type: ignore[arg-type]
+        return client.resp.bulks(found)
     db = client.db
     if found:
         elements = [b"" if element is None else bytes(element) for element in found]
@@ -138,16 +138,17 @@ def _run_sort(
 ) -> Sequence[bytes | bytearray | None]:
     """Return the selected elements in order, or the values of the GET patterns for them."""
     name = args[1]
-    if client.config.cluster_enabled and client.db.pinned_slot is None and not client.flags & CLIENT_TRUSTED:
-        _check_slots(name, options)  # A replayed command may date from when the database was unsharded.
-    _check_permission(client, args, options)
+    if options.by_patterns or options.get:
+        if client.config.cluster_enabled and client.db.pinned_slot is None and not client.flags & CLIENT_TRUSTED:
+            _check_slots(name, options)  # A replayed command may date from when the database was unsharded.
+        _check_permission(client, args, options)
     value = unpacked(client.db.lookup_read(name))
     if value is None:
         return []
     if type(value) not in (List, Set, SortedSet):
         raise WrongTypeError
     start, stop = _range(options.limit, len(value))
-    unordered = options.by is not None and b"*" not in options.by
+    unordered = options.by_patterns and not options.reads_by
     if unordered and type(value) is Set and (storing or client.flags & CLIENT_SCRIPT):
         # Replicas and scripts must not depend on a set's internal order.
         elements = sorted(value, reverse=options.descending)[start:stop]
@@ -237,11 +238,12 @@ def _lookup_pattern(db: Database, pattern: bytes, elements: list[bytes]) -> Sequ
 
 def _sort_elements(db: Database, elements: list[bytes], options: _Options, *, storing: bool) -> list[bytes]:
     """Sort the elements according to BY, ALPHA and DESC. O(n log n)."""
-    keys = elements if options.by is None else _lookup_pattern(db, options.by, elements)
+    by = options.by
+    keys = elements if by is None else _lookup_pattern(db, by, elements)
     if not options.alpha:
         return _sort_numerically(elements, keys, options.descending)
     collated = not storing and not (locale.setlocale(locale.LC_COLLATE) or "C").startswith(_BYTE_ORDERS)
-    if options.by is None and not collated:
+    if by is None and not collated:
         return sorted(elements, reverse=options.descending)
     # Missing values sort first, and the sort is stable.
     ranks = [(key is not None, _collation_key(key or b"") if collated else bytes(key or b"")) for key in keys]

@@ -25,7 +25,7 @@ from ...dispatch.scope import export_cursor, import_cursor
 from ...errors import CommandError, NotFloatError, SyntaxError_
 from ...operations import hashes
 from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
-from ...values.hash import NO_TTL
+from ...values.hash import KEEP_TTL, NO_TTL
 
 
 @command("hset", arity=-4, flags="write denyoom fast", keys=key("RW update"), since="2.0.0", group="hash")
@@ -101,7 +101,7 @@ def hincrby(client: Client, args: list[bytes]) -> bytes:
     number += delta
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError("increment or decrement would overflow")
-    hashes.put(db, name, [field, format_integer(number)], hashes.KEEP_TTL, value)
+    hashes.put(db, name, [field, format_integer(number)], KEEP_TTL, value)
     return integer(number)
 
 
@@ -132,7 +132,7 @@ def hincrbyfloat(client: Client, args: list[bytes]) -> bytes:
     if string is None:
         raise CommandError("increment would produce NaN or Infinity")
     has_ttl = hashes.has_ttl(value, field)
-    hashes.put(db, name, [field, string], hashes.KEEP_TTL, value)
+    hashes.put(db, name, [field, string], KEEP_TTL, value)
     if has_ttl:
         client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, string])
     else:
@@ -217,7 +217,7 @@ def hkeys(client: Client, args: list[bytes]) -> bytes:
     Returns all fields in a hash.
     Complexity: O(N) where N is the size of the hash.
     """
-    return bulk_array(hashes.get_all(client.db, args[1])[::2])
+    return bulk_array(hashes.get_column(client.db, args[1], values=False))
 
 
 @command(
@@ -235,7 +235,7 @@ def hvals(client: Client, args: list[bytes]) -> bytes:
     Returns all values in a hash.
     Complexity: O(N) where N is the size of the hash.
     """
-    return bulk_array(hashes.get_all(client.db, args[1])[1::2])
+    return bulk_array(hashes.get_column(client.db, args[1], values=True))
 
 
 @command(

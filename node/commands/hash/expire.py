@@ -9,14 +9,14 @@ from __future__ import annotations
 from functools import partial
 from typing import ClassVar
 
-from ...arguments.numbers import INT_MAX, format_integer, integer_or_none, parse_integer
+from ...arguments.numbers import INT_MAX, format_integer, integer_or_none
 from ...arguments.options import Options, choice, flag, one_of, option
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
-from ...errors import CommandError, as_text
+from ...errors import CommandError, NotIntegerError, as_text
 from ...operations import hashes
 from ...resp.reply import ONE, ZERO, array, integer
-from ...values.hash import NO_FIELD, NO_TTL
+from ...values.hash import KEEP_TTL, NO_FIELD, NO_TTL
 from ..generic.expire import TIME_UNITS, Conditions, Time, TimeUnit, invalid_time
 
 TIME_MAX_MS = (1 << 46) - 1
@@ -97,7 +97,9 @@ class _ExpireOptions(Conditions):
 
 def _parse_time(arg: bytes) -> int:
     """Parse a non-negative time in any unit."""
-    when = parse_integer(arg)
+    when = integer_or_none(arg)
+    if when is None:
+        raise NotIntegerError
     if when < 0:
         raise CommandError("invalid expire time, must be >= 0")
     return when
@@ -431,7 +433,7 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
             return ZERO
     selection = [b"FIELDS", format_integer(len(pairs) // 2), *pairs]
     if options.keep_ttl and hashes.has_ttls(value):
-        hashes.put(db, name, pairs, hashes.KEEP_TTL, value)
+        hashes.put(db, name, pairs, KEEP_TTL, value)
         client.propagated = [[b"HSETEX", name, b"KEEPTTL", *selection]]
     elif when_ms is None:
         hashes.put(db, name, pairs, NO_TTL, value)

@@ -70,7 +70,7 @@ def set_(client: Client, args: list[bytes]) -> bytes:
         return before or client.resp.null
     if when_ms is None:
         _set(client, name, args[2], options.keep_ttl)
-    elif not db.has_passed(when_ms):
+    elif when_ms > client.clock.unix_ms or not db.has_passed(when_ms):
         set_expiring(client, name, args[2], when_ms)
         if args[3] == b"pxat" and len(args) == 5:  # Redis propagates this as it was spelled.
             client.propagate_as([b"SET", *args[1:]])

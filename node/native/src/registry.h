@@ -275,6 +275,7 @@
     X("values.packed", PACKED_MAX_LIST_BYTES) \
     X("values.packed", PACKED_QUICKLIST) \
     X("values.packed", PACKED_SET) \
+    X("values.packed", SCANNED_MAX_BYTES) \
     X("values.packed", PACKED_SORTED_SET) \
     X("values.score_index", BLOCK_MAX_ENTRIES) \
     X("values.score_index", BLOCK_MIN_ENTRIES) \

@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from pyredis_cluster.node.arguments import options as options_module
 from pyredis_cluster.node.arguments.numbers import parse_integer
-from pyredis_cluster.node.arguments.options import Options, as_given, choice, everything, flag, option, repeated
+from pyredis_cluster.node.arguments.options import Options, as_given, choice, everything, flag, one_of, option, repeated
 from pyredis_cluster.node.errors import CommandError, NotIntegerError, SyntaxError_
+
+from tests.node.native.pure_python import in_python
 
 
 class Base(Options):
@@ -19,6 +24,7 @@ class Example(Base):
     nx: bool = flag("NX", group="condition")
     xx: bool = flag("XX", group="condition")
     single: bool = flag("SINGLE", once=True)
+    time: tuple[int, bytes] | None = one_of({"EX": 1000, "PX": 1}, group="time")
     descending: bool = choice({"ASC": False, "DESC": True}, default=False)
     patterns: Sequence[bytes] = repeated("GET", bytes)
     keys: Sequence[bytes] | None = option("KEYS", as_given, None, takes=everything)
@@ -43,6 +49,7 @@ def test_last_repeated_option_wins() -> None:
     assert parse("COUNT 1 COUNT 2").count == 2
     assert parse("DESC ASC").descending is False
     assert parse("NX NX").nx
+    assert parse("EX 1 EX 2").time == (1000, b"2")
 
 
 def test_option_may_take_everything_that_follows() -> None:
@@ -50,7 +57,9 @@ def test_option_may_take_everything_that_follows() -> None:
     assert parse("KEYS").keys == ()
 
 
-@pytest.mark.parametrize("text", ["NX XX", "XX COUNT 1 NX", "SINGLE SINGLE", "COUNT", "LIMIT 1", "OTHER", "NX ''"])
+@pytest.mark.parametrize(
+    "text", ["NX XX", "XX COUNT 1 NX", "SINGLE SINGLE", "COUNT", "LIMIT 1", "EX 1 PX 1", "OTHER", "NX ''"]
+)
 def test_invalid_options_are_a_syntax_error(text: str) -> None:
     with pytest.raises(SyntaxError_):
         parse(text)
@@ -77,3 +86,19 @@ def test_subclass_can_override_the_rejection_error() -> None:
 
     with pytest.raises(CommandError, match="Unsupported option FOO"):
         CustomError.parse([b"COUNT", b"1", b"FOO"], 0)
+
+
+PYTHON_OPTIONS = in_python(options_module)
+
+
+@pytest.mark.c_extension
+@given(st.lists(st.sampled_from([*Example._words, b"cOUNT", b"1", b"2", b"", b"x" * 40]), max_size=8))
+def test_c_and_python_parse_alike(args: list[bytes]) -> None:
+    results: list[object] = []
+    for module in (options_module, PYTHON_OPTIONS):
+        found = Example()
+        try:
+            results.append((module._parse_into(found, Example._words, args, 0), vars(found)))
+        except CommandError as error:
+            results.append(str(error))
+    assert results[0] == results[1]

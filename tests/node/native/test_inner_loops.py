@@ -59,7 +59,7 @@ def test_hyperloglog_bytes_match(seed: int) -> None:
         element = rng.randbytes(rng.randrange(20))
         for at, module in enumerate((hyperloglog, PYTHON_HYPERLOGLOG)):
             values[at] = bytearray(values[at])
-            module.add(values[at], [element], 1000)
+            module.raise_register(values[at], *module.register_of(element), 1000)
     assert values[0] == values[1]
     assert hyperloglog.is_dense(values[0])
     registers = hyperloglog.registers(values[0])

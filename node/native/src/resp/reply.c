@@ -181,6 +181,24 @@ static PyObject *encoded_array(PyObject *values, PyObject *null) {
     return reply;
 }
 
+static PyObject *reply_array(PyObject *module, PyObject *replies) {
+    PyObject *items = PySequence_Fast(replies, "expected a sequence of bytes");
+    char head[NUMBER_MAX_BYTES];
+    Py_ssize_t count = items == NULL ? 0 : Py_SIZE(items), size = 0, at = native_put_number(head, '*', count),
+               total = at;
+    for (Py_ssize_t i = 0; i < count && content(PySequence_Fast_GET_ITEM(items, i), &size) != NULL; i++) {
+        total += size;
+    }
+    PyObject *reply = PyErr_Occurred() ? NULL : PyBytes_FromStringAndSize(NULL, total);
+    char *to = reply == NULL ? NULL : memcpy(PyBytes_AS_STRING(reply), head, (size_t)at);
+    for (Py_ssize_t i = 0; to != NULL && i < count; i++, at += size) {
+        const char *data = content(PySequence_Fast_GET_ITEM(items, i), &size);
+        memcpy(to + at, data, (size_t)size);
+    }
+    Py_XDECREF(items);
+    return reply;
+}
+
 static PyObject *bulk_array(PyObject *module, PyObject *values) {
     return encoded_array(values, NULL);
 }
@@ -268,6 +286,7 @@ unsigned char *native_put_packed_header(unsigned char *at, size_t count, unsigne
 PyMethodDef native_reply_functions[] = {
     {"scored_array", (PyCFunction)scored_array, METH_FASTCALL},
     {"integer", integer, METH_O},
+    {"reply_array", reply_array, METH_O},
     {"bulk", bulk, METH_O},
     {"bulk_array", bulk_array, METH_O},
     {"nullable_array", (PyCFunction)nullable_array, METH_FASTCALL},

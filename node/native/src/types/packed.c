@@ -194,6 +194,17 @@ static long long first_stamp(const unsigned char *stamps, size_t start, size_t s
     return first == NEVER_STAMP ? NO_TTL : first;
 }
 
+static PyObject *packed_is_readable(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count < 2 || !PyUnicode_CheckExact(args[0]) || !PyUnicode_CheckExact(args[1]) || !open_view(args[0], &view)
+        || !strchr(PyUnicode_DATA(args[1]), PyUnicode_1BYTE_DATA(args[0])[0])
+        || PyUnicode_GET_LENGTH(args[0]) > constants.SCANNED_MAX_BYTES) {
+        Py_RETURN_FALSE;
+    }
+    return PyBool_FromLong(view.stamps == NULL || count < 3
+                           || first_stamp(view.stamps, 0, view.count) > limit(args[2]));
+}
+
 static PyObject *packed_length(PyObject *module, PyObject *value) {
     View view;
     if (!open_view(value, &view)) {
@@ -395,8 +406,8 @@ static PyObject *end_copy(Shape shape, bool may_have_ttls) {
                              : PyUnicode_DecodeLatin1(value.data, edited.count ? value.size : 0, NULL);
 }
 
-/* Set a field, and its expiry time unless that is NULL. Returns false if out of memory. */
-static bool put_field(const Shape *shape, Slice key, Slice value, const Py_ssize_t *when_ms) {
+/* Set a field, and its expiry time unless that is KEEP_TTL. Returns false if out of memory. */
+static bool put_field(const Shape *shape, Slice key, Slice value, long long when_ms) {
     PackedIter packed = iter_edited(shape);
     size_t position = edited.count;
     unsigned char *at;
@@ -408,8 +419,8 @@ static bool put_field(const Shape *shape, Slice key, Slice value, const Py_ssize
         position = position_of(&packed, edited.count);
         at = next_string(&packed, &before) ? splice(place, data_bytes(before), data_bytes(value)) : NULL;
     }
-    if (when_ms != NULL) {
-        memcpy(edited.stamps[position], when_ms, STAMP_BYTES);
+    if (when_ms >= NO_TTL) {
+        memcpy(edited.stamps[position], &when_ms, STAMP_BYTES);
     }
     return at != NULL && put_string(at, value);
 }
@@ -430,14 +441,13 @@ static PyObject *packed_with_entries(PyObject *module, PyObject *const *args, Py
     bool fits = Py_SIZE(args[1]) <= entries_max * width;
     for (Py_ssize_t i = 0; fits && i + width <= Py_SIZE(args[1]); i += width) {
         PyObject *const *entry = &PyList_GET_ITEM(args[1], i);
-        fits = width == 1
-            ? add_member(&view.shape, slice_of(entry[0]))
-            : put_field(&view.shape, slice_of(entry[0]), slice_of(entry[1]), args[4] == Py_None ? NULL : &when_ms);
+        fits = width == 1 ? add_member(&view.shape, slice_of(entry[0]))
+                          : put_field(&view.shape, slice_of(entry[0]), slice_of(entry[1]), when_ms);
     }
     if (!fits || (Py_ssize_t)edited.count > entries_max) {
         Py_RETURN_NONE;
     }
-    return native_pair(end_copy(view.shape, view.stamps != NULL || when_ms != NO_TTL),
+    return native_pair(end_copy(view.shape, view.stamps != NULL || when_ms >= 0),
                        PyLong_FromSize_t(edited.count - view.count));
 }
 
@@ -555,6 +565,7 @@ PyMethodDef native_packed_functions[] = {
     {"packed_without_ranks", (PyCFunction)packed_without_ranks, METH_FASTCALL},
     {"listpack_bytes", listpack_bytes, METH_O},
     {"packed_strings", (PyCFunction)packed_strings, METH_FASTCALL},
+    {"packed_is_readable", (PyCFunction)packed_is_readable, METH_FASTCALL},
     {"packed_filter", (PyCFunction)packed_filter, METH_FASTCALL},
     {"packed_expiry", (PyCFunction)packed_expiry, METH_FASTCALL},
     {"packed_with_entries", (PyCFunction)packed_with_entries, METH_FASTCALL},
