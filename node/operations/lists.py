@@ -83,6 +83,12 @@ def find(value: Found, element: bytes, backward: bool, limit: int) -> Iterable[i
 # Pushing and popping
 
 
+def store(db: Database, key: bytes, elements: list[bytes]) -> None:
+    """Overwrite a key with a list of one or more elements."""
+    db.store(key, List.of(elements, db.config.list_max_listpack_size))
+    db.keyspace.dirty += len(elements) - 1
+
+
 def push(
     db: Database, key: bytes, elements: list[bytes], left: bool, event: Event = None, found: Found | None = None
 ) -> int:

@@ -10,6 +10,7 @@ msgpack. Instances of a class of our own would be traversed by the garbage colle
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from itertools import chain
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeGuard
@@ -160,10 +161,14 @@ def unpack(value: Packed) -> Any:
     return _FORMATS[value[0]].unpack(value[1:].encode("latin-1"))
 
 
+_unpack_cached = lru_cache(1)(unpack)
+"""Lets pure Python look up several entries of a value for the cost of one. The result is read-only."""
+
+
 @overridden_in_c("packed_find")
 def find_in(value: Packed, key: bytes) -> Any:
     """Return a hash field's value, a sorted set member's score, or True for a set member; None if absent. O(n)."""
-    found = unpack(value)
+    found = _unpack_cached(value)
     if type(found) is Set:
         return key in found or None
     return (found.scores if type(found) is SortedSet else found.fields).get(key)
@@ -172,7 +177,7 @@ def find_in(value: Packed, key: bytes) -> Any:
 @overridden_in_c("packed_expiry")
 def expiry_in(value: Packed, field: bytes) -> int:
     """Like `Hash.expiry_ms`. O(n)."""
-    return int(unpack(value).expiry_ms(field))
+    return int(_unpack_cached(value).expiry_ms(field))
 
 
 @overridden_in_c("packed_first_expiry")
@@ -184,8 +189,10 @@ def first_expiry_in(value: Packed) -> int:
 @overridden_in_c("packed_is_readable")
 def is_readable(value: Any, formats: str, now_ms: int = 0) -> TypeGuard[Packed]:
     """Return whether `value` is packed in one of the formats, is small enough to scan, and has no expired field."""
-    is_small = type(value) is Packed and value[0] in formats and len(value) <= SCANNED_MAX_BYTES
-    return is_small and not 0 <= first_expiry_in(value) <= now_ms
+    # In pure Python, finding an expired field takes unpacking anyway.
+    return (
+        type(value) is Packed and value[0] in formats and value[0] != _EXPIRING_HASH and len(value) <= SCANNED_MAX_BYTES
+    )
 
 
 @overridden_in_c("packed_length")
@@ -197,9 +204,11 @@ def length_of(value: Packed) -> int:
 
 @overridden_in_c("packed_strings")
 def strings_of(value: Packed, start: int, stop: int) -> list[bytes]:
-    """Return a slice of a list's elements, or of a hash's alternating fields and values. It must be in bounds."""
-    found = unpack(value)
-    return [*(chain.from_iterable(found.fields.items()) if type(found) is Hash else found)][start:stop]
+    """Return a slice of a list or set, or of a hash's alternating fields and values. It must be in bounds."""
+    if value[0] in HASH_FORMATS:
+        return [*chain.from_iterable(unpack(value).fields.items())][start:stop]
+    elements: list[bytes] = unpackb(value[1:].encode("latin-1"), raw=True)
+    return elements[start:stop]
 
 
 def entries_at(value: Packed, positions: Sequence[int], width: int) -> list[bytes]:

@@ -12,15 +12,12 @@ from ...arguments.options import Options, choice, flag, option, repeated
 from ...datatypes.rewrite import batched_commands
 from ...dispatch.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ...dispatch.command import KeySpec, command, key
-from ...errors import CommandError, WrongTypeError
+from ...errors import CommandError
 from ...keyspace.database import Database
 from ...native.binding import native
-from ...operations import hashes
+from ...operations import hashes, lists
+from ...operations.elements import elements_of, is_unordered
 from ...resp.reply import integer
-from ...values.list import List
-from ...values.packed import unpacked
-from ...values.set import Set
-from ...values.sorted_set import SortedSet
 
 _ELEMENT_PATTERN = b"#"
 """The GET pattern for the element itself."""
@@ -105,8 +102,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
     db = client.db
     if found:
         elements = [b"" if element is None else bytes(element) for element in found]
-        db.store(options.store, List.of(elements, client.config.list_max_listpack_size))
-        db.keyspace.dirty += len(elements) - 1
+        lists.store(db, options.store, elements)
         if options.has_unordered_ties:
             client.propagate_as([b"DEL", options.store], *batched_commands([b"RPUSH", options.store], elements))
     elif db.get_raw(options.store) is not None:
@@ -142,20 +138,18 @@ def _run_sort(
         if client.config.cluster_enabled and client.db.pinned_slot is None and not client.flags & CLIENT_TRUSTED:
             _check_slots(name, options)  # A replayed command may date from when the database was unsharded.
         _check_permission(client, args, options)
-    value = unpacked(client.db.lookup_read(name))
+    value = client.db.lookup_read(name)
     if value is None:
         return []
-    if type(value) not in (List, Set, SortedSet):
-        raise WrongTypeError
-    start, stop = _range(options.limit, len(value))
-    unordered = options.by_patterns and not options.reads_by
-    if unordered and type(value) is Set and (storing or client.flags & CLIENT_SCRIPT):
+    start, count = max(options.limit[0], 0), options.limit[1]
+    part = slice(start, None if count < 0 else start + count)
+    if not options.by_patterns or options.reads_by:
+        elements = _sort_elements(client.db, elements_of(value), options, storing=storing)[part]
+    elif is_unordered(value) and (storing or client.flags & CLIENT_SCRIPT):
         # Replicas and scripts must not depend on a set's internal order.
-        elements = sorted(value, reverse=options.descending)[start:stop]
-    elif unordered:
-        elements = _unsorted_range(value, start, stop, options.descending)
+        elements = sorted(elements_of(value), reverse=options.descending)[part]
     else:
-        elements = _sort_elements(client.db, _elements(value), options, storing=storing)[start:stop]
+        elements = elements_of(value, part, options.descending)
     if not options.get:
         return elements
     columns = [_lookup_pattern(client.db, pattern, elements) for pattern in options.get]
@@ -172,26 +166,6 @@ def _check_permission(client: Client, args: list[bytes], options: _Options) -> N
     assert command is not None
     if not client.user.reads_every_key(command, args, client.db.index):
         raise CommandError(f"{words[0]} option of SORT denied due to insufficient ACL permissions.")
-
-
-def _range(limit: tuple[int, int], size: int) -> tuple[int, int]:
-    offset, count = limit
-    start = min(max(offset, 0), size)
-    return start, size if count < 0 else min(start + count, size)
-
-
-def _elements(value: List | Set | SortedSet) -> list[bytes]:
-    return value.members(0, len(value)) if isinstance(value, SortedSet) else [*value]
-
-
-def _unsorted_range(value: List | Set | SortedSet, start: int, stop: int, descending: bool) -> list[bytes]:
-    """Return a range in the value's own order, which `descending` reverses for lists and sorted sets."""
-    if isinstance(value, Set):
-        return [*value][start:stop]
-    if descending:
-        start, stop = len(value) - stop, len(value) - start
-    found = value.slice(start, stop) if isinstance(value, List) else value.members(start, stop)
-    return found[::-1] if descending else found
 
 
 # BY and GET patterns

@@ -27,13 +27,11 @@ from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subco
 from ...keyspace.accesses import AccessMetric
 from ...keyspace.digest import dataset_digest, hexadecimal, value_digest
 from ...observability.info.sections import LRU_CLOCK_MASK
+from ...operations.elements import listpack_entries
 from ...operations.hashes import shift_expiry_times
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
 from ...security.protected import NOT_ALLOWED, is_allowed
 from ...server import Server
-from ...values.hash import Hash
-from ...values.packed import unpacked
-from ...values.sorted_set import SortedSet
 
 log = logging.getLogger("pyredis")
 
@@ -144,13 +142,7 @@ def _listpack(server: Server, client: Client, args: list[bytes]) -> bytes:
         raise NoSuchKeyError
     if encoding(value) not in (b"listpack", b"listpackex"):
         raise CommandError("Not a listpack encoded object.")
-    value = unpacked(value)
-    if isinstance(value, Hash):
-        elements: list[object] = [part for pair in value.fields.items() for part in pair]
-    elif isinstance(value, SortedSet):
-        elements = [part for pair in value.items() for part in pair]
-    else:
-        elements = [*value]
+    elements = listpack_entries(value)
     log.info("listpack of %d elements: %r", len(elements), elements)
     return simple(b"Listpack structure printed on stdout")
 
