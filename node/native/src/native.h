@@ -375,9 +375,6 @@ static inline PyObject *native_pair(PyObject *first, PyObject *second) {
     return pair;
 }
 
-/* Return a uniformly random key. Also returns NULL if the fast path does not apply. */
-PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *fast_path);
-
 /* Parse complete commands and append them to `commands` as lists of bytes. Returns the number of bytes consumed. */
 Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool allows_inline, PyObject *commands);
 

@@ -12,9 +12,7 @@ static bool is_container(PyObject *object) {
 }
 
 void native_defrag_later(PyObject *pending, PyObject *object) {
-    bool is_hash =
-        object != NULL && PyObject_TypeCheck(object, hash_layout.type); /* including hashes with field TTLs */
-    PyObject *mapping = is_hash ? FIELD(object, hash, fields) : native_collection_mapping(object);
+    PyObject *mapping = native_collection_mapping(object);
     object = is_compact(mapping) || IS(mapping, table) ? mapping : object;
     if (object == NULL || !is_container(object) || (is_compact(object) && ((CompactDict *)object)->size == 0)) {
         return;

@@ -452,43 +452,21 @@ static CompactDict *draw_partition(const TableView *table, Py_ssize_t size, uint
     }
 }
 
-static PyObject *random_key_of(PyObject *mapping, const TableView *table, Py_ssize_t size, uint64_t state,
-                               bool *fast_path) {
-    if (PyDict_CheckExact(mapping)) {
-        uint64_t left = next_below(&state, (uint64_t)size);
-        Py_ssize_t at = 0;
-        PyObject *key = NULL;
-        while (PyDict_Next(mapping, &at, &key, NULL) && left > 0) {
-            left--;
-        }
-        return Py_XNewRef(key);
-    }
-    CompactDict *dict = is_compact(mapping) ? (CompactDict *)mapping : draw_partition(table, size, &state);
-    *fast_path = dict != NULL;
-    if (dict == NULL) {
-        return NULL;
-    }
-    Entry entry = native_compact_at(dict, next_below(&state, dict->size));
-    return native_key_of(&entry);
-}
-
-PyObject *native_random_key(PyObject *mapping, PyObject *rng, bool *fast_path) {
-    TableView table;
-    Py_ssize_t size = native_mapping_size(mapping);
-    *fast_path = size > 0 && size < (Py_ssize_t)1 << 29 && (!IS(mapping, table) || open_table(mapping, &table));
-    PyObject *bits = *fast_path ? PyLong_FromLong(64) : NULL;
-    PyObject *drawn = bits == NULL ? NULL : native_call(rng, name_getrandbits, bits, NULL);
-    Py_XDECREF(bits);
+PyObject *table_random_key(PyObject *self, PyObject *rng) {
+    PyObject *bits = PyLong_FromLong(64), *drawn = native_call(rng, name_getrandbits, bits, NULL);
+    Py_DECREF(bits);
     if (drawn == NULL) {
         return NULL;
     }
     uint64_t state = PyLong_AsUnsignedLongLongMask(drawn);
     Py_DECREF(drawn);
-    return random_key_of(mapping, &table, size, state, fast_path);
-}
-
-PyObject *table_random_key(PyObject *self, PyObject *rng) {
-    bool fast_path;
-    PyObject *key = native_random_key(self, rng, &fast_path);
-    return fast_path ? key : native_fallback(ORIGINAL(table_random_key), self, rng, NULL);
+    TableView table;
+    Py_ssize_t size = native_mapping_size(self);
+    bool fast_path = size > 0 && size < (Py_ssize_t)1 << 29 && open_table(self, &table);
+    CompactDict *dict = fast_path ? draw_partition(&table, size, &state) : NULL;
+    if (dict == NULL) {
+        return native_fallback(ORIGINAL(table_random_key), self, rng, NULL);
+    }
+    Entry entry = native_compact_at(dict, next_below(&state, dict->size));
+    return native_key_of(&entry);
 }
