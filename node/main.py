@@ -20,6 +20,7 @@ from .process.logging import configure_logging
 from .process.memory import disable_huge_pages, warn_of_container_limit, warn_of_overcommit
 from .process.open_files import OpenFilesError, watch_open_files
 from .process.supervision import Supervision
+from .reporting.metrics.server import MetricsServer
 from .server import Server
 from .version import REDIS_VERSION
 
@@ -37,9 +38,13 @@ Examples:
 
 
 def create_server(config: Config) -> Server:
-    """Build a node with its commands."""
+    """Build a node with the layers above the server: its commands and its metrics endpoint."""
     has_debug = config.enable_debug_command != "no"
-    return Server(config, discover_for_sentinel(with_debug=has_debug) if config.is_sentinel else discover())
+    server = Server(config, discover_for_sentinel(with_debug=has_debug) if config.is_sentinel else discover())
+    metrics = MetricsServer(server)
+    server.before_serving.append(metrics.listen)
+    server.tasks.append(metrics.run)
+    return server
 
 
 def _configure_process(server: Server, supervision: Supervision) -> None:
@@ -53,7 +58,7 @@ def _configure_process(server: Server, supervision: Supervision) -> None:
     server.modules.on_change.append(lambda: _update_garbage_collection(server))
     server.heap.enable()
     server.title.enable()
-    server.info.contribute("server", supervision.info)
+    server.supervisor = supervision.supervisor
     crash_log = CrashLog(config)
     crash_log.enable()
     server.cron.append(crash_log.reset_watchdog)
@@ -77,7 +82,7 @@ async def _serve(server: Server, supervision: Supervision) -> int:
         log.info("Ready to accept connections %s", "tcp" if server.config.port or not server.config.tls_port else "tls")
         supervision.ready()
 
-    server.tasks.append(watch_signals(server))
+    server.tasks.append(watch_signals(server.config, server.shutdown))
     return await server.run(on_ready=ready)
 
 

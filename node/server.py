@@ -20,6 +20,7 @@ import trio
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from .clock import Clock
+from .cluster.bus import Bus
 from .cluster.cluster import Cluster
 from .config.config import Config, ConfigFileError
 from .dispatch.client import (
@@ -44,7 +45,8 @@ from .gateway.relay import Relay
 from .journal.journal import Journal
 from .keyspace.database import Database
 from .keyspace.keyspace import Keyspace
-from .lifecycle.shutdown import Shutdown, ShutdownOptions
+from .lifecycle.shutdown import Shutdown
+from .lifecycle.startup import Loader
 from .memory.client_eviction import ClientEviction
 from .memory.defrag import Defragmenter
 from .memory.eviction import Eviction
@@ -62,12 +64,10 @@ from .networking.outgoing import Connector
 from .networking.reactor import Reactor
 from .networking.tls import Tls
 from .networking.traffic import Stats
-from .observability.info.info import Info
-from .observability.metrics.server import MetricsServer
 from .observability.observation import Observation
+from .observability.sampler import Sampler
 from .persistence.aof.manager import AppendOnlyFile
 from .persistence.snapshots import Persistence
-from .persistence.startup import Loader
 from .platform import POLLER_NAME
 from .process.allocated import Allocated
 from .process.garbage import GarbageCollector
@@ -105,12 +105,14 @@ class Server:
     """A node. Build it with `main.create_server`, then await `run`."""
 
     exit_status = 0
+    supervisor = "no"
+    _migrations: Migrations | None = None
     _cluster: Cluster | None = None
     gateway: Gateway | Relay | None = None
     sentinel: SentinelService | None = None
 
     def __init__(self, config: Config, table: CommandTable) -> None:
-        """Create the components in dependency order. One that takes `self` may at first use only those above it."""
+        """Create the components in dependency order."""
         self.config = config
         self.clock = Clock()
         self.started = self.clock.instant()
@@ -156,9 +158,8 @@ class Server:
         self.faults = Faults(self.dispatcher, self.blocking, self.connector)
 
         # Services
-        self.info = Info(self)
+        self.sampler = Sampler(dispatcher, reactor, stats, self.allocated)
         self.observation = Observation(dispatcher, latency)
-        self.metrics_server = MetricsServer(self)
         self.oom_score = OomScore(config)
         self.oom_score.set_role(PRIMARY)
         self.title = ProcessTitle(config)
@@ -171,14 +172,26 @@ class Server:
         self.keyspace_listeners = KeyspaceListeners(dispatcher, self.modules, users.superuser)
 
         # Replication, persistence and memory
-        self.replication = Replication(self)
+        functions = self.scripting.functions
+        self.persistence = rdb = Persistence(dispatcher, reactor, latency, functions, self.oom_score, self.title)
+        self.append_only = aof = AppendOnlyFile(dispatcher, reactor, clients, latency, rdb)
+        self.loader = Loader(dispatcher, reactor, functions, rdb, aof, self.create_replay_client)
+        self.replication = Replication(
+            dispatcher,
+            reactor,
+            self.connector,
+            clients,
+            stats,
+            self.output_limits,
+            self.pubsub,
+            rdb,
+            aof,
+            self.create_replay_client,
+            self.stop,
+        )
         if config.replicaof is not None:
             self.replication.follow(*config.replicaof, connect=False)
-        self.append_only = AppendOnlyFile(self)
-        self.persistence = Persistence(self)
-        self.loader = Loader(self)
-        self.shutdown = Shutdown(self)
-        self.migrations = Migrations(self)
+        self.shutdown = Shutdown(dispatcher, self.scripting, self.replication, rdb, aof, self.stop)
         self.lazy_free = LazyFree()
         self.defragmenter = Defragmenter(
             config, self.keyspace, self.allocated, lambda: state.shares_memory or state.is_loading
@@ -195,7 +208,7 @@ class Server:
             self.defragmenter,
             self.client_eviction,
             self._not_counted_bytes,
-            self.migrations.reject_imports,
+            lambda: None if self._migrations is None else self._migrations.reject_imports(),
         )
         self.reclaimer = Reclaimer(
             dispatcher, reactor, stats, latency, self.lazy_free, self.defragmenter, self.eviction, self.heap
@@ -203,7 +216,6 @@ class Server:
         self.garbage_collector = GarbageCollector()
 
         self._connect_callbacks()
-        self._connect_info()
         self._connect_hooks()
         self._connect_modules()
         if config.cluster_enabled:
@@ -237,59 +249,37 @@ class Server:
         self.dispatcher.on_exec_rejected = self.observation.monitors.show
         self.dispatcher.on_replica_reply = self.replication.primary.on_unexpected_reply
         self.output_limits.replica_unsent_bytes = self.replication.primary.unsent_bytes
+        self.persistence.replication = self.replication
+        self.append_only.source = self.replication.primary
+        self.append_only.on_unsynced_writes = self.replication.on_unsynced_writes
         self._connection_hooks = ConnectionHooks(
             self._on_large_request,
             self._check_output,
-            self.replication.on_drained,
+            self.replication.primary.on_drained,
             self.handshakes.log_failure,
             self.forget,
         )
 
-    def _connect_info(self) -> None:
-        contribute, defragmenter = self.info.contribute, self.defragmenter
-        contribute("clients", self.tracking.clients_fields)
-        contribute("memory", lambda: {"active_defrag_running": defragmenter.cpu_percent})
-        contribute("stats", self.observation.stats_fields)
-        contribute("stats", lambda: {**self.users.log.counts})
-        contribute("stats", self.pubsub.info_fields)
-        contribute("stats", self.tracking.stats_fields)
-        contribute("stats", defragmenter.stats_fields)
-        contribute("stats", self.eviction.stats_fields)
-        contribute("stats", lambda: {"evicted_clients": self.client_eviction.evicted})
-        contribute("modules", self.modules.info_fields)
-        contribute("hotkeys", self.observation.hot_keys_fields)
-        contribute("cluster", self.observation.cluster_fields)
-
     def _connect_hooks(self) -> None:
         self.reactor.on_barrier_fault = lambda: close_unanswered(self.clients, "internal error")
-        self.before_serving: list[Callable[[], None]] = [
-            self.loader.prepare,
-            self.defragmenter.warn_if_unsupported,
-            self.metrics_server.listen,
-        ]
+        self.before_serving: list[Callable[[], None]] = [self.loader.prepare, self.defragmenter.warn_if_unsupported]
         """Called in order before the ports are opened."""
         self.after_loading: list[Callable[[], None]] = [self.replication.on_data_loaded, self.eviction.check_limit]
         """Called in order once the dataset is loaded."""
-        self.tasks: list[Callable[[], Awaitable[None]]] = [
-            self.migrations.purge.run,
-            self.reclaimer.run,
-            self.reclaimer.run_defragmenter,
-            self.metrics_server.run,
-        ]
+        self.tasks: list[Callable[[], Awaitable[None]]] = [self.reclaimer.run, self.reclaimer.run_defragmenter]
         """Trio tasks that run beside the reactor until the server stops."""
         self.cron: list[Callable[[], None]] = [
             self._check_clients,
             self.tls.cron,
             self.handshakes.cron,
             self.listeners.cron,
-            self.info.cron,
+            self.sampler.cron,
             self.observation.cron,
             self.tracking.cron,
             self.replication.cron,
             self.append_only.cron,
             self.persistence.cron,
             self.shutdown.cron,
-            self.migrations.cron,
             self.eviction.cron,
             self.client_eviction.measure,
             self.migrate_links.drop_idle,
@@ -313,7 +303,23 @@ class Server:
         ]
 
     def _enable_cluster(self) -> None:
-        self._cluster = Cluster(self)
+        bus = Bus(
+            self.dispatcher,
+            self.reactor,
+            self.clients,
+            self.tls,
+            self.scripting,
+            self.pubsub,
+            self.tracking,
+            self.keyspace_listeners,
+            self.replication,
+            self.shutdown.on_demotion,
+        )
+        self._cluster = self.shutdown.cluster = Cluster(bus)
+        self.replication.shard = bus.durability
+        self.persistence.cluster_aux = bus.durability.snapshot_aux
+        self._enable_migrations()
+        bus.start(self.migrations)
         self.gateway = Gateway(
             self.dispatcher,
             self._cluster,
@@ -325,26 +331,38 @@ class Server:
             self.eviction,
             self.modules,
         )
-        self.pubsub.peers = peers = Peers(self.pubsub, self._cluster, self.connector, self.blocking, self.run_id)
-        self.info.contribute("stats", lambda: {"pubsub_messages_lost": peers.lost_messages})
-        self.info.contribute("cluster", lambda: {"cluster_import_in_progress": int(self.expiry_rule.is_importing)})
-        bus = self._cluster.bus
+        self.pubsub.peers = peers = Peers(self.pubsub, bus.core, self.connector, self.blocking, self.run_id)
         self.faults.cut_off_bus = bus.cut_off
-        self.after_loading.append(bus.on_data_loaded)
+        self.after_loading.append(lambda: bus.on_data_loaded(self.loader.loaded_aux))
         self.tasks += [bus.run, self.gateway.run]
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
         self.cron += [bus.unsharded_databases.expire_write_block, self.blocking.check_conditions]
         self.cron += [self.gateway.cron, peers.cron]
         self.at_exit.append(bus.close)
 
+    def _enable_migrations(self) -> None:
+        self._migrations = Migrations(
+            self.dispatcher,
+            self.reactor,
+            self.connector,
+            self.stats,
+            self.cluster,
+            self.scripting,
+            self.replication,
+            self.shutdown,
+            self.users.superuser,
+        )
+        self.tasks.append(self._migrations.purge.run)
+        self.cron.append(self._migrations.cron)
+        self.replication.on_ack = self._migrations.release_replies
+
     def _enable_sentinel(self) -> None:
         """Replace the hooks of a data node, so that nothing is loaded, saved or expired."""
         self.sentinel = SentinelService(self.config, self.connector, self.pubsub, self.rng, self.users.lines)
-        self.info.contribute("sentinel", self.sentinel.info_fields)
-        self.before_serving = [self.sentinel.load, self.metrics_server.listen]
+        self.before_serving = [self.sentinel.load]
         self.after_loading = []
-        self.tasks = [self.sentinel.run, self.metrics_server.run]
-        self.cron = [self._check_clients, self.tls.cron, self.handshakes.cron, self.listeners.cron, self.info.cron]
+        self.tasks = [self.sentinel.run]
+        self.cron = [self._check_clients, self.tls.cron, self.handshakes.cron, self.listeners.cron, self.sampler.cron]
         self.cron.append(self.client_eviction.measure)
 
     # Clients
@@ -396,7 +414,8 @@ class Server:
         self.pubsub.forget(client)
         self.tracking.disable(client)
         self.replication.forget(client)
-        self.migrations.forget(client)
+        if self._migrations is not None:
+            self._migrations.forget(client)
         self.observation.remove_client(client)
         if self.gateway is not None:
             self.gateway.forget(client)
@@ -412,11 +431,8 @@ class Server:
         self.client_eviction.check_limit()
 
     def _not_counted_bytes(self) -> int:
-        return (
-            self.replication.primary.buffered_bytes
-            + self.migrations.buffered_bytes
-            + self.observation.recorder.used_bytes
-        )
+        migrations_bytes = 0 if self._migrations is None else self._migrations.buffered_bytes
+        return self.replication.primary.buffered_bytes + migrations_bytes + self.observation.recorder.used_bytes
 
     def _check_clients(self) -> None:
         for client in [*self.clients.values()]:
@@ -432,7 +448,7 @@ class Server:
         for client in [*self.clients.values()]:
             idle = client.last_interaction_ms < oldest_ms and client.backend is None and not client.flags & _NEVER_IDLE
             # A rate-limited migration can be silent for long.
-            if idle and client.connection is not None and not self.migrations.slots_imported_by(client):
+            if idle and client.connection and not (self._migrations and self._migrations.slots_imported_by(client)):
                 client.connection.close("idle timeout")
 
     def reset_stats(self) -> None:
@@ -443,6 +459,20 @@ class Server:
         self.defragmenter.reset_stats()
         self.eviction.reset_stats()
         self.lazy_free.freed = self.scripting.scripts.evicted = self.client_eviction.evicted = 0
+        keyspace = self.keyspace
+        keyspace.hits = keyspace.misses = keyspace.expired_keys = keyspace.expired_subkeys = 0
+        dispatcher = self.dispatcher
+        dispatcher.errors.clear()
+        for command in dispatcher.table.original.values():
+            command.calls = command.nanoseconds = command.rejected = command.failed = 0
+        self.observation.slow_totals.clear()
+        self.reactor.cycles = self.reactor.busy_ns = 0
+        primary = self.replication.primary
+        primary.full_syncs = dict.fromkeys(primary.full_syncs, 0)
+        primary.partial_syncs = primary.partial_syncs_rejected = 0
+        self.persistence.saves = self.persistence.forks = self.persistence.last_fork_us = 0
+        if self.config.cluster_enabled:
+            self.cluster.core.stats.reset_round_trips()
 
     def _limit_requests(self) -> None:
         for client in self.clients.values():
@@ -470,10 +500,6 @@ class Server:
                 client.flags |= CLIENT_CLOSING
         self.reactor.ignore_events()
         self._serving.cancel()
-
-    def shutdown_on_signal(self, actions: tuple[str, ...] = ()) -> bool:
-        """Start a shutdown with the options of shutdown-on-sigterm. Return False if it has already failed."""
-        return self.shutdown.request(ShutdownOptions.parse([action.encode() for action in actions], 0))
 
     def _move_timer(self) -> None:
         self._timer_moved.set()
@@ -558,6 +584,11 @@ class Server:
         if self._cluster is None:
             raise CommandError("This instance has cluster support disabled")
         return self._cluster
+
+    @property
+    def migrations(self) -> Migrations:
+        assert self._migrations is not None, "only a cluster node migrates slots"
+        return self._migrations
 
 
 def _rename_commands(config: Config, table: CommandTable) -> None:

@@ -284,6 +284,11 @@ class Node:
     """The highest epoch that this node has reserved for it. A successor needs a higher one."""
 
     @property
+    def known_ip(self) -> str:
+        """The IP in the node's record, or else the source IP of its datagrams."""
+        return self.record.ip or self.source[0]
+
+    @property
     def id(self) -> str:
         return self.record.id
 

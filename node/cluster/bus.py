@@ -10,16 +10,18 @@ import ipaddress
 import logging
 import os
 import secrets
+import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol, TypeVar
 
 import trio
 from pyredis_cluster.gossip.core import LATE_MS, ClusterCore
 from pyredis_cluster.gossip.model import effects, slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
-from pyredis_cluster.gossip.model.errors import Dropped
+from pyredis_cluster.gossip.model.errors import ClusterError, Dropped, StaleEpoch
 from pyredis_cluster.gossip.model.interfaces import LocalReplication, OpenSlot
 from pyredis_cluster.gossip.model.member import NOFAILOVER, WITNESS, Address, NodeRecord
 from pyredis_cluster.gossip.model.messages import PROTOCOL_VERSION, Keyring, decode, encode
@@ -27,11 +29,21 @@ from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET
 from pyredis_cluster.gossip.model.stats import Failover
 
 from ..config.kinds import ConfigError
+from ..dispatch.client import Client
+from ..dispatch.dispatcher import Dispatcher
 from ..dispatch.pausing import FOREVER_MS, PausePurpose
+from ..errors import CommandError
+from ..modules.listeners import KeyspaceListeners
 from ..networking.listeners import ListenError
+from ..networking.reactor import Reactor
+from ..networking.tls import Tls
 from ..process.internal_errors import RESTART_DELAY_SECONDS, report, restart_on_error, run_logging_errors
 from ..process.logging import VERBOSE
-from .bus_report import FirstWrite, failover_text, health_fields, peer_fields
+from ..pubsub.channels import PubSub
+from ..pubsub.tracking import Tracking
+from ..replication.replication import Replication
+from ..scripting.scripting import Scripting
+from .bus_report import FirstWrite, failover_text
 from .datagrams import DRAIN_MAX, BusSockets
 from .durability import Durability
 from .event_log import EventLog
@@ -45,13 +57,11 @@ from .secret_file import read_secrets
 from .streams import BusStreams
 from .unsharded_databases import UnshardedDatabases, database_bitmap
 
-if TYPE_CHECKING:
-    import socket
-
-    from ..server import Server
-
 log = logging.getLogger("pyredis")
 
+T = TypeVar("T")
+STALE_EPOCH = "STALEEPOCH"
+"""The error code for a claim under an epoch that is no longer the highest. The source can retry with a later one."""
 NODE_TIMEOUT_MIN_MS = 20
 ID_BYTES = 20
 PORT_MAX = 65535
@@ -84,16 +94,42 @@ _WATCHED_DIRECTIVES = (
 )
 
 
+class SlotMigrations(Protocol):
+    """What the core's decisions mean for atomic slot migrations. See `migration.migrations`."""
+
+    @property
+    def is_handing_off(self) -> bool: ...
+    def advance_exports(self) -> None: ...
+    def on_slot_map_changed(self) -> None: ...
+    def on_slots_lost(self, slots: Iterable[int]) -> None: ...
+    def on_promotion(self) -> None: ...
+    def abort_for_role_change(self, reason: str) -> None: ...
+
+
+@dataclass(eq=False)
 class Bus(LocalReplication):
-    """The cluster bus of a node. It binds the bus port, loads nodes.conf and registers `run` as a server task.
+    """The cluster bus of a node. It binds the bus port and loads nodes.conf. Call `start`, then await `run`.
 
     Raises:
         ListenError: If the port or nodes.conf is in use or invalid.
     """
 
-    def __init__(self, server: Server) -> None:
-        self.server = server
-        config = server.config
+    dispatcher: Dispatcher
+    reactor: Reactor
+    clients: dict[int, Client]
+    tls: Tls
+    scripting: Scripting
+    pubsub: PubSub
+    tracking: Tracking
+    keyspace_listeners: KeyspaceListeners
+    replication: Replication
+    on_demotion: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._config = self.dispatcher.config
+        self._journal = self.dispatcher.journal
+        self._keyspace = self.dispatcher.keyspace
+        config = self._config
         port = config.cluster_port or (config.tls_port if config.tls_cluster else config.port) + BUS_PORT_OFFSET
         if not 0 < port <= PORT_MAX:
             raise ListenError("Redis port number too high for cluster mode. Use a port lower than 55536.")
@@ -138,72 +174,72 @@ class Bus(LocalReplication):
             raise ListenError("cluster-durability sync needs cluster-voters members")
         self.events = EventLog()
         self.events.add("notice", "Node started.")
-        self._first_write = FirstWrite(server.journal, self.now_ms, self._log_failover)
-        self.core = ClusterCore(self._cluster_config, record, server.rng, self.now_ms(), self, saved)
-        self.router = ClusterRouter(server, self.core)
-        server.dispatcher.route(self.router)
-        self.unsharded_databases = UnshardedDatabases(server, self)
-        self.durability = Durability(server, self)
-        self._fence = Fence(server.reactor, server.dispatcher, server.clients, self.core, self._serve_once)
+        self._first_write = FirstWrite(self._journal, self.now_ms, self._log_failover)
+        self.core = ClusterCore(self._cluster_config, record, self._keyspace.rng, self.now_ms(), self, saved)
+        self.router = ClusterRouter(self.dispatcher, self.core, self.pubsub, self.tracking, self.keyspace_listeners)
+        self.dispatcher.route(self.router)
+        self.unsharded_databases = UnshardedDatabases(self)
+        self.durability = Durability(self)
+        self._fence = Fence(self.reactor, self.dispatcher, self.clients, self.core, self._serve_once)
         self._heartbeat = BusyHeartbeat(lambda: encode(self.core.outbox.busy_notice(), self.keyring))
         self._heartbeat_digest = 0
         self._heartbeat_signer = (record.id, self.keyring)
-        server.reactor.update_clock = self._update_clock
-        server.reactor.urgent = self._poll_urgent
+        self.reactor.update_clock = self._update_clock
+        self.reactor.urgent = self._poll_urgent
         self._announce()
         for name in _WATCHED_DIRECTIVES:
             config.on_change(name, self._config_changed)
         config.on_change("cluster-secret-file", self._secrets_changed)
-        server.replication.on_link_change.append(self._link_changed)
-        server.replication.on_replica_lost.append(self._replica_lost)
-        server.info.contribute(
-            "cluster", lambda: self.durability.info_fields() | health_fields(self) | peer_fields(self)
-        )
-        server.info.on_reset.append(self.core.stats.reset_round_trips)
+        self.replication.on_link_change.append(self._link_changed)
+        self.replication.on_replica_lost.append(self._replica_lost)
+
+    def start(self, migrations: SlotMigrations) -> None:
+        """Take up the role and the slots that nodes.conf records."""
+        self._migrations = migrations
         self.apply_effects()
         self.durability.apply()
 
     # LocalReplication
 
     def offset(self) -> int:
-        return self.server.replication.offset
+        return self.replication.offset
 
     def position(self) -> tuple[str, int, int, int]:
-        return self.server.journal.epoch.position(self.offset())
+        return self._journal.epoch.position(self.offset())
 
     def loading(self) -> bool:
         return (
-            not self._has_loaded or self.server.state.is_loading
+            not self._has_loaded or self.dispatcher.state.is_loading
         )  # The first datagrams are sent before loading starts.
 
     def in_sync(self) -> bool:
-        return self.server.replication.link_up
+        return self.replication.link_up
 
     def is_handing_off(self) -> bool:
-        return self.server.migrations.is_handing_off
+        return self._has_loaded and self._migrations.is_handing_off  # The core may ask before `start`.
 
     def open_slots(self) -> dict[int, OpenSlot]:
-        return self.server.journal.open_slots.by_slot
+        return self._journal.open_slots.by_slot
 
     def has_disk_error(self) -> bool:
-        return self.server.append_only.error is not None or self.server.persistence.rejects_writes
+        return self.replication.append_only.error is not None or self.replication.persistence.rejects_writes
 
     def has_partial_transaction(self) -> bool:
-        return self.server.journal.has_partial_transaction
+        return self._journal.has_partial_transaction
 
     def age_ms(self) -> float:
-        link = self.server.replication.link
+        link = self.replication.link
         if link is None:
             return 0.0
-        since_ms = link.last_io_ms if self.server.replication.link_up else link.down_since_ms
+        since_ms = link.last_io_ms if self.replication.link_up else link.down_since_ms
         return max(0.0, self.now_ms() - since_ms)
 
     def count_keys(self, slot: int | None) -> int:
-        keyspace = self.server.keyspace
+        keyspace = self._keyspace
         return sum(map(len, keyspace.databases)) if slot is None else keyspace.count_in_slot(slot)
 
     def databases_in_use(self) -> int:
-        return database_bitmap(database.index for database in self.server.keyspace.databases if database.size)
+        return database_bitmap(database.index for database in self._keyspace.databases if database.size)
 
     # Time
 
@@ -219,12 +255,12 @@ class Bus(LocalReplication):
 
     def _update_clock(self) -> None:
         """Update the reactor's clock. After a stall, let the core notice it before anything is run or answered."""
-        now_ms = self.server.clock.update()
-        if (now_ms > self._late_at_ms or self._fence.is_raised) and self.server.scripting.running is None:
+        now_ms = self.dispatcher.clock.update()
+        if (now_ms > self._late_at_ms or self._fence.is_raised) and self.scripting.running is None:
             run_logging_errors("bus", self._advance)
             if self._fence.is_raised:
                 self._fence.await_confirmation()
-            self.server.clock.update()
+            self.dispatcher.clock.update()
 
     def _advance(self) -> None:
         self.core.advance(self.now_ms())
@@ -340,9 +376,18 @@ class Bus(LocalReplication):
         self._fence.update()
         self.durability.output.schedule_release()
 
+    def operate(self, operation: Callable[[], T]) -> T:
+        """Run an operation on the core and apply its effects. ClusterError is converted to CommandError."""
+        try:
+            return operation()
+        except ClusterError as error:
+            raise CommandError(str(error), STALE_EPOCH if isinstance(error, StaleEpoch) else None) from None
+        finally:
+            self.apply_effects()
+
     def _update_halt(self) -> None:
         """Freeze the data and the journal while this primary cannot commit writes, or may lack some."""
-        rule = self.server.expiry_rule
+        rule = self.dispatcher.expiry_rule
         is_halted = bool(self.core.leadership.halt_reason) or self.core.leadership.is_recovering
         if is_halted != rule.is_halted:
             rule.is_halted = is_halted
@@ -351,10 +396,10 @@ class Bus(LocalReplication):
 
     def apply_effects_soon(self) -> None:
         """Have the core updated after the current command or script."""
-        self.server.reactor.continue_later(self)
+        self.reactor.continue_later(self)
 
     def on_time_slice(self) -> None:
-        if self.server.scripting.running is None:
+        if self.scripting.running is None:
             self._advance()
 
     def on_fault(self) -> None:
@@ -378,7 +423,7 @@ class Bus(LocalReplication):
         addresses = [node.address for node in peers if node.address is not None]
         targets = tuple((sock, address) for address in addresses if (sock := self._sockets.socket_for(address)))
         # The other nodes allow one more node timeout after the last heartbeat.
-        limit_ms = self.server.config.cluster_busy_timeout - core.config.node_timeout_ms
+        limit_ms = self._config.cluster_busy_timeout - core.config.node_timeout_ms
         signer, self._heartbeat_signer = self._heartbeat_signer, (core.myself.id, self.keyring)
         schedule = Schedule(targets, int(core.config.probe_period_ms), limit_ms)
         self._heartbeat.set_schedule(schedule, sign_again=signer != self._heartbeat_signer)
@@ -397,10 +442,10 @@ class Bus(LocalReplication):
             effects.ResumeWrites: lambda effect: self._resume_writes(),
             effects.SlotsLost: self._delete_slots,
             effects.SlotMapChanged: lambda effect: self._slot_map_changed(),
-            effects.EpochReserved: lambda effect: self.server.migrations.advance_exports(),
-            effects.KeysCounted: lambda effect: self.server.blocking.check_conditions(),
+            effects.EpochReserved: lambda effect: self._migrations.advance_exports(),
+            effects.KeysCounted: lambda effect: self.dispatcher.blocking.check_conditions(),
             effects.StateChanged: lambda effect: self.router.refresh(),
-            effects.DurabilityChanged: lambda effect: self.server.migrations.advance_exports(),
+            effects.DurabilityChanged: lambda effect: self._migrations.advance_exports(),
             effects.EpochStarted: lambda effect: self.durability.start_epoch(effect),
             effects.DiscardUncommitted: lambda effect: self.durability.discard(effect.reason),
             effects.DropData: self._drop_data,
@@ -471,10 +516,10 @@ class Bus(LocalReplication):
     def _become_primary(self) -> None:
         if not self._has_loaded:
             return  # The load replaces the journal's state, so `on_data_loaded` does this afterwards.
-        self.server.replication.promote()
+        self.replication.promote()
         self.durability.end_epoch()
         self._replicate_open_slots()
-        self.server.migrations.on_promotion()
+        self._migrations.on_promotion()
         self.router.refresh()
         self._record_promotion()
 
@@ -486,61 +531,56 @@ class Bus(LocalReplication):
             self._first_write.start(failover)
 
     def _become_replica(self, effect: effects.BecomeReplica) -> None:
-        self.server.replication.follow(effect.host, effect.port, effect.node_id)
-        self.server.migrations.abort_for_role_change("this node is a replica now")
+        self.replication.follow(effect.host, effect.port, effect.node_id)
+        self._migrations.abort_for_role_change("this node is a replica now")
         self.router.refresh()
         self._first_write.cancel()
         self._resume_writes()
-        self.server.shutdown.on_demotion()
+        self.on_demotion()
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
-        self.server.migrations.abort_for_role_change("a manual failover has started")
+        self._migrations.abort_for_role_change("a manual failover has started")
         until_ms = FOREVER_MS if effect.is_final else int(effect.until_ms)
-        self.server.blocking.pause(PausePurpose.FAILOVER, until_ms, writes_only=True)
+        self.dispatcher.blocking.pause(PausePurpose.FAILOVER, until_ms, writes_only=True)
 
     def _resume_writes(self) -> None:
-        self.server.blocking.unpause(PausePurpose.FAILOVER)
+        self.dispatcher.blocking.unpause(PausePurpose.FAILOVER)
 
     def _slot_map_changed(self) -> None:
         self.router.refresh()
         self._replicate_open_slots()
-        self.server.migrations.on_slot_map_changed()
+        self._migrations.on_slot_map_changed()
 
     def _replicate_open_slots(self) -> None:
-        is_primary = self.core.myself.is_primary and not self.server.state.is_replica
+        is_primary = self.core.myself.is_primary and not self.dispatcher.state.is_replica
         if self._has_loaded and is_primary and not self.core.leadership.is_recovering:
-            for entry in self.server.journal.open_slots.update(self.core.slot_map.open_slots()):
-                self.server.journal.append_control(entry)
+            for entry in self._journal.open_slots.update(self.core.slot_map.open_slots()):
+                self._journal.append_control(entry)
 
     def _delete_slots(self, effect: effects.SlotsLost) -> None:
         """Delete the keys of lost slots here and on the replicas (Redis: delKeysInSlot)."""
         self.durability.announce_new_owners(effect.slots)
-        self.server.migrations.purge.add([*slot_set.slots_of(effect.slots)])
+        self._migrations.on_slots_lost([*slot_set.slots_of(effect.slots)])
 
     def _drop_data(self, effect: effects.DropData) -> None:
-        self.server.keyspace.flush()
-        self.server.journal.epoch.clear()
-        self.server.journal.append(0, [b"FLUSHALL"])  # Otherwise a restart would bring the keys back.
-        self.server.persistence.on_flushall()
+        self._keyspace.flush()
+        self._journal.epoch.clear()
+        self._journal.append(0, [b"FLUSHALL"])  # Otherwise a restart would bring the keys back.
+        self.replication.persistence.on_flushall()
 
     # Server callbacks
 
     def _link_changed(self) -> None:
-        if self.server.replication.link_up:
+        if self.replication.link_up:
             self.core.copies.on_synced()
             self.apply_effects()
         elif self.core.myself.primary_id:
             self.core.on_link_lost(self.core.myself.primary_id, self.now_ms())
             self.apply_effects()
 
-    def announce_copy(self) -> None:
-        """Report that the replication stream has reached a new epoch."""
-        self.core.copies.announce()
-        self.apply_effects_soon()
-
     def _replica_lost(self) -> None:
         """Check the quorum at once: if a firewall has reset the link, the replica can stand for election."""
-        if self.core.is_serving() and self.server.scripting.running is None:
+        if self.core.is_serving() and self.scripting.running is None:
             self.core.advance(self.now_ms())
             self.core.detector.probe_voters()
             self.apply_effects()
@@ -556,7 +596,7 @@ class Bus(LocalReplication):
 
     def _secrets_changed(self) -> None:
         """Reload `cluster-secret-file`, which is how a running cluster rotates its secret."""
-        config = self.server.config
+        config = self._config
         if config.cluster_secret:
             raise ConfigError("cluster-secret is set, which takes precedence")
         if not config.cluster_secret_file:
@@ -570,7 +610,7 @@ class Bus(LocalReplication):
         log.info("Reloaded %d cluster secrets. The first one signs.", len(found))
 
     def _read_config(self) -> None:
-        config, ours = self.server.config, self._cluster_config
+        config, ours = self._config, self._cluster_config
         ours.node_timeout_ms = max(NODE_TIMEOUT_MIN_MS, config.cluster_node_timeout)
         ours.require_full_coverage = config.cluster_require_full_coverage
         ours.allow_replica_migration = config.cluster_allow_replica_migration
@@ -585,7 +625,7 @@ class Bus(LocalReplication):
 
     def _announce(self) -> None:
         """Update this node's record from the configuration."""
-        config = self.server.config
+        config = self._config
         record = self.core.myself.record
         ip = self._cluster_config.announce_ip or record.ip
         flags = NOFAILOVER * config.cluster_replica_no_failover | WITNESS * config.cluster_witness
@@ -603,19 +643,19 @@ class Bus(LocalReplication):
         if any(getattr(record, name) != value for name, value in wanted.items()):
             self.core.change_self(**wanted)
 
-    def on_data_loaded(self) -> None:
+    def on_data_loaded(self, aux: Mapping[bytes, bytes]) -> None:
         self._has_loaded = True
-        server, core = self.server, self.core
-        if not server.journal.epoch.shard_id:
-            server.journal.epoch.load_legacy_aux(server.loader.loaded_aux, core.myself.record.shard_id)
-        core.on_data_loaded(self.now_ms(), is_from_journal=server.config.appendonly)
+        core = self.core
+        if not self._journal.epoch.shard_id:
+            self._journal.epoch.load_legacy_aux(aux, core.myself.record.shard_id)
+        core.on_data_loaded(self.now_ms(), is_from_journal=self._config.appendonly)
         self.durability.set_aside_if_misplaced()
         if core.myself.is_primary:
-            if server.state.is_replica:
+            if self.dispatcher.state.is_replica:
                 self._become_primary()
             else:
                 self.durability.end_epoch()
-            server.migrations.purge.add(adopt_loaded_slots(core, server.keyspace))
+            self._migrations.on_slots_lost(adopt_loaded_slots(core, self._keyspace))
         self.apply_effects()
 
     @property

@@ -12,8 +12,9 @@ from pyredis_cluster.gossip.model.member import NEVER
 from pyredis_cluster.gossip.model.messages import KIND_NAMES
 from pyredis_cluster.gossip.model.stats import BusStats, ElectionRecord, Failover
 
+from ..journal.journal import Journal
+
 if TYPE_CHECKING:
-    from ..journal.journal import Journal
     from .bus import Bus
     from .cluster import Cluster
 

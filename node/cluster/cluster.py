@@ -6,12 +6,11 @@ A method that changes the core has also saved and announced the change when it r
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, TypeVar
 
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError, Dropped, StaleEpoch
+from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError, Dropped
 from pyredis_cluster.gossip.model.member import unpack_record
 
 from ..dispatch.client import Client
@@ -20,22 +19,16 @@ from ..errors import CommandError
 from ..resp.reply import OK
 from .bus import Bus
 
-if TYPE_CHECKING:
-    from ..server import Server
-
-T = TypeVar("T")
 ANSWER_WAIT_MS = 2000
 """How long CLUSTER FORGET and SETSLOT wait for answers from other nodes."""
-STALE_EPOCH = "STALEEPOCH"
-"""The error code for a claim under an epoch that is no longer the highest. The source can retry with a later one."""
 
 
 class Cluster:
     """Slot ownership queries and the cluster operations that migration, replication and shutdown need."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
-        self.bus = Bus(server)
+    def __init__(self, bus: Bus) -> None:
+        self.bus = bus
+        self._dispatcher = bus.dispatcher
         self.core = self.bus.core
         self.router = self.bus.router
         self.durability = self.bus.durability
@@ -55,7 +48,7 @@ class Cluster:
             raise CommandError("Target node is not a master")
         if node.is_witness:
             raise CommandError(f"Node {node_id} is a witness: it holds no slots and no data")
-        return self.router.ip(node), node.record.client_port(self._server.config.tls_cluster)
+        return node.known_ip, node.record.client_port(self._dispatcher.config.tls_cluster)
 
     def owns_all(self, slots: Iterable[int]) -> bool:
         """Return whether this node owns all of `slots`."""
@@ -76,7 +69,7 @@ class Cluster:
     def is_ours(self, slot: int) -> bool:
         """Return whether this node owns or is importing `slot`."""
         owner = self.core.slot_map.owners[slot]
-        wanted = slot in self.core.slot_map.importing or slot in self._server.keyspace.importing_slots
+        wanted = slot in self.core.slot_map.importing or slot in self._dispatcher.keyspace.importing_slots
         return owner is self.core.myself or wanted
 
     def is_foreign(self, slot: int) -> bool:
@@ -92,7 +85,7 @@ class Cluster:
         for node in core.nodes.values():
             if node.record.shard_id != core.myself.record.shard_id:
                 slots |= node.owned
-        replicated = self._server.journal.open_slots.by_slot
+        replicated = self._dispatcher.journal.open_slots.by_slot
         return slots & ~slot_set.mask_of(core.slot_map.importing if core.myself.is_primary else replicated)
 
     def start_convergence_check(self) -> ConvergenceCheck:
@@ -108,14 +101,9 @@ class Cluster:
         """Return whether this node has claimed slots that their source has not released yet."""
         return self.core.slot_map.unreleased != 0
 
-    @property
-    def is_recovering(self) -> bool:
-        """Whether this is a primary that may not have the best copy of its shard, so that no replica may sync."""
-        return self.core.leadership.is_recovering
-
     def can_hand_off(self) -> bool:
         """Return whether slots may change owner: the cluster is up and no manual failover is in progress."""
-        pauses = self._server.blocking.pauses
+        pauses = self._dispatcher.blocking.pauses
         return self.core.health.ok and not pauses.has(PausePurpose.FAILOVER)
 
     def is_claim_confirmed(self) -> bool:
@@ -168,18 +156,18 @@ class Cluster:
         assert command is not None
 
         def attempt(*, may_wait: bool = True) -> bytes | None:
-            if may_wait and self._server.scripting.running is not None:
+            if may_wait and self.bus.scripting.running is not None:
                 return None
             try:
                 operation()
             except ClusterError as error:
                 is_waiting = may_wait and isinstance(error, AnswerPending)
-                return None if is_waiting else self._server.dispatcher.fail(command, CommandError(str(error)))
+                return None if is_waiting else self._dispatcher.fail(command, CommandError(str(error)))
             finally:
                 self.bus.apply_effects()
             return OK
 
-        return attempt(may_wait=client.may_block) or self._server.blocking.block_until(
+        return attempt(may_wait=client.may_block) or self._dispatcher.blocking.block_until(
             client, args, ANSWER_WAIT_MS, attempt, lambda _: attempt(may_wait=False) or OK
         )
 
@@ -190,11 +178,11 @@ class Cluster:
         """
         if not self.can_hand_off():
             return 0
-        return self.run(lambda: admin.reserve_epoch(self.core, node_id, self.bus.now_ms()))
+        return self.bus.operate(lambda: admin.reserve_epoch(self.core, node_id, self.bus.now_ms()))
 
     def claim_slots(self, slots: Iterable[int], epoch: int) -> None:
         """Claim `slots` under `epoch`, or raise CommandError. The code STALE_EPOCH asks for a later epoch."""
-        self.run(lambda: admin.claim_slots(self.core, slot_set.mask_of(slots), epoch, self.bus.now_ms()))
+        self.bus.operate(lambda: admin.claim_slots(self.core, slot_set.mask_of(slots), epoch, self.bus.now_ms()))
 
     def my_record(self) -> bytes:
         """Return this node's packed bus record."""
@@ -208,7 +196,7 @@ class Cluster:
             return False
         if record.id != node_id:
             return False
-        self.run(lambda: admin.apply_claim(self.core, record, self.bus.now_ms()))
+        self.bus.operate(lambda: admin.apply_claim(self.core, record, self.bus.now_ms()))
         return self.is_owned_by(slots, node_id)
 
     def apply_release(self, data: bytes) -> None:
@@ -217,17 +205,8 @@ class Cluster:
             record = unpack_record(data)
         except Dropped:
             raise CommandError("Invalid node record") from None
-        self.run(lambda: admin.apply_release(self.core, record, self.bus.now_ms()))
+        self.bus.operate(lambda: admin.apply_release(self.core, record, self.bus.now_ms()))
 
     def take_back_slots(self) -> bool:
         """Try to override any unannounced claim on this node's slots. Repeat the call until it returns True."""
-        return self.run(lambda: admin.take_back_slots(self.core, self.bus.now_ms()))
-
-    def run(self, operation: Callable[[], T]) -> T:
-        """Run an operation on the core and apply its effects. ClusterError is converted to CommandError."""
-        try:
-            return operation()
-        except ClusterError as error:
-            raise CommandError(str(error), STALE_EPOCH if isinstance(error, StaleEpoch) else None) from None
-        finally:
-            self.bus.apply_effects()
+        return self.bus.operate(lambda: admin.take_back_slots(self.core, self.bus.now_ms()))

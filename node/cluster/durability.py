@@ -26,7 +26,6 @@ from .held_output import HeldOutput
 from .routing import DOWN
 
 if TYPE_CHECKING:
-    from ..server import Server
     from .bus import Bus
 
 HANDSHAKE_WAIT_MS: Final = 1000
@@ -46,32 +45,34 @@ _NOT_LEADER: Final = CommandError("This node is not known to have all committed 
 class Durability:
     """Journals this primary's epochs, and enforces `cluster-durability sync` on its commands and replies."""
 
-    def __init__(self, server: Server, bus: Bus) -> None:
-        self._server = server
+    def __init__(self, bus: Bus) -> None:
+        self._dispatcher = bus.dispatcher
+        self._config = bus.dispatcher.config
+        self._journal = bus.dispatcher.journal
         self._bus = bus
         self._core = core = bus.core
         self.output = HeldOutput(
-            server.reactor,
-            server.dispatcher,
-            server.journal,
-            server.keyspace,
+            self._bus.reactor,
+            self._dispatcher,
+            self._journal,
+            self._dispatcher.keyspace,
             core.leadership,
             bus.now_ms,
             self._renew_lease,
-            lambda: server.scripting.running,
+            lambda: self._bus.scripting.running,
         )
-        self._set_aside = SetAsideFiles(server.persistence.rdb_path)
+        self._set_aside = SetAsideFiles(self._bus.replication.persistence.rdb_path)
         self._rejects_writes = False
         self._has_unreplicated_writes = False
         """Whether writes were in flight when too few replicas remained. They may be undone, so reads are rejected."""
-        server.config.on_change("cluster-durability", self._on_config_set)
+        self._config.on_change("cluster-durability", self._on_config_set)
 
     @property
     def is_sync(self) -> bool:
         return self._core.durability.is_sync
 
     def _on_config_set(self) -> None:
-        is_sync = self._server.config.cluster_durability == "sync"
+        is_sync = self._config.cluster_durability == "sync"
         try:
             admin.set_durability(self._core, is_sync=is_sync, now_ms=self._bus.now_ms())
         except ClusterError as error:
@@ -82,16 +83,16 @@ class Durability:
 
     def apply(self) -> None:
         """Hold, reject or allow commands according to the core's state."""
-        server, core = self._server, self._core
+        core = self._core
         if core.durability.mode_epoch:
-            server.config.cluster_durability = "sync" if self.is_sync else "async"
-        was_synchronous = server.state.is_synchronous
-        server.replication.set_synchronous(self.is_sync, core.durability.incarnation)
+            self._config.cluster_durability = "sync" if self.is_sync else "async"
+        was_synchronous = self._dispatcher.state.is_synchronous
+        self._bus.replication.set_synchronous(self.is_sync, core.durability.incarnation)
         halt_reason = core.leadership.halt_reason
         holds_output = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
         if holds_output:
             if not was_synchronous:
-                self.output.committed_changes = server.keyspace.dirty
+                self.output.committed_changes = self._dispatcher.keyspace.dirty
             self._update_replica_count()
             self.output.enable()
         else:
@@ -100,18 +101,18 @@ class Durability:
             self._set_rejects_writes(rejects_writes=False)
             self.output.disable()
         if halt_reason:
-            server.dispatcher.add_admission_check(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command)
+            self._dispatcher.add_admission_check(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command)
         else:
-            server.dispatcher.remove_admission_check(Admission.SYNC_HALTED)
-        server.blocking.check_conditions()
+            self._dispatcher.remove_admission_check(Admission.SYNC_HALTED)
+        self._dispatcher.blocking.check_conditions()
 
     def discard(self, reason: str) -> None:
         """Disconnect the clients whose pending output may reveal writes that will never be committed."""
-        reactor = self._server.reactor
+        reactor = self._bus.reactor
         if reactor.flush_or_hold is not None:
             self.output.discard(reason)
             if reactor.is_working:  # This iteration's output has not reached the barrier yet.
-                close_unanswered(self._server.clients, reason)
+                close_unanswered(self._bus.clients, reason)
 
     def _in_sync_ids(self) -> list[str]:
         """Return the members of this shard's in-sync set, the leader first."""
@@ -121,16 +122,16 @@ class Durability:
 
     def _update_replica_count(self) -> None:
         """Reject or allow writes according to `min-sync-replicas`."""
-        is_short = len(self._in_sync_ids()[1:]) < self._server.config.min_sync_replicas
-        if is_short and not self._rejects_writes and self.output.committed_offset < self._server.journal.offset:
+        is_short = len(self._in_sync_ids()[1:]) < self._config.min_sync_replicas
+        if is_short and not self._rejects_writes and self.output.committed_offset < self._journal.offset:
             self.discard("too few replicas are in sync")
-            self._has_unreplicated_writes |= self.output.committed_changes != self._server.keyspace.dirty
+            self._has_unreplicated_writes |= self.output.committed_changes != self._dispatcher.keyspace.dirty
         self._has_unreplicated_writes &= is_short
         self._set_rejects_writes(rejects_writes=is_short)
 
     def _set_rejects_writes(self, *, rejects_writes: bool) -> None:
         self._rejects_writes = rejects_writes
-        dispatcher = self._server.dispatcher
+        dispatcher = self._dispatcher
         if rejects_writes:
             bits = CHECK_ANY if self._has_unreplicated_writes else CHECK_WRITE
             dispatcher.add_admission_check(Admission.MIN_SYNC_REPLICAS, bits, self._reject_for_shortage)
@@ -151,8 +152,8 @@ class Durability:
         """Append an empty entry and return its offset. Once that is committed, no follower was promoted before now."""
         if not self.is_sync:
             return 0
-        self._server.journal.append_control([b"PING"])
-        return self._server.journal.offset
+        self._journal.append_control([b"PING"])
+        return self._journal.offset
 
     def is_committed(self, offset: int) -> bool:
         return not self.is_sync or self.output.update_commit() >= offset
@@ -160,33 +161,32 @@ class Durability:
     # The journal
 
     def start_epoch(self, effect: EpochStarted) -> None:
-        server = self._server
         if self.is_sync:
-            server.replication.primary.open_backlog()
-        server.journal.epoch.start(
+            self._bus.replication.primary.open_backlog()
+        self._journal.epoch.start(
             effect.shard_id, effect.config_epoch, effect.epoch, may_drop_tail=effect.may_drop_tail
         )
         self._append_epoch()
-        self._core.leadership.followers.epoch_offset = server.journal.offset
-        server.replication.primary.flush()
-        server.blocking.check_conditions()
+        self._core.leadership.followers.epoch_offset = self._journal.offset
+        self._bus.replication.primary.flush()
+        self._dispatcher.blocking.check_conditions()
 
     def end_epoch(self) -> None:
         """End the data's epoch. Later entries do not raise its position until this primary has won a new one."""
-        journal = self._server.journal
+        journal = self._journal
         journal.epoch.end(journal.offset)
-        self.output.committed_changes, self._has_unreplicated_writes = self._server.keyspace.dirty, False
+        self.output.committed_changes, self._has_unreplicated_writes = self._dispatcher.keyspace.dirty, False
         self._append_epoch()
 
     def _append_epoch(self) -> None:
-        for entry in self._server.journal.epoch.entries():
-            self._server.journal.append_control(entry)
+        for entry in self._journal.epoch.entries():
+            self._journal.append_control(entry)
 
     def announce_new_owners(self, slots: int) -> None:
         """Send the new owners of `slots` to the replicas before their keys are deleted, so no successor claims them."""
         if self.is_sync:
             for owner in self._core.slot_map.owners_of(slots):
-                self._server.journal.append_control([b"REPLCONF", b"GETACK", b"*", RECORD, owner.record.packed])
+                self._journal.append_control([b"REPLCONF", b"GETACK", b"*", RECORD, owner.record.packed])
 
     def snapshot_aux(self) -> dict[bytes, bytes]:
         """Return this primary's record as an AUX field, because a full sync skips the `announce_new_owners` entries."""
@@ -197,13 +197,13 @@ class Durability:
         """Save the data if the snapshot that is about to replace it may erase its last copy. Raises OSError."""
         incoming = DataEpoch()
         incoming.load_aux(aux)
-        if not self._core.copies.is_released() and incoming.overrides(self._server.journal.epoch, self._bus.offset()):
+        if not self._core.copies.is_released() and incoming.overrides(self._journal.epoch, self._bus.offset()):
             self._set_data_aside()
 
     def set_aside_if_misplaced(self) -> None:
         """Save loaded data that nodes.conf, which may be the older file, has no use for. Raises LoadError."""
         core = self._core
-        is_foreign = self._server.journal.epoch.shard_id not in ("", core.myself.record.shard_id)
+        is_foreign = self._journal.epoch.shard_id not in ("", core.myself.record.shard_id)
         if is_foreign and len(core.nodes) > 1 and not core.is_serving():
             try:
                 self._set_data_aside()
@@ -214,8 +214,8 @@ class Durability:
 
     def _set_data_aside(self) -> None:
         if self._bus.count_keys(None):
-            timeline, offset = self._server.journal.epoch.timeline.decode(), self._bus.position()[-1]
-            self._set_aside.add(timeline, offset, self._server.persistence.snapshot())
+            timeline, offset = self._journal.epoch.timeline.decode(), self._bus.position()[-1]
+            self._set_aside.add(timeline, offset, self._bus.replication.persistence.snapshot())
 
     def on_full_sync_loaded(self, aux: Mapping[bytes, bytes]) -> None:
         if _RECORD_AUX in aux:
@@ -234,6 +234,16 @@ class Durability:
 
     # Replicas
 
+    @property
+    def is_recovering(self) -> bool:
+        """Whether this is a primary that may not have the best copy of its shard, so that no replica may sync."""
+        return self._core.leadership.is_recovering
+
+    def announce_copy(self) -> None:
+        """Report that the replication stream has reached a new epoch."""
+        self._core.copies.announce()
+        self._bus.apply_effects_soon()
+
     def replica_identity(self) -> bytes:
         """Return the value of REPLCONF cluster-replica: this node's ID, its incarnation and its highest epoch."""
         registry = self._core.durability
@@ -249,7 +259,9 @@ class Durability:
         rejection = _NOT_LEADER.encode()
         if not client.may_block:
             return reply() or rejection
-        return reply() or self._server.blocking.block_until(client, args, HANDSHAKE_WAIT_MS, reply, lambda _: rejection)
+        return reply() or self._dispatcher.blocking.block_until(
+            client, args, HANDSHAKE_WAIT_MS, reply, lambda _: rejection
+        )
 
     def on_ack(self, node_id: str, incarnation: int, offset: int) -> None:
         if self.is_sync:
@@ -273,16 +285,14 @@ class Durability:
         if not self.is_sync:
             return fields
         members = self._in_sync_ids()
-        holds_output = self._server.reactor.flush_or_hold is not None
+        holds_output = self._bus.reactor.flush_or_hold is not None
         return fields | {
             "cluster_sync_state": self._state(),
             "cluster_sync_members": ",".join(members),
             "cluster_sync_replicas": len(members[1:]),
-            "cluster_min_sync_replicas": self._server.config.min_sync_replicas,
+            "cluster_min_sync_replicas": self._config.min_sync_replicas,
             "cluster_allow_data_loss": int(core.config.allow_data_loss),
-            "cluster_commit_lag_bytes": self._server.journal.offset - self.output.update_commit()
-            if holds_output
-            else 0,
+            "cluster_commit_lag_bytes": self._journal.offset - self.output.update_commit() if holds_output else 0,
             "cluster_commit_lag_ms": round(self.output.lag_ms),
             "cluster_held_output_bytes": self.output.held_bytes,
         }

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from pyredis_cluster.gossip.core import ClusterCore
 
@@ -12,12 +11,10 @@ from ..dispatch.admission import Admission
 from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_WRITE, Command
 from ..dispatch.connection import Connection
+from ..dispatch.dispatcher import Dispatcher
 from ..errors import CommandError
+from ..networking.reactor import Reactor
 from .routing import DOWN
-
-if TYPE_CHECKING:
-    from ..dispatch.dispatcher import Dispatcher
-    from ..networking.reactor import Reactor
 
 log = logging.getLogger("pyredis")
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from pyredis_cluster.gossip.durability.leadership import Leadership
 
@@ -17,13 +17,11 @@ from ..dispatch.admission import Admission
 from ..dispatch.client import CLIENT_JOINING, CLIENT_MONITOR, CLIENT_RECEIVES_PUSHES, CLIENT_REPLICA, Client
 from ..dispatch.command import CHECK_STATUS, Command
 from ..dispatch.connection import Connection
+from ..dispatch.dispatcher import Dispatcher
 from ..journal.journal import Journal
 from ..keyspace.keyspace import Keyspace
 from ..networking.reactor import Flushable, Reactor
-
-if TYPE_CHECKING:
-    from ..dispatch.dispatcher import Dispatcher
-    from ..scripting.running import ScriptRunner
+from ..scripting.running import ScriptRunner
 
 CONNECTION_MAX_BYTES: Final = 1 << 20
 """A client's commands wait while more of its output than this is held."""

@@ -7,8 +7,9 @@ cases go through `redirect`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
+from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import Node
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
@@ -16,13 +17,12 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRUSTED, Client, Transaction
 from ..dispatch.command import CHECK_KEYS, Command
 from ..dispatch.database_rules import databases_used
+from ..dispatch.dispatcher import Dispatcher
 from ..errors import SLOT_UNRELEASED, RedirectError
 from ..keyspace.database import Database
-
-if TYPE_CHECKING:
-    from pyredis_cluster.gossip.core import ClusterCore
-
-    from ..server import Server
+from ..modules.listeners import KeyspaceListeners
+from ..pubsub.channels import PubSub
+from ..pubsub.tracking import Tracking
 
 CROSSSLOT = RedirectError("Keys in request don't hash to the same slot", "CROSSSLOT")
 TRYAGAIN = RedirectError("Multiple keys request during rehashing of slot", "TRYAGAIN")
@@ -50,12 +50,17 @@ def _count_missing(keys: list[DatabaseKey]) -> int:
     return sum(database.get_raw(key) is None or database.is_expired(key) for database, key in keys)
 
 
+@dataclass(eq=False)
 class ClusterRouter:
     """The dispatcher's `Router` on a cluster node."""
 
-    def __init__(self, server: Server, core: ClusterCore) -> None:
-        self._server = server
-        self._core = core
+    dispatcher: Dispatcher
+    core: ClusterCore
+    pubsub: PubSub
+    tracking: Tracking
+    keyspace_listeners: KeyspaceListeners
+
+    def __post_init__(self) -> None:
         self.on_refresh: list[Callable[[], None]] = []
         """Called after each `refresh`."""
         self._served = bytearray(SLOT_COUNT)
@@ -72,12 +77,12 @@ class ClusterRouter:
     @property
     def served_slots(self) -> int:
         """Bitmap of the slots whose keys are all here and may be used now."""
-        core = self._core
+        core = self.core
         return self._exclusive & ~core.slot_map.unreleased if core.health.ok else 0
 
     def refresh(self) -> None:
         """Update the tables after a change of the slot map, role or state. O(open slots + blocked clients)."""
-        core = self._core
+        core = self.core
         if core.health.ok and core.myself.is_primary:
             self._served[:] = core.slot_map.owned
             for slot in (*core.slot_map.migrating, *slot_set.slots_of(core.slot_map.unreleased)):
@@ -91,20 +96,20 @@ class ClusterRouter:
         self._redirect_blocked()
         for callback in self.on_refresh:
             callback()
-        self._server.pubsub.close_shard_channels(lambda channel: self.is_in_shard(key_slot(channel)))
+        self.pubsub.close_shard_channels(lambda channel: self.is_in_shard(key_slot(channel)))
 
     def _report_lost_slots(self) -> None:
         """Invalidate caches and watches in the slots that another node may now write to, and run `on_slots_lost`."""
-        myself, slot_map = self._core.myself, self._core.slot_map
+        myself, slot_map = self.core.myself, self.core.slot_map
         exclusive = held = 0
         if myself.is_primary:
             exclusive = myself.owned & ~slot_set.mask_of(slot_map.migrating)
             held = myself.owned | slot_set.mask_of(slot_map.importing)
         lost = (self._exclusive & ~exclusive) | (self._held & ~held)
         self._exclusive, self._held = exclusive, held
-        if self._was_ok and not self._core.health.ok:
-            self._server.tracking.invalidate_slots(range(SLOT_COUNT))  # The majority may be electing a successor.
-        self._was_ok = self._core.health.ok
+        if self._was_ok and not self.core.health.ok:
+            self.tracking.invalidate_slots(range(SLOT_COUNT))  # The majority may be electing a successor.
+        self._was_ok = self.core.health.ok
         if lost:
             self._invalidate_observers(lost)
             for callback in self.on_slots_lost:
@@ -112,7 +117,7 @@ class ClusterRouter:
 
     def update_replicated_slots(self) -> None:
         """On a replica, invalidate caches and watches in slots that have left its primary or begun to migrate."""
-        primary, open_slots = self._core.my_primary(), self._server.journal.open_slots.by_slot
+        primary, open_slots = self.core.my_primary(), self.dispatcher.journal.open_slots.by_slot
         replicated = 0 if primary is None else primary.owned & ~slot_set.mask_of(open_slots)
         lost, self._replicated = self._replicated & ~(replicated | self._exclusive), replicated
         if lost:
@@ -121,8 +126,8 @@ class ClusterRouter:
     def _invalidate_observers(self, slots: int) -> None:
         """Invalidate the cached keys and fail the watches in `slots`, whose changes this node no longer sees."""
         has_pinned = any(slots >> pinned_slot & 1 for pinned_slot in self._served_pinned)
-        self._server.tracking.invalidate_slots(range(SLOT_COUNT) if has_pinned else [*slot_set.slots_of(slots)])
-        for database in self._server.keyspace.databases:
+        self.tracking.invalidate_slots(range(SLOT_COUNT) if has_pinned else [*slot_set.slots_of(slots)])
+        for database in self.dispatcher.keyspace.databases:
             for key, watches in database.watched.items():
                 for watch in watches if slots >> database.slot_of(key) & 1 else ():
                     watch.failed = True
@@ -161,7 +166,7 @@ class ClusterRouter:
         keys: list[DatabaseKey] = []
         channel_slots: set[int] = set()
         implicit_keys_error = None
-        has_open_slots = self._core.slot_map.migrating or self._core.slot_map.importing
+        has_open_slots = self.core.slot_map.migrating or self.core.slot_map.importing
         database = transaction.first_database
         for position, (command, args) in enumerate(transaction.commands):
             database = transaction.selections.get(position, database)
@@ -185,7 +190,7 @@ class ClusterRouter:
         Those are the keys of SORT's patterns, the destination of MOVE or COPY in another database, and any that a
         module's write or listener may use.
         """
-        slot_map = self._core.slot_map
+        slot_map = self.core.slot_map
         if not (slot_map.migrating or slot_map.importing):
             return None
         keys = [args[position] for position in command.key_positions(args)]
@@ -200,10 +205,10 @@ class ClusterRouter:
                 index != database.index for index, _ in databases_used(command, args, database.index)
             )
         elif command.group == "scripting":  # It would fail halfway if it called such a write.
-            has_implicit_keys = command.may_write and self._server.modules.has_writes_that_call_commands
+            has_implicit_keys = command.may_write and self.keyspace_listeners.modules.has_writes_that_call_commands
         else:
             has_implicit_keys = command.calls_commands and command.is_write
-        return TRYAGAIN if has_implicit_keys or self._server.keyspace_listeners.may_react_to(command, keys) else None
+        return TRYAGAIN if has_implicit_keys or self.keyspace_listeners.may_react_to(command, keys) else None
 
     def _route(
         self,
@@ -218,13 +223,13 @@ class ClusterRouter:
         """Route the keys of a command or a transaction."""
         if not keys:
             return None
-        slots, slot_map = _slots_of(keys), self._core.slot_map
+        slots, slot_map = _slots_of(keys), self.core.slot_map
         if len(slots) > 1:
             return DOWN_UNBOUND if slot_map.owners[_slots_of(keys[:1]).pop()] is None else CROSSSLOT
         (slot,) = slots
         if self._served[slot]:
             return None
-        if self._server.keyspace_listeners.is_running and self._exclusive >> slot & 1:
+        if self.keyspace_listeners.is_running and self._exclusive >> slot & 1:
             return None  # Keys expire even while the cluster is down, and a listener cannot retry.
         # A script in a slot that its previous owner has not released is rejected before it starts, because a client
         # cannot retry one that has failed halfway.
@@ -235,13 +240,13 @@ class ClusterRouter:
     def _route_slot(
         self, client: Client, slot: int, keys: list[DatabaseKey], is_write: bool, asking: bool, *, moves_keys: bool
     ) -> RedirectError | None:
-        core = self._core
+        core = self.core
         slot_map = core.slot_map
         owner = slot_map.owners[slot]
         if owner is None:
             return DOWN_UNBOUND
         if not core.health.ok:
-            if not self._server.config.cluster_allow_reads_when_down:
+            if not self.dispatcher.config.cluster_allow_reads_when_down:
                 return DOWN
             if is_write:
                 return DOWN_READS_ONLY
@@ -268,31 +273,31 @@ class ClusterRouter:
         self, client: Client, slot: int, keys: list[DatabaseKey], owner: Node
     ) -> RedirectError | None:
         """Redirect a read of keys that this replica's primary may have moved to another node with MIGRATE."""
-        move = self._server.journal.open_slots.by_slot.get(slot)
+        move = self.dispatcher.journal.open_slots.by_slot.get(slot)
         if move is None or move.is_importing or not (missing := _count_missing(keys)):
             return None
-        target = self._core.nodes.get(move.node_id)
+        target = self.core.nodes.get(move.node_id)
         if target is None:
             return self.moved(client, slot, owner)
-        return TRYAGAIN if missing < len(keys) else self.ask(client, slot, self._core.view.current_primary(target))
+        return TRYAGAIN if missing < len(keys) else self.ask(client, slot, self.core.view.current_primary(target))
 
     def _redirect_channels(self, client: Client, channels: list[bytes]) -> RedirectError | None:
         """Route shard channels. Any node of the owning shard serves them, even during a key migration."""
         if not channels:
             return None
         slot = key_slot(channels[0])
-        owner = self._core.slot_map.owners[slot]
+        owner = self.core.slot_map.owners[slot]
         if owner is None:
             return DOWN_UNBOUND
         if any(key_slot(channel) != slot for channel in channels[1:]):
             return CROSSSLOT
-        if not self._core.health.ok and not self._server.config.cluster_allow_pubsubshard_when_down:
+        if not self.core.health.ok and not self.dispatcher.config.cluster_allow_pubsubshard_when_down:
             return DOWN
         return None if self.is_in_shard(slot) else self.moved(client, slot, owner)
 
     def is_in_shard(self, slot: int) -> bool:
         """Return whether this node or its primary owns `slot`."""
-        owner, myself = self._core.slot_map.owners[slot], self._core.myself
+        owner, myself = self.core.slot_map.owners[slot], self.core.myself
         return owner is myself or (owner is not None and owner.id == myself.primary_id)
 
     # Redirect addresses
@@ -305,28 +310,23 @@ class ClusterRouter:
 
     def uses_tls(self, client: Client) -> bool:
         """Return whether to give `client` TLS ports (Redis: shouldReturnTlsInfo). A script uses its caller's."""
-        caller = self._server.dispatcher.caller
+        caller = self.dispatcher.caller
         connection = client.connection or (caller.connection if caller is not None else None)
-        return connection.is_tls if connection is not None else self._server.config.tls_cluster
+        return connection.is_tls if connection is not None else self.dispatcher.config.tls_cluster
 
     def endpoint(self, node: Node) -> str:
         """Return the host that clients are given for `node` (`cluster-preferred-endpoint-type`)."""
-        kind = self._server.config.cluster_preferred_endpoint_type
+        kind = self.dispatcher.config.cluster_preferred_endpoint_type
         if kind == "hostname":
             return node.record.hostname or "?"
-        return "" if kind == "unknown-endpoint" else self.ip(node)
-
-    @staticmethod
-    def ip(node: Node) -> str:
-        """Return the IP in the node's record, or else the source IP of its datagrams."""
-        return node.record.ip or node.source[0]
+        return "" if kind == "unknown-endpoint" else node.known_ip
 
     # Blocked clients
 
     def _redirect_blocked(self) -> None:
         """Redirect clients blocked on keys that have moved (Redis: clusterRedirectBlockedClientIfNeeded)."""
-        core = self._core
-        for client in self._server.blocking:
+        core = self.core
+        for client in self.dispatcher.blocking:
             blocked = client.blocked
             if blocked is not None and client.backend is not None:
                 client.backend.reroute_blocked(blocked)
@@ -345,4 +345,4 @@ class ClusterRouter:
                 if not (replica_reads and core.myself.primary_id == owner.id):
                     error = self.moved(client, slot, owner)
             if error is not None:
-                self._server.blocking.complete(client, error.encode())
+                self.dispatcher.blocking.complete(client, error.encode())

@@ -158,10 +158,10 @@ class BusStreams:
             self._outbound -= 1
 
     def _wrap_tls(self, stream: trio.SocketStream, *, server_side: bool) -> trio.abc.Stream:
-        server = self._bus.server
-        if not server.config.tls_cluster:
+        tls = self._bus.tls
+        if not self._bus.dispatcher.config.tls_cluster:
             return stream
-        context = server.tls.accepting if server_side else server.tls.connecting
+        context = tls.accepting if server_side else tls.connecting
         assert context is not None, "tls-cluster is on"
         return trio.SSLStream(stream, context, server_side=server_side, https_compatible=True)
 

@@ -20,7 +20,6 @@ from ..errors import CommandError, as_text
 from ..resp.reply import OK
 
 if TYPE_CHECKING:
-    from ..server import Server
     from .bus import Bus
 
 log = logging.getLogger("pyredis")
@@ -37,8 +36,8 @@ def database_bitmap(databases: Iterable[int]) -> int:
 class UnshardedDatabases:
     """Handles CONFIG SET of the directive, and the core's effects that concern it."""
 
-    def __init__(self, server: Server, bus: Bus) -> None:
-        self._server = server
+    def __init__(self, bus: Bus) -> None:
+        self._dispatcher = bus.dispatcher
         self._bus = bus
         self._failure: str | None = None
         """The outcome of this node's last change: an error, "" on success, or None while it is pending."""
@@ -47,10 +46,10 @@ class UnshardedDatabases:
 
     def apply(self) -> None:
         """Apply the agreed value. O(databases)."""
-        server, agreed = self._server, self._bus.core.unsharded_databases.databases
+        agreed = self._bus.core.unsharded_databases.databases
         unsharded = tuple(slot_set.slots_of(agreed))
-        server.config.cluster_unsharded_databases = unsharded
-        changed = server.keyspace.set_unsharded(frozenset(unsharded))
+        self._dispatcher.config.cluster_unsharded_databases = unsharded
+        changed = self._dispatcher.keyspace.set_unsharded(frozenset(unsharded))
         for database in changed:
             database.served = self._bus.router.served_in(database)
             if database.size:
@@ -63,8 +62,8 @@ class UnshardedDatabases:
 
     def _invalidate_observers(self, databases: int) -> None:
         """Fail watches and invalidate caches: the keys of these databases may now be written on another node."""
-        self._server.tracking.invalidate_slots(range(SLOT_COUNT))
-        for client in self._server.clients.values():
+        self._bus.tracking.invalidate_slots(range(SLOT_COUNT))
+        for client in self._bus.clients.values():
             if client.watch is not None and any(databases >> database.index & 1 for database, _ in client.watch.keys):
                 client.watch.failed = True
 
@@ -72,14 +71,14 @@ class UnshardedDatabases:
         """Reject writes to the databases that this node has promised to keep empty."""
         self._kept_empty = effect
         if effect.databases:
-            self._server.dispatcher.add_admission_check(Admission.UNSHARDED_DATABASES, CHECK_WRITE, self._reject_write)
+            self._dispatcher.add_admission_check(Admission.UNSHARDED_DATABASES, CHECK_WRITE, self._reject_write)
         self.expire_write_block()
 
     def expire_write_block(self) -> None:
         if self._kept_empty.databases and self._bus.now_ms() >= self._kept_empty.until_ms:
             self._kept_empty = KeepEmpty(0, 0.0)
         if not self._kept_empty.databases:
-            self._server.dispatcher.remove_admission_check(Admission.UNSHARDED_DATABASES)
+            self._dispatcher.remove_admission_check(Admission.UNSHARDED_DATABASES)
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         used = {client.db.index, *(index for index, _ in databases_used(command, args, client.db.index))}
@@ -93,22 +92,23 @@ class UnshardedDatabases:
 
     def change(self, client: Client, args: list[bytes]) -> bytes:
         """Run CONFIG SET, blocking the client until all slot owners have agreed."""
-        server = self._server
         try:
-            wanted = server.config.table[DIRECTIVE].parse([as_text(args[3])], None)
+            wanted = self._dispatcher.config.table[DIRECTIVE].parse([as_text(args[3])], None)
         except ConfigError as error:
             raise _error(str(error)) from None
-        if wanted and wanted[-1] >= len(server.keyspace.databases):
+        if wanted and wanted[-1] >= len(self._dispatcher.keyspace.databases):
             raise _error("there is no such database")
         if not client.may_block:
             raise _error("not possible in a transaction or a script")
         core, self._failure = self._bus.core, None
-        server.cluster.run(lambda: admin.set_unsharded_databases(core, database_bitmap(wanted), self._bus.now_ms()))
+        self._bus.operate(lambda: admin.set_unsharded_databases(core, database_bitmap(wanted), self._bus.now_ms()))
         reply = self._reply()
         if reply is not None:
             return reply
         timeout_reply = _error("the other nodes do not answer").encode()
-        return server.blocking.block_until(client, args, DECISION_TIMEOUT_MS, self._reply, lambda client: timeout_reply)
+        return self._dispatcher.blocking.block_until(
+            client, args, DECISION_TIMEOUT_MS, self._reply, lambda client: timeout_reply
+        )
 
     def _reply(self) -> bytes | None:
         if self._failure is None:
@@ -118,7 +118,7 @@ class UnshardedDatabases:
     def on_decided(self, effect: UnshardedDatabasesDecided) -> None:
         """Unblock the client that requested the change."""
         self._failure = effect.failure
-        self._server.blocking.check_conditions()
+        self._dispatcher.blocking.check_conditions()
 
 
 def _error(reason: str) -> CommandError:

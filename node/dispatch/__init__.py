@@ -1,1 +1,1 @@
-"""Command definitions and execution: lookup, admission checks, blocking and pauses."""
+"""Clients and command execution: connections, lookup, ACL rules, admission checks, blocking and pauses."""

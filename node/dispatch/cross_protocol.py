@@ -6,12 +6,9 @@ Browsers send `POST` or `Host:` before any body, so either closes the connection
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
 
+from ..clock import Clock
 from .client import CLIENT_CLOSING, Client
-
-if TYPE_CHECKING:
-    from ..clock import Clock
 
 log = logging.getLogger("pyredis")
 

@@ -10,7 +10,6 @@ import trio
 from pyredis_cluster.gossip.core import ClusterCore
 
 from ..cluster.cluster import Cluster
-from ..cluster.routing import ClusterRouter
 from ..config.config import Config
 from ..dispatch.client import Client
 from ..dispatch.connection import Connection
@@ -64,7 +63,7 @@ class ClusterTopology:
         """Return the address of a known node's data port."""
         member, config = self._core.nodes[node], self._config
         if member is not self._core.myself:
-            return ClusterRouter.ip(member), member.record.client_port(config.tls_cluster)
+            return member.known_ip, member.record.client_port(config.tls_cluster)
         host = config.bind[0].removeprefix("-") if config.bind else "*"
         return _LOOPBACK_OF.get(host, host), config.tls_port if config.tls_cluster else config.port
 

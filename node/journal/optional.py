@@ -6,10 +6,9 @@ therefore wrapped in a script that ignores errors. Our own nodes unwrap them ins
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from ..values.stream.idempotency import Producers
+from ..values.stream.idempotency import Producers
 
 _SCRIPT: Final = b"redis.pcall(unpack(ARGV))"
 _HEAD: Final = [b"EVAL", _SCRIPT, b"1"]

@@ -1,1 +1,1 @@
-"""Signal handling and shutdown."""
+"""Loading at start-up, signal handling and shutdown."""

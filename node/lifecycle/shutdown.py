@@ -7,18 +7,22 @@ from __future__ import annotations
 
 import enum
 import logging
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from pyredis_cluster.gossip.failover.manual import MANUAL_TIMEOUT_MS
 
 from ..arguments.options import Options, flag
+from ..cluster.cluster import Cluster
 from ..dispatch.client import Client
+from ..dispatch.dispatcher import Dispatcher
 from ..dispatch.pausing import FOREVER_MS, PausePurpose
 from ..errors import CommandError
+from ..persistence.aof.manager import AppendOnlyFile
+from ..persistence.snapshots import Persistence
+from ..replication.replication import Replication
 from ..resp.reply import NO_REPLY
-
-if TYPE_CHECKING:
-    from ..server import Server
+from ..scripting.scripting import Scripting
 
 log = logging.getLogger("pyredis")
 
@@ -47,11 +51,20 @@ class ShutdownOptions(Options):
     abort: bool = flag("ABORT")
 
 
+@dataclass(eq=False)
 class Shutdown:
     """The shutdown sequence. `request` starts it, and `abort` cancels it while it is waiting."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    dispatcher: Dispatcher
+    scripting: Scripting
+    replication: Replication
+    persistence: Persistence
+    append_only: AppendOnlyFile
+    stop: Callable[[int], None]
+
+    def __post_init__(self) -> None:
+        self._blocking = self.dispatcher.blocking
+        self.cluster: Cluster | None = None
         self._options: ShutdownOptions | None = None
         self._phase = _Phase.CATCH_UP
         self.deadline_ms = 0
@@ -67,44 +80,46 @@ class Shutdown:
 
     def request(self, options: ShutdownOptions) -> bool:
         """Shut down, at once or after waiting for replicas. Return False if that has already failed."""
-        server = self._server
-        if self.in_progress or server.state.is_stopping:
+        if self.in_progress or self.dispatcher.state.is_stopping:
             return True
         log.info("User requested shutdown...")
         self._options = options
-        if server.config.cluster_enabled:
-            server.cluster.set_shutting_down(is_shutting_down=True)
-        if options.failover and server.scripting.running is None and self._ask_replica_to_take_over():
+        if self.cluster is not None:
+            self.cluster.set_shutting_down(is_shutting_down=True)
+        if options.failover and self.scripting.running is None and self._ask_replica_to_take_over():
             log.info("Failing over to a replica before shutting down.")
-            server.blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
+            self._blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
             self._enter(_Phase.FAILOVER, MANUAL_TIMEOUT_MS)
             return True
         return self._catch_up(options)
 
+    def on_signal(self, actions: tuple[str, ...] = ()) -> bool:
+        """Start a shutdown with the options of shutdown-on-sigterm. Return False if it has already failed."""
+        return self.request(ShutdownOptions.parse([action.encode() for action in actions], 0))
+
     def _enter(self, phase: _Phase, timeout_ms: int) -> None:
-        self._server.clock.update_if_stale()  # The caller may be a signal handler, or have waited for the disk.
-        self._phase, self.deadline_ms = phase, self._server.clock.monotonic_ms + timeout_ms
+        self.dispatcher.clock.update_if_stale()  # The caller may be a signal handler, or have waited for the disk.
+        self._phase, self.deadline_ms = phase, self.dispatcher.clock.monotonic_ms + timeout_ms
 
     def _ask_replica_to_take_over(self) -> bool:
         # A replica without a link counts too: it may be reconnecting, or have won and not announced it yet.
-        return self._server.config.cluster_enabled and self._server.cluster.request_failover()
+        return self.cluster is not None and self.cluster.request_failover()
 
     def on_demotion(self) -> None:
         """Redirect the paused clients, if this node was waiting for a replica to take over."""
         if self.in_progress and self._phase is _Phase.FAILOVER:
             self._enter(_Phase.REDIRECTING, REDIRECT_GRACE_MS)
-            self._server.blocking.unpause(PausePurpose.SHUTDOWN)
+            self._blocking.unpause(PausePurpose.SHUTDOWN)
 
     def _catch_up(self, options: ShutdownOptions) -> bool:
-        server = self._server
-        server.blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
-        timeout_ms = server.config.shutdown_timeout * 1000
-        if server.config.cluster_enabled and server.cluster.is_awaited_by_primary() and self._save_cluster_config():
+        self._blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
+        timeout_ms = self.dispatcher.config.shutdown_timeout * 1000
+        if self.cluster is not None and self.cluster.is_awaited_by_primary() and self._save_cluster_config():
             self._announce_stop(is_stopped=True)
         if options.now or not timeout_ms or self._is_ready():
             return self._finish(options)
         self._enter(_Phase.CATCH_UP, timeout_ms)
-        server.replication.primary.request_acks()
+        self.replication.primary.request_acks()
         log.info("Waiting for replicas before shutting down.")
         return True
 
@@ -112,7 +127,7 @@ class Shutdown:
         """Block the client that sent SHUTDOWN. It gets a reply only if the shutdown fails or is aborted."""
         if self.in_progress and client.may_block:
             self._waiting.append(client)
-            return self._server.blocking.block(client, [], [], 0, lambda _: NO_REPLY, kind="shutdown")
+            return self._blocking.block(client, [], [], 0, lambda _: NO_REPLY, kind="shutdown")
         return NO_REPLY
 
     def abort(self) -> bool:
@@ -125,30 +140,29 @@ class Shutdown:
 
     def _cancel(self) -> None:
         self._options = None
-        if self._server.config.cluster_enabled:
-            self._server.cluster.set_shutting_down(is_shutting_down=False)
+        if self.cluster is not None:
+            self.cluster.set_shutting_down(is_shutting_down=False)
         self._announce_stop(is_stopped=False)
-        self._server.blocking.unpause(PausePurpose.SHUTDOWN)
+        self._blocking.unpause(PausePurpose.SHUTDOWN)
         waiting, self._waiting = self._waiting, []
         for client in waiting:
             if client.blocked is not None:
-                self._server.blocking.complete(client, FAILED.encode())
+                self._blocking.complete(client, FAILED.encode())
 
     def _is_ready(self) -> bool:
-        server = self._server
-        if server.config.cluster_enabled and server.state.is_replica and server.scripting.running is None:
+        if self.cluster is not None and self.dispatcher.state.is_replica and self.scripting.running is None:
             # A primary that has just been replaced may be rewriting its AOF after a full sync.
-            is_rewriting = server.append_only.is_waiting and server.append_only.rewriting.active
-            if is_rewriting or server.cluster.is_awaited_by_primary():
+            is_rewriting = self.append_only.is_waiting and self.append_only.rewriting.active
+            if is_rewriting or self.cluster.is_awaited_by_primary():
                 return False
-        offset = self._server.journal.offset
-        return all(link.ack_offset >= offset for link in self._server.replication.primary.links.values())
+        offset = self.dispatcher.journal.offset
+        return all(link.ack_offset >= offset for link in self.replication.primary.links.values())
 
     def cron(self) -> None:
         options = self._options
         if options is None:
             return
-        is_late = self._server.clock.monotonic_ms >= self.deadline_ms
+        is_late = self.dispatcher.clock.monotonic_ms >= self.deadline_ms
         match self._phase:
             case _Phase.FAILOVER if is_late or not self._ask_replica_to_take_over():
                 log.warning("No replica took over%s. Shutting down anyway.", " (timed out)" if is_late else "")
@@ -164,12 +178,12 @@ class Shutdown:
             self.cron()
 
     def _announce_stop(self, *, is_stopped: bool) -> None:
-        if self._server.config.cluster_enabled:
-            self._server.cluster.set_stopped(is_stopped=is_stopped)
+        if self.cluster is not None:
+            self.cluster.set_stopped(is_stopped=is_stopped)
 
     def _log_replicas(self) -> None:
-        links = [*self._server.replication.primary.links.values()]
-        offset = self._server.journal.offset
+        links = [*self.replication.primary.links.values()]
+        offset = self.dispatcher.journal.offset
         lagging = [link for link in links if link.ack_offset != offset]
         for link in lagging:
             host, port = link.address
@@ -184,44 +198,44 @@ class Shutdown:
 
     def _finish(self, options: ShutdownOptions) -> bool:
         self._log_replicas()
-        self.is_clean = self._server.config.is_sentinel or self._save(options)
+        self.is_clean = self.dispatcher.config.is_sentinel or self._save(options)
         if not self.is_clean and not options.force:
             log.warning("Errors trying to shut down the server. Check the logs for more information.")
             self._cancel()
             return False
         self._options = None
-        self._server.stop(0)
+        self.stop(0)
         return True
 
     def _save(self, options: ShutdownOptions) -> bool:
-        server, is_aof_complete = self._server, True
-        if server.append_only.is_waiting and server.append_only.rewriting.active:
+        is_aof_complete = True
+        if self.append_only.is_waiting and self.append_only.rewriting.active:
             # Until the rewrite finishes, the AOF does not contain the dataset.
             log.warning("Writing initial AOF. Exit anyway." if options.force else "Writing initial AOF, can't exit.")
             is_aof_complete = False
-        if not server.state.is_replica and not server.append_only.sync():
+        if not self.dispatcher.state.is_replica and not self.append_only.sync():
             log.warning("The AOF lacks the latest writes%s", ". Exit anyway." if options.force else ", can't exit.")
             is_aof_complete = False
         if not is_aof_complete and not options.force:
             return False
         save = False if options.no_save else options.save or None
-        saves_rdb = server.persistence.saves_on_shutdown(save)
+        saves_rdb = self.persistence.saves_on_shutdown(save)
         # Announcing the stop rewrites nodes.conf, and a failure there would end the process before the final save.
         can_announce = self._save_cluster_config()
-        is_persistent = saves_rdb or (server.append_only.is_on and not options.no_save)
+        is_persistent = saves_rdb or (self.append_only.is_on and not options.no_save)
         if is_persistent and not can_announce and not options.force:
             return False
-        if server.replication.link is not None:
+        if self.replication.link is not None:
             # The primary may be shutting down too, and must not wait for this node.
-            server.replication.link.disconnect("")
+            self.replication.link.disconnect("")
         elif can_announce and (saves_rdb or self._has_complete_copy()):
             self._announce_stop(is_stopped=True)
-        return server.persistence.prepare_shutdown(save) and is_aof_complete
+        return self.persistence.prepare_shutdown(save) and is_aof_complete
 
     def _save_cluster_config(self) -> bool:
         try:
-            if self._server.config.cluster_enabled:
-                self._server.cluster.bus.save()
+            if self.cluster is not None:
+                self.cluster.bus.save()
         except OSError as error:
             log.warning("Can't update cluster config file: %s", error)
             return False
@@ -229,6 +243,5 @@ class Shutdown:
 
     def _has_complete_copy(self) -> bool:
         """Return whether a replica or the disk already has every write."""
-        server = self._server
-        is_replicated = server.replication.primary.count_acknowledged(server.journal.offset) > 0
-        return is_replicated or server.append_only.is_on or server.persistence.has_saved_everything()
+        is_replicated = self.replication.primary.count_acknowledged(self.dispatcher.journal.offset) > 0
+        return is_replicated or self.append_only.is_on or self.persistence.has_saved_everything()

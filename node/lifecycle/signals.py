@@ -10,19 +10,18 @@ import logging
 import os
 import signal
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
+from ..config.config import Config
 from ..files import temporary_rdb_path
-
-if TYPE_CHECKING:
-    from ..server import Server
+from .shutdown import Shutdown
 
 log = logging.getLogger("pyredis")
 
 
-def watch_signals(server: Server) -> Callable[[], Awaitable[None]]:
+def watch_signals(config: Config, shutdown: Shutdown) -> Callable[[], Awaitable[None]]:
     """Install the handlers and return the task that acts on signals, including any received before it starts."""
     queued: list[int] = []
     is_stopping = False
@@ -37,9 +36,8 @@ def watch_signals(server: Server) -> Callable[[], Awaitable[None]]:
     def handle(number: int) -> None:
         nonlocal is_stopping
         log.warning("Received %s scheduling shutdown...", signal.Signals(number).name)
-        config = server.config
         is_stopping = True
-        is_stopping = server.shutdown_on_signal(
+        is_stopping = shutdown.on_signal(
             config.shutdown_on_sigint if number == signal.SIGINT else config.shutdown_on_sigterm
         )
 
@@ -48,7 +46,7 @@ def watch_signals(server: Server) -> Callable[[], Awaitable[None]]:
             receive = signal.getsignal(signal.SIGINT)
 
             def on_sigint(number: int, frame: Any) -> None:
-                if is_stopping or server.shutdown.in_progress:
+                if is_stopping or shutdown.in_progress:
                     _exit_now()
                 assert callable(receive)
                 receive(number, frame)

@@ -14,16 +14,13 @@ import ctypes
 import mmap
 from collections.abc import Callable, Iterator
 from time import perf_counter_ns
-from typing import TYPE_CHECKING
 
+from ..clock import Clock
+from ..config.config import Config
+from ..dispatch.dispatcher import Dispatcher
+from ..keyspace.keyspace import Keyspace
 from ..native.binding import native
 from ..process.allocated import allocator_stats
-
-if TYPE_CHECKING:
-    from ..clock import Clock
-    from ..config.config import Config
-    from ..dispatch.dispatcher import Dispatcher
-    from ..keyspace.keyspace import Keyspace
 
 PROBE_SIZES_BYTES = (1 << 20, 1 << 16, 1 << 14)
 """The block sizes to probe: large ones first, then smaller ones that fit between live data."""

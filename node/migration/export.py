@@ -16,7 +16,7 @@ import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
-from ..cluster.cluster import STALE_EPOCH
+from ..cluster.bus import STALE_EPOCH
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
 from ..networking.outgoing import Address, DisconnectReason
@@ -28,7 +28,6 @@ from .snapshot import PIPELINE_BYTES, ForkedSnapshot, Pipeline, take_small_snaps
 from .tail import JournalTail
 
 if TYPE_CHECKING:
-    from ..server import Server
     from .migrations import Migrations
 
 log = logging.getLogger("pyredis")
@@ -63,19 +62,16 @@ class SlotExport:
     """An outgoing job, which owns a connection and subscribes to the journal. `on_end` is called once."""
 
     def __init__(
-        self,
-        server: Server,
-        migrations: Migrations,
-        job: Job,
-        address: Address,
-        on_end: Callable[[SlotExport], None],
+        self, migrations: Migrations, job: Job, address: Address, on_end: Callable[[SlotExport], None]
     ) -> None:
+        self._dispatcher = migrations.dispatcher
+        self._clock = migrations.dispatcher.clock
         self.job = job
-        self._server = server
         self._migrations = migrations
+        self._cluster = migrations.cluster
         self._on_end = on_end
-        tls = server.config.tls_cluster
-        self.connection = server.connector.create(self, address, tls=tls, output_max_bytes=TAIL_MAX_BYTES)
+        tls = self._dispatcher.config.tls_cluster
+        self.connection = self._migrations.connector.create(self, address, tls=tls, output_max_bytes=TAIL_MAX_BYTES)
         self._reader = hiredis.Reader(notEnoughData=_INCOMPLETE)
         self._unanswered: deque[tuple[int, int]] = deque()
         """The commands and bytes of each pipeline that the target has not answered completely, oldest first."""
@@ -85,9 +81,9 @@ class SlotExport:
         self._last_sent_ms = 0
         self._snapshot: ForkedSnapshot | None = None
         self._tail = JournalTail(
-            server.keyspace.databases,
+            self._dispatcher.keyspace.databases,
             job.slots,
-            server.dispatcher.table,
+            self._dispatcher.table,
             self._on_tail_data,
             lambda: self.fail("the database was flushed"),
         )
@@ -117,13 +113,13 @@ class SlotExport:
 
     @property
     def _is_rate_limited(self) -> bool:
-        return self._server.clock.monotonic_ms < self._rate_limit.due_ms
+        return self._clock.monotonic_ms < self._rate_limit.due_ms
 
     # Connection
 
     def start(self) -> None:
         """Connect to the target."""
-        self.job.transition(JobState.CONNECTING, self._server.clock.unix_ms)
+        self.job.transition(JobState.CONNECTING, self._clock.unix_ms)
         self.connection.connect()
 
     def on_connected(self) -> None:
@@ -135,7 +131,7 @@ class SlotExport:
         self._send(Pipeline(bytearray(encode_command(args)), commands=1))
 
     def _send(self, pipeline: Pipeline) -> None:
-        self._last_sent_ms = self._server.clock.monotonic_ms
+        self._last_sent_ms = self._clock.monotonic_ms
         if not self._unanswered:
             self.connection.last_received_ms = self._last_sent_ms  # No reply was due until now.
         self._unanswered.append((pipeline.commands, len(pipeline.data)))
@@ -186,7 +182,7 @@ class SlotExport:
             self.fail("the target sent an unexpected reply")
         elif self.job.state is JobState.HANDOFF:
             claim = reply if isinstance(reply, bytes) else b""
-            if self._server.cluster.apply_claim(claim, self.job.slots, self.job.target_id):
+            if self._cluster.apply_claim(claim, self.job.slots, self.job.target_id):
                 self._complete_handoff()
             else:
                 self.fail("the target replied to FINISH without a valid claim")
@@ -198,8 +194,8 @@ class SlotExport:
 
     def proceed(self) -> None:
         """Take the job as far as it can go now."""
-        server, job = self._server, self.job
-        if server.scripting.running is not None or server.journal.held is not None:
+        job = self.job
+        if self._migrations.scripting.running is not None or self._dispatcher.journal.held is not None:
             return  # A busy script's writes are not in the journal yet. Cron calls this again.
         if job.state is JobState.CONNECTING and self.connection.connected and not self._unanswered:
             self._start_snapshot()
@@ -209,35 +205,41 @@ class SlotExport:
         self._advance_handoff()
 
     def _start_snapshot(self) -> None:
-        server, job = self._server, self.job
-        databases = server.keyspace.databases
+        job = self.job
+        databases = self._dispatcher.keyspace.databases
         small = take_small_snapshot(databases, job.slots)
         if small is None:
             if self._migrations.has_snapshot_child:
                 return  # Each child can copy much of the memory, so jobs take turns.
             try:
-                self._snapshot = ForkedSnapshot(server.reactor, server.persistence, databases, job.slots, self.proceed)
+                self._snapshot = ForkedSnapshot(
+                    self._migrations.reactor,
+                    self._migrations.replication.persistence,
+                    databases,
+                    job.slots,
+                    self.proceed,
+                )
             except OSError as error:
                 self.fail(f"cannot fork for the snapshot: {error.strerror}")
                 return
-        server.journal.subscribe(self._tail)
-        job.transition(JobState.SNAPSHOT if small is None else JobState.STREAMING, server.clock.unix_ms)
-        self._last_sent_ms = server.clock.monotonic_ms
+        self._dispatcher.journal.subscribe(self._tail)
+        job.transition(JobState.SNAPSHOT if small is None else JobState.STREAMING, self._clock.unix_ms)
+        self._last_sent_ms = self._clock.monotonic_ms
         if small is not None and small.commands:
-            self._rate_limit.record(len(small.data), server.clock.monotonic_ms)
+            self._rate_limit.record(len(small.data), self._clock.monotonic_ms)
             self._send(small)  # First, because sending can trigger an eviction, whose DEL must follow the snapshot.
-        for code in server.scripting.functions.codes:
+        for code in self._migrations.scripting.functions.codes:
             self._send_command(b"FUNCTION", b"LOAD", code)
 
     def _send_snapshot(self, snapshot: ForkedSnapshot) -> None:
         while self._unanswered_bytes < WINDOW_BYTES and not self._is_rate_limited and (pipeline := snapshot.pop()):
-            self._rate_limit.record(len(pipeline.data), self._server.clock.monotonic_ms)
+            self._rate_limit.record(len(pipeline.data), self._clock.monotonic_ms)
             self._send(pipeline)
         if snapshot.error is not None:
             self.fail(f"the snapshot failed: {snapshot.error}")
         elif snapshot.is_finished and self.job.state is JobState.SNAPSHOT:
             self._snapshot = None
-            self.job.transition(JobState.STREAMING, self._server.clock.unix_ms)
+            self.job.transition(JobState.STREAMING, self._clock.unix_ms)
 
     def _send_tail(self) -> None:
         if self.job.state in (JobState.STREAMING, JobState.PAUSED):
@@ -246,7 +248,7 @@ class SlotExport:
 
     def _throttle_writes(self) -> None:
         """Slow the writers down if they keep the target from catching up, or are about to overflow the tail."""
-        blocking, now_ms, state = self._server.blocking, self._server.clock.monotonic_ms, self.job.state
+        blocking, now_ms, state = self._dispatcher.blocking, self._clock.monotonic_ms, self.job.state
         if state not in (JobState.SNAPSHOT, JobState.STREAMING) or blocking.pauses.active:
             return
         excess_bytes = self._behind_bytes - HANDOFF_BACKLOG_BYTES if state is JobState.STREAMING else 0
@@ -263,24 +265,24 @@ class SlotExport:
     # Handoff
 
     def _advance_handoff(self) -> None:
-        job, now_ms = self.job, self._server.clock.monotonic_ms
+        job, now_ms = self.job, self._clock.monotonic_ms
         behind_bytes = self._behind_bytes
         is_near = job.state is JobState.STREAMING and behind_bytes < HANDOFF_BACKLOG_BYTES and not self._is_rate_limited
         self._ready_since_ms = (self._ready_since_ms or now_ms) if is_near else 0
         if is_near and self._reserve_epoch():
-            job.transition(JobState.PAUSED, self._server.clock.unix_ms)
+            job.transition(JobState.PAUSED, self._clock.unix_ms)
             self._paused_since_ms = now_ms
             self._migrations.pause_writes(job)
         # Losing slots under an epoch that is not confirmed yet would disconnect the clients with held replies.
-        if job.state is JobState.PAUSED and not behind_bytes and self._server.cluster.is_claim_confirmed():
-            if not self._server.cluster.owns_all(job.slots):
+        if job.state is JobState.PAUSED and not behind_bytes and self._cluster.is_claim_confirmed():
+            if not self._cluster.owns_all(job.slots):
                 self.fail("this node does not own the slots any more")
-            elif self._server.cluster.has_open_slots(job.slots):
+            elif self._cluster.has_open_slots(job.slots):
                 self.fail("the slots are being moved with CLUSTER SETSLOT")
             else:
-                job.transition(JobState.HANDOFF, self._server.clock.unix_ms)
+                job.transition(JobState.HANDOFF, self._clock.unix_ms)
                 # The bus may report the claim before the answer arrives. The purge's DELs must not reach the target.
-                self._server.journal.unsubscribe(self._tail)
+                self._dispatcher.journal.unsubscribe(self._tail)
                 self._request_claim()
         elif job.state is JobState.HANDOFF and not self._epoch and not self._take_back_reason and self._reserve_epoch():
             self._request_claim()
@@ -288,7 +290,7 @@ class SlotExport:
     def _reserve_epoch(self) -> bool:
         """Ask for an epoch for the target's claim, and return whether one is reserved."""
         try:
-            self._epoch = self._server.cluster.reserve_epoch(self.job.target_id)
+            self._epoch = self._cluster.reserve_epoch(self.job.target_id)
         except CommandError as error:
             self._end(JobState.FAILED, str(error))
             return False
@@ -300,31 +302,31 @@ class SlotExport:
     def _complete_handoff(self) -> None:
         if self.job.state is not JobState.HANDOFF:
             return  # This node lost its last slot and became a replica, which has already ended the job.
-        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"CEDED", self._server.cluster.my_record())
+        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"CEDED", self._cluster.my_record())
         self.connection.flush()
         self._resume_writes()
         self._close()
-        self.job.transition(JobState.CLEANUP, self._server.clock.unix_ms)
+        self.job.transition(JobState.CLEANUP, self._clock.unix_ms)
         self._on_end(self)
 
     def _resume_writes(self) -> None:
         if self._paused_since_ms:
-            self.job.paused_ms = self._server.clock.update() - self._paused_since_ms
+            self.job.paused_ms = self._clock.update() - self._paused_since_ms
             self._paused_since_ms = 0
             self._migrations.resume_writes(self.job)
 
     def cron(self) -> None:
         """Check the timeouts and advance the job."""
-        server, job = self._server, self.job
-        now_ms = server.clock.monotonic_ms
+        job = self.job
+        now_ms = self._clock.monotonic_ms
         idle_ms = now_ms - max(self._last_sent_ms, self._rate_limit.due_ms)
-        if job.state is JobState.HANDOFF and server.cluster.is_owned_by(job.slots, job.target_id):
+        if job.state is JobState.HANDOFF and self._cluster.is_owned_by(job.slots, job.target_id):
             self._complete_handoff()
         elif self._take_back_reason:
             self._take_back()
         elif self._paused_since_ms and now_ms - self._paused_since_ms >= HANDOFF_TIMEOUT_MS:
             self.fail("the target did not answer in time")
-        elif not server.cluster.owns_all(job.slots):
+        elif not self._cluster.owns_all(job.slots):
             self.fail("this node does not own the slots any more")
         elif self._ready_since_ms and now_ms - self._ready_since_ms >= VOTES_TIMEOUT_MS:
             self.fail("no majority of the cluster approved the handoff; check that most nodes are reachable")
@@ -355,9 +357,9 @@ class SlotExport:
         """Fail the job. During the handoff, this only starts the vote to take the slots back."""
         if self.job.state is not JobState.HANDOFF:
             self._end(JobState.FAILED, reason)
-        elif self._server.cluster.is_owned_by(self.job.slots, self.job.target_id):
+        elif self._cluster.is_owned_by(self.job.slots, self.job.target_id):
             self._complete_handoff()
-        elif self._server.state.is_replica:
+        elif self._dispatcher.state.is_replica:
             self._end(JobState.FAILED, reason)
         else:
             self._take_back_reason = self._take_back_reason or reason
@@ -368,7 +370,7 @@ class SlotExport:
             self.cron()
 
     def _take_back(self) -> None:
-        if self._server.cluster.take_back_slots():
+        if self._cluster.take_back_slots():
             self._end(JobState.FAILED, self._take_back_reason)
             self._migrations.fail_overridden_handoffs()
 
@@ -380,14 +382,14 @@ class SlotExport:
     def _end(self, state: JobState, reason: str) -> None:
         if self.job.state.is_final or self.job.state is JobState.CLEANUP:
             return
-        self.job.transition(state, self._server.clock.unix_ms, reason)
+        self.job.transition(state, self._clock.unix_ms, reason)
         self._close()
         self._resume_writes()
         log.warning("Slot migration %s to %s %s: %s", self.job.name, self.job.target_id, state.value, user_data(reason))
         self._on_end(self)
 
     def _close(self) -> None:
-        self._server.journal.unsubscribe(self._tail)
+        self._dispatcher.journal.unsubscribe(self._tail)
         self.connection.close()
         self._tail.clear()
         if self._snapshot is not None:

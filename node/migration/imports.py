@@ -24,7 +24,7 @@ from ..resp.reply import NO_REPLY
 from .job import Job, JobState
 
 if TYPE_CHECKING:
-    from ..server import Server
+    from .migrations import Migrations
 
 log = logging.getLogger("pyredis")
 
@@ -50,24 +50,29 @@ RELEASE_WAIT_MS = 500
 class SlotImport:
     """An incoming job, which takes over reading from the source's `Connection`. `on_end` is called once."""
 
-    def __init__(self, server: Server, connection: Connection, job: Job, on_end: Callable[[SlotImport], None]) -> None:
+    def __init__(
+        self, migrations: Migrations, connection: Connection, job: Job, on_end: Callable[[SlotImport], None]
+    ) -> None:
+        self._migrations = migrations
+        self._dispatcher = migrations.dispatcher
         self.job = job
         self.slots = frozenset(job.slots)
         self._is_imported = slot_flags(job.slots)
-        self._server = server
         self._connection = connection
+        self._cluster = migrations.cluster
+        self._primary = migrations.replication.primary
         self._on_end = on_end
         self._parser = RequestParser(BULK_MAX_BYTES)
-        self._single_key_writes = server.dispatcher.table.single_key_writes()
+        self._single_key_writes = self._dispatcher.table.single_key_writes()
         self._database = connection.client.db
         """The database selected by the last validated command, which may not have run yet."""
         self._replies: deque[tuple[int, bytearray]] = deque()
         """Withheld replies, each with the journal offset that the replicas must reach first."""
-        self._replicas = [link for link in server.replication.primary.links.values() if link.in_sync]
+        self._replicas = [link for link in self._primary.links.values() if link.in_sync]
         """The links of the replicas that were in sync at the start."""
-        server.keyspace.importing_slots |= self.slots
+        self._dispatcher.keyspace.importing_slots |= self.slots
         self._listen(self)
-        job.transition(JobState.SNAPSHOT, server.clock.unix_ms)
+        job.transition(JobState.SNAPSHOT, self._dispatcher.clock.unix_ms)
 
     @property
     def client(self) -> Client:
@@ -75,7 +80,7 @@ class SlotImport:
         return self._connection.client
 
     def _listen(self, handler: SlotImport | Connection) -> None:
-        reactor, fd = self._server.reactor, self._connection.fd
+        reactor, fd = self._migrations.reactor, self._connection.fd
         reactor.remove(fd)
         reactor.add(fd, handler, self._connection.watching)
 
@@ -95,17 +100,16 @@ class SlotImport:
             return
         if self.job.state.is_final:
             return  # Rejected: the source disconnects when it reads the error.
-        server = self._server
-        connection.client.last_interaction_ms = server.clock.monotonic_ms
-        server.stats.net_input_bytes += len(data)
-        server.stats.reads_processed += 1
+        connection.client.last_interaction_ms = self._dispatcher.clock.monotonic_ms
+        self._migrations.stats.net_input_bytes += len(data)
+        self._migrations.stats.reads_processed += 1
         commands = self._parser.feed(data)
         if self._parser.error is not None:
             self.abort(f"the source's stream is broken: {self._parser.error}")
         elif commands:
             self._apply(commands)
         if connection.client.out and not connection.closed:
-            server.reactor.schedule(connection)
+            self._migrations.reactor.schedule(connection)
 
     def on_writable(self) -> None:
         self._connection.on_writable()
@@ -115,7 +119,7 @@ class SlotImport:
 
     def _apply(self, commands: list[list[bytes]]) -> None:
         stray = self._find_stray(commands)
-        if stray is not None and self._server.dispatcher.table.find_for_replay(stray) is None:
+        if stray is not None and self._dispatcher.table.find_for_replay(stray) is None:
             self.reject(
                 CommandError(f"The target has no command {stray[0][:64]!r}: load the same modules on all nodes")
             )
@@ -123,44 +127,44 @@ class SlotImport:
         if stray is not None or self.client.flags & CLIENT_BLOCKED:
             self.abort(f"the source sent an unexpected command: {stray[0]!r}" if stray else "data after FINISH")
             return
-        server, out = self._server, self.client.out
-        offset, start = server.journal.offset, len(out)
+        out = self.client.out
+        offset, start = self._dispatcher.journal.offset, len(out)
         keys_before = self._count_keys()
         self._run_trusted(commands)
         self.job.keys_moved += self._count_keys() - keys_before
-        if not self.job.state.is_final and (self._replies or server.journal.offset != offset):
-            self._replies.append((server.journal.offset, out[start:]))
+        if not self.job.state.is_final and (self._replies or self._dispatcher.journal.offset != offset):
+            self._replies.append((self._dispatcher.journal.offset, out[start:]))
             del out[start:]
-            server.replication.primary.request_acks()
+            self._primary.request_acks()
             self.release_replies()
 
     def _run_trusted(self, commands: list[list[bytes]]) -> None:
         """Run checked commands without ACL checks. Those that came with ESTABLISH, or come after FINISH, have them."""
         client, user = self.client, self.client.user
         client.flags |= CLIENT_IMPORT
-        client.user = self._server.users.superuser
+        client.user = self._migrations.superuser
         try:
-            with self._server.expiry_rule.applying():
-                self._server.dispatcher.run(client, commands)
+            with self._dispatcher.expiry_rule.applying():
+                self._dispatcher.run(client, commands)
         finally:
             client.user = user
 
     def _count_keys(self) -> int:
-        return sum(map(len, self._server.keyspace.databases))
+        return sum(map(len, self._dispatcher.keyspace.databases))
 
     def release_replies(self) -> None:
         """Send the replies to the commands that all responsive replicas have acknowledged."""
-        server, replies = self._server, self._replies
+        replies = self._replies
         if not replies:
             return
-        oldest_ms = server.clock.monotonic_ms - REPLICA_SILENCE_MS
-        links = server.replication.primary.links.values()
+        oldest_ms = self._dispatcher.clock.monotonic_ms - REPLICA_SILENCE_MS
+        links = self._primary.links.values()
         offsets = [link.ack_offset for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
-        replicated = min(offsets, default=server.journal.offset)
+        replicated = min(offsets, default=self._dispatcher.journal.offset)
         while replies and replies[0][0] <= replicated:
             self.client.out += replies.popleft()[1]
         if self.client.out:
-            server.reactor.schedule(self._connection)
+            self._migrations.reactor.schedule(self._connection)
 
     def _find_stray(self, commands: list[list[bytes]]) -> list[bytes] | None:
         """Return the first command that may not run."""
@@ -173,10 +177,10 @@ class SlotImport:
 
     def _may_run(self, args: list[bytes], *, is_last: bool) -> bool:
         """Return whether `args` is a control command or a write to the imported slots only."""
-        name, databases = args[0].upper(), self._server.keyspace.databases
+        name, databases = args[0].upper(), self._dispatcher.keyspace.databases
         if name == b"SELECT" and len(args) == 2 and args[1].isdigit() and int(args[1]) < len(databases):
             self._database = databases[int(args[1])]
-        command = self._server.dispatcher.table.find_for_replay(args)
+        command = self._dispatcher.table.find_for_replay(args)
         if command is None:
             return False
         if command.name in CONTROL_COMMANDS:
@@ -192,60 +196,59 @@ class SlotImport:
     def finish(self, args: list[bytes], epoch: int) -> bytes:
         """Claim the slots and return the reply to FINISH, or block the client for a commit or another handoff."""
         self._require_claimable()
-        server = self._server
 
-        durability = server.cluster.durability
+        durability = self._cluster.durability
         offset = durability.start_commit()
 
         def is_ready() -> bool:
-            return durability.is_committed(offset) and server.scripting.running is None
+            return durability.is_committed(offset) and self._migrations.scripting.running is None
 
         def claim_when_possible() -> bytes | None:
-            return self._claim(epoch) if is_ready() and not server.cluster.is_handoff_in_progress() else None
+            return self._claim(epoch) if is_ready() and not self._cluster.is_handoff_in_progress() else None
 
         def give_up(client: Client) -> bytes:
             return self._claim(epoch) if is_ready() else CommandError("I can't take over slots now").encode()
 
         reply = claim_when_possible()
         if reply is None:
-            server.blocking.block_until(self.client, args, CLAIM_TIMEOUT_MS, claim_when_possible, give_up)
+            self._dispatcher.blocking.block_until(self.client, args, CLAIM_TIMEOUT_MS, claim_when_possible, give_up)
             return NO_REPLY
         return reply
 
     def _require_claimable(self) -> None:
         # If the process was stalled, the core must notice that before the claim.
-        self._server.reactor.update_clock()
-        cluster = self._server.cluster
+        self._migrations.reactor.update_clock()
+        cluster = self._cluster
         if self.job.state.is_final:
             raise CommandError("The slot migration has ended")
         # Imports are not paused, so the final save may lack their keys.
-        if self._server.state.is_stopping or self._server.shutdown.in_progress:
+        if self._dispatcher.state.is_stopping or self._migrations.shutdown.in_progress:
             raise CommandError("The target is shutting down")
-        if self._server.state.is_replica or not cluster.can_hand_off():
+        if self._dispatcher.state.is_replica or not cluster.can_hand_off():
             raise CommandError("I can't take over slots now")
         if not cluster.is_owned_by(self.job.slots, self.job.source_id):
             raise CommandError("The source does not own the slots")
         if cluster.has_open_slots(self.job.slots):
             raise CommandError("Slots are being moved with CLUSTER SETSLOT")
         # A replica that rejects a module's data would never catch up, which would leave the slots with a single copy.
-        links = self._server.replication.primary.links.values()
-        if self._server.config.modules and not all(link in links for link in self._replicas):
+        links = self._primary.links.values()
+        if self._dispatcher.config.modules and not all(link in links for link in self._replicas):
             raise CommandError("A replica of the target dropped out: check that it has the same modules, and retry")
 
     def _claim(self, epoch: int) -> bytes:
-        migrations = self._server.migrations
+        migrations = self._migrations
         try:
             self._require_claimable()
             migrations.pause_writes(self.job, RELEASE_WAIT_MS)
-            self._server.cluster.claim_slots(self.job.slots, epoch)
+            self._cluster.claim_slots(self.job.slots, epoch)
         except CommandError as error:
             migrations.resume_writes(self.job)
             return error.encode()
-        self.job.transition(JobState.SUCCESS, self._server.clock.unix_ms)
+        self.job.transition(JobState.SUCCESS, self._dispatcher.clock.unix_ms)
         self._leave()
         if not self._connection.closed:
             self._listen(self._connection)
-        record = self._server.cluster.my_record()
+        record = self._cluster.my_record()
         return b"$%d\r\n%b\r\n" % (len(record), record)
 
     def abort(self, reason: str) -> None:
@@ -257,15 +260,15 @@ class SlotImport:
         """Fail the job and report why to the source. Closing the connection could discard that reply."""
         self._fail(str(error))
         self.client.out += error.encode()
-        self._server.reactor.schedule(self._connection)
+        self._migrations.reactor.schedule(self._connection)
 
     def _fail(self, reason: str) -> None:
         if not self.job.state.is_final:
-            self.job.transition(JobState.FAILED, self._server.clock.unix_ms, reason)
+            self.job.transition(JobState.FAILED, self._dispatcher.clock.unix_ms, reason)
             log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, user_data(reason))
             self._leave()
 
     def _leave(self) -> None:
-        self._server.keyspace.importing_slots -= self.slots
+        self._dispatcher.keyspace.importing_slots -= self.slots
         self.client.flags &= ~CLIENT_IMPORT
         self._on_end(self)

@@ -8,24 +8,29 @@ from __future__ import annotations
 
 import secrets
 from collections import deque
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
+from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
+from ..cluster.cluster import Cluster
 from ..dispatch.client import Client
+from ..dispatch.dispatcher import Dispatcher
 from ..dispatch.pausing import FOREVER_MS, PausePurpose
+from ..dispatch.user import User
 from ..errors import CommandError
+from ..lifecycle.shutdown import Shutdown
+from ..networking.outgoing import Connector
+from ..networking.reactor import Reactor
+from ..networking.traffic import Stats
+from ..replication.replication import Replication
 from ..resp.reply import NO_REPLY, OK
+from ..scripting.scripting import Scripting
 from .export import SlotExport
 from .imports import SlotImport
 from .job import Job, JobState
 from .purge import SlotPurge
-
-if TYPE_CHECKING:
-    from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
-
-    from ..server import Server
 
 JOBS_KEPT_MAX = 128
 """How many ended jobs CLUSTER GETSLOTMIGRATIONS still reports."""
@@ -40,11 +45,24 @@ _NO_MEMORY = CommandError("the slots do not fit within the target's maxmemory: r
 _NOT_PURGED = CommandError("Keys of the slots are still being removed")
 
 
+@dataclass(eq=False)
 class Migrations:
     """Starts, tracks and cleans up after slot migrations."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    dispatcher: Dispatcher
+    reactor: Reactor
+    connector: Connector
+    stats: Stats
+    cluster: Cluster
+    scripting: Scripting
+    replication: Replication
+    shutdown: Shutdown
+    superuser: User
+
+    def __post_init__(self) -> None:
+        self._keyspace = self.dispatcher.keyspace
+        self._blocking = self.dispatcher.blocking
+        self._state = self.dispatcher.state
         self._exports: dict[str, SlotExport] = {}
         self._waiting: deque[SlotExport] = deque()
         self._imports: dict[Client, SlotImport] = {}
@@ -54,17 +72,16 @@ class Migrations:
         """The jobs for which writes are paused."""
         self._promotion_check: ConvergenceCheck | None = None
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
-        self.purge = SlotPurge(server)
-        server.keyspace.is_leftover = self._is_leftover
-        server.keyspace.hidden_slots = self.hidden_slots
-        server.keyspace.on_flush.append(lambda: self._abort_imports("the database was flushed"))
+        self.purge = SlotPurge(self.dispatcher, self.reactor, self.cluster, self.on_purge_progress)
+        self._keyspace.is_leftover = self._is_leftover
+        self._keyspace.hidden_slots = self.hidden_slots
+        self._keyspace.on_flush.append(lambda: self._abort_imports("the database was flushed"))
 
     # Admin commands
 
     def start(self, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> Job:
         """Queue an outgoing job (CLUSTER MIGRATESLOTS), or raise CommandError."""
-        server = self._server
-        cluster = server.cluster
+        cluster = self.cluster
         address = cluster.primary_address(target_id)
         if target_id == cluster.my_id:
             raise CommandError("Slots are already served by the target node")
@@ -73,17 +90,17 @@ class Migrations:
         self._require_not_migrating(slots)
         if len(self._waiting) >= EXPORTS_WAITING_MAX:
             raise CommandError("Too many slot migrations are waiting")
-        unix_ms = server.clock.unix_ms
+        unix_ms = self.dispatcher.clock.unix_ms
         name = secrets.token_hex(20)
         job = Job(name, True, tuple(sorted(slots)), cluster.my_id, target_id, unix_ms, unix_ms)
         job.max_bytes_per_s = max_bytes_per_s
         self._log_event(job, "notice", "started")
-        self._waiting.append(SlotExport(server, self, job, address, self._export_ended))
+        self._waiting.append(SlotExport(self, job, address, self._export_ended))
         self._start_waiting()
         return job
 
     def _require_not_migrating(self, slots: Sequence[int]) -> None:
-        if self._server.cluster.has_open_slots(slots):
+        if self.cluster.has_open_slots(slots):
             raise CommandError("Slots are being moved with CLUSTER SETSLOT")
         wanted = set(slots)
         if not wanted.isdisjoint(slot for job in self._active_jobs() for slot in job.slots):
@@ -119,10 +136,8 @@ class Migrations:
 
         Local keys of those slots are half imported or about to be purged. A replica cannot know when that is the case.
         """
-        server = self._server
-        is_cluster_replica = server.state.is_replica and server.config.cluster_enabled
         is_moving_keys = self._imports or self.purge.is_active or self._promotion_check is not None
-        return server.cluster.slots_of_other_shards() if is_cluster_replica or is_moving_keys else 0
+        return self.cluster.slots_of_other_shards() if self._state.is_replica or is_moving_keys else 0
 
     # Source side
 
@@ -141,7 +156,7 @@ class Migrations:
 
     def _log_event(self, job: Job, kind: str, outcome: str) -> None:
         text = f"Migration of {len(job.slots)} slots (first: {job.slots[0]}) to node {job.target_id} {outcome}."
-        self._server.cluster.bus.events.add(kind, text)
+        self.cluster.bus.events.add(kind, text)
 
     @property
     def has_snapshot_child(self) -> bool:
@@ -155,15 +170,15 @@ class Migrations:
 
     def pause_writes(self, job: Job, duration_ms: int = FOREVER_MS) -> None:
         """Pause client writes for `duration_ms`, or until every job that paused them has resumed them."""
-        self._pausing[job] = until_ms = self._server.clock.monotonic_ms + duration_ms
+        self._pausing[job] = until_ms = self.dispatcher.clock.monotonic_ms + duration_ms
         # A target that believes this node to have failed serves the slots without waiting for their release.
-        self._server.blocking.pauses_reads |= job.exporting and self._server.state.is_synchronous
-        self._server.blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)
+        self._blocking.pauses_reads |= job.exporting and self._state.is_synchronous
+        self._blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)
 
     def resume_writes(self, job: Job) -> None:
         """End the write pause of `job`."""
         self._pausing.pop(job, None)
-        blocking = self._server.blocking
+        blocking = self._blocking
         blocking.pauses_reads &= any(other.exporting for other in self._pausing)
         if self._pausing:
             blocking.pauses.drop(PausePurpose.SLOT_MIGRATION)
@@ -179,10 +194,13 @@ class Migrations:
     def on_slot_map_changed(self) -> None:
         """Resume writes and waiting claims if the claimed slots have been released."""
         claimed = [job for job in self._pausing if not job.exporting]
-        if claimed and not self._server.cluster.is_awaiting_release():
+        if claimed and not self.cluster.is_awaiting_release():
             for job in claimed:
                 self.resume_writes(job)
-            self._server.blocking.check_conditions()
+            self._blocking.check_conditions()
+
+    def on_slots_lost(self, slots: Iterable[int]) -> None:
+        self.purge.add(slots)
 
     def advance_exports(self) -> None:
         """Advance the outgoing jobs that were waiting for the voters to reserve or confirm an epoch."""
@@ -200,16 +218,16 @@ class Migrations:
         for job in [*self._cleaning]:
             if not self.purge.has_pending(job.slots):
                 self._cleaning.remove(job)
-                job.transition(JobState.SUCCESS, self._server.clock.unix_ms)
+                job.transition(JobState.SUCCESS, self.dispatcher.clock.unix_ms)
                 self._ended.append(job)
-        self._server.blocking.check_conditions()
+        self._blocking.check_conditions()
 
     # Target side
 
     def establish(self, client: Client, args: list[bytes], job: Job) -> bytes:
         """Start an import, blocking the client until the slots are empty. Raises CommandError if it is not allowed."""
         self._require_importable(client, job)
-        count = self._server.keyspace.count_in_slot
+        count = self._keyspace.count_in_slot
         if stray := [slot for slot in job.slots if count(slot) and not self._is_purge_due(slot)]:
             raise CommandError(f"The target holds stray keys of slot {stray[0]}. Run `pyredis-cluster fix` first")
 
@@ -221,38 +239,35 @@ class Migrations:
             except CommandError as error:
                 return error.encode()
             assert client.connection is not None
-            self._imports[client] = SlotImport(self._server, client.connection, job, self._import_ended)
+            self._imports[client] = SlotImport(self, client.connection, job, self._import_ended)
             return OK
 
         reply = start_when_empty()
         if reply is None:
             self.purge.add(job.slots)
-            self._server.blocking.block_until(
-                client, args, PURGE_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode()
-            )
+            self._blocking.block_until(client, args, PURGE_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode())
             return NO_REPLY
         return reply
 
     def require_no_leftovers(self, slot: int) -> None:
         """Raise CommandError if `slot` has keys that await a purge. They may be stale, so no import may adopt them."""
-        if self._is_leftover(slot) and self._server.keyspace.count_in_slot(slot):
+        if self._is_leftover(slot) and self._keyspace.count_in_slot(slot):
             raise _NOT_PURGED
 
     def _is_leftover(self, slot: int) -> bool:
-        return self._is_purge_due(slot) and not self._server.cluster.is_ours(slot)
+        return self._is_purge_due(slot) and not self.cluster.is_ours(slot)
 
     def _is_purge_due(self, slot: int) -> bool:
         return self._promotion_check is not None or self.purge.has_pending([slot])
 
     def _require_importable(self, client: Client, job: Job) -> None:
-        server = self._server
-        if server.state.is_replica:
+        if self._state.is_replica:
             raise CommandError("Only a master can import slots")
         if client.connection is None or client in self._imports or not client.may_block:
             raise CommandError("This connection can't import slots")
-        if not server.cluster.is_owned_by(job.slots, job.source_id):
+        if not self.cluster.is_owned_by(job.slots, job.source_id):
             raise CommandError("The source does not own the slots")
-        if not server.cluster.can_hand_off():
+        if not self.cluster.can_hand_off():
             raise CommandError("I can't take over slots now")
         self._require_not_migrating(job.slots)
 
@@ -297,15 +312,15 @@ class Migrations:
 
     def on_promotion(self) -> None:
         """Schedule a purge of the keys that the old primary had from unfinished or completed migrations."""
-        self._promotion_check = self._server.cluster.start_convergence_check()
+        self._promotion_check = self.cluster.start_convergence_check()
 
     def abort_for_role_change(self, reason: str) -> None:
         """End all jobs that can still be ended, because this node's role is changing."""
         for export in self._exports_to_end():
-            if export.job.state is not JobState.HANDOFF or self._server.state.is_replica:
+            if export.job.state is not JobState.HANDOFF or self._state.is_replica:
                 export.fail(reason)
         self._abort_imports(reason)
-        if self._server.state.is_replica:
+        if self._state.is_replica:
             self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
             self.purge.clear()
             self.on_purge_progress()
@@ -315,7 +330,7 @@ class Migrations:
         for export in [*self._exports.values()]:
             export.cron()
         for found in [*self._imports.values()]:
-            if not self._server.cluster.is_owned_by(found.job.slots, found.job.source_id):
+            if not self.cluster.is_owned_by(found.job.slots, found.job.source_id):
                 found.abort("the source does not own the slots any more")
         self.release_replies()
         if self._promotion_check is not None and self._promotion_check.is_reached():

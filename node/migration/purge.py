@@ -6,15 +6,16 @@ replicated as DEL commands of bounded size.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from itertools import islice
 from time import perf_counter_ns
-from typing import TYPE_CHECKING
 
 import trio
 
-if TYPE_CHECKING:
-    from ..server import Server
+from ..cluster.cluster import Cluster
+from ..dispatch.dispatcher import Dispatcher
+from ..networking.reactor import Reactor
 
 TIME_SLICE_NS = 2_000_000
 KEYS_PER_DEL = 64
@@ -22,17 +23,22 @@ UNDECIDED_INTERVAL_SECONDS = 0.05
 """How often to recheck slots whose owner is missing, has failed or has not announced its claim."""
 
 
+@dataclass(eq=False)
 class SlotPurge:
     """The queue of slots to purge, and the task that works through it."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    dispatcher: Dispatcher
+    reactor: Reactor
+    cluster: Cluster
+    on_progress: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self._slots: dict[int, None] = {}
         self._wake = trio.Event()
 
     def add(self, slots: Iterable[int]) -> None:
         """Queue the slots that have keys. Their owner is checked again before each deletion."""
-        count = self._server.keyspace.count_in_slot
+        count = self.dispatcher.keyspace.count_in_slot
         self._slots.update((slot, None) for slot in slots if count(slot))
         if self._slots:
             self._wake.set()
@@ -52,11 +58,10 @@ class SlotPurge:
 
     def run_slice(self) -> bool:
         """Delete keys for up to TIME_SLICE_NS, and return whether there were any."""
-        server = self._server
-        if server.state.is_loading or server.expiry_rule.is_halted:
+        if self.dispatcher.state.is_loading or self.dispatcher.expiry_rule.is_halted:
             # The load restores its file's replication offset, so a partial sync would never repair a deletion.
             return False
-        cluster, keyspace = server.cluster, server.keyspace
+        cluster, keyspace = self.cluster, self.dispatcher.keyspace
         ends_ns = perf_counter_ns() + TIME_SLICE_NS
         removed = False
         for slot in [*self._slots]:
@@ -66,7 +71,7 @@ class SlotPurge:
                 keys = [*islice(database.keys_in_slot(slot), KEYS_PER_DEL)]
                 for key in keys:
                     database.drop(key, 1, b"")  # No keyspace event, because the key still exists elsewhere.
-                server.journal.append(database.index, [b"DEL", *keys])
+                self.dispatcher.journal.append(database.index, [b"DEL", *keys])
                 removed = True
                 if perf_counter_ns() > ends_ns:
                     return True
@@ -80,6 +85,6 @@ class SlotPurge:
             await self._wake.wait()
             self._wake = trio.Event()
             while self._slots:
-                removed = self._server.reactor.batch(self.run_slice)
-                self._server.migrations.on_purge_progress()
+                removed = self.reactor.batch(self.run_slice)
+                self.on_progress()
                 await trio.sleep(0 if removed else UNDECIDED_INTERVAL_SECONDS)

@@ -11,7 +11,6 @@ import struct
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
@@ -20,13 +19,11 @@ from ..datatypes.rewrite import rewrite_key
 from ..files import write_all
 from ..journal.optional import unwrap_optional
 from ..keyspace.database import Database
+from ..networking.reactor import Reactor
 from ..persistence.fork import Child, Report
 from ..persistence.rdb.batch import Step, encode_batches
 from ..persistence.rdb.reader import Entry
-
-if TYPE_CHECKING:
-    from ..networking.reactor import Reactor
-    from ..persistence.snapshots import Persistence
+from ..persistence.snapshots import Persistence
 
 PIPELINE_BYTES = 64 * 1024
 """A pipeline is complete once it has this size. Only a single large element makes it much larger."""

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
+from ..dispatch.command import CommandTable
 from ..journal.optional import unwrap_optional
+from ..keyspace.database import Database
 from ..keyspace.slots import key_slot, slot_flags
 from .snapshot import PIPELINE_BYTES, Pipeline
-
-if TYPE_CHECKING:
-    from ..dispatch.command import CommandTable
-    from ..keyspace.database import Database
 
 _FLUSHES = frozenset({b"FLUSHALL", b"FLUSHDB"})
 

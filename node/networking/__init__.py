@@ -1,1 +1,1 @@
-"""Socket I/O: the reactor, listeners, client connections and outgoing connections."""
+"""Socket I/O: the reactor, listeners, TLS and outgoing connections."""

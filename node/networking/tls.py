@@ -9,15 +9,11 @@ from __future__ import annotations
 import logging
 import ssl
 import warnings
-from typing import TYPE_CHECKING
 
-from ..config.config import ConfigFileError
+from ..clock import Clock
+from ..config.config import Config, ConfigFileError
 from ..config.kinds import ConfigError
 from .certificates import expires_ms
-
-if TYPE_CHECKING:
-    from ..clock import Clock
-    from ..config.config import Config
 
 log = logging.getLogger("pyredis")
 

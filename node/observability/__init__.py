@@ -1,1 +1,1 @@
-"""Introspection: INFO, command logs, latency monitoring, MONITOR and per-key and per-slot statistics."""
+"""Command logs, MONITOR, and per-key and per-slot statistics."""

@@ -9,15 +9,12 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from random import Random
 from resource import RUSAGE_SELF, getrusage
-from typing import TYPE_CHECKING
 
+from ..clock import Clock
 from ..dispatch.client import CLIENT_SCRIPT, Client
 from ..dispatch.command import Command
 from ..networking.traffic import request_bytes
 from .heavy_hitters import HeavyHitters
-
-if TYPE_CHECKING:
-    from ..clock import Clock
 
 ENTRIES_PER_KEY = 32
 """The number of keys tracked per reported key, which keeps the top results accurate."""

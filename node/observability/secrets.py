@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from ..config.kinds import Flags
 from ..config.table import by_name
-
-if TYPE_CHECKING:
-    from ..dispatch.command import Command
+from ..dispatch.command import Command
 
 REDACTED = b"(redacted)"
 _SENSITIVE = frozenset(name.encode() for name, found in by_name().items() if Flags.SENSITIVE in found.flags)

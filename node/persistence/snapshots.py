@@ -10,29 +10,31 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from ..dispatch.admission import Admission
 from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_ANY, Command
+from ..dispatch.dispatcher import Dispatcher
 from ..encodings import lzf
 from ..errors import CommandError
 from ..files import temporary_rdb_path, write_all, write_snapshot_file
+from ..networking.reactor import Reactor
 from ..platform import IS_FORK_SAFE
 from ..process import oom_score
 from ..process.affinity import set_cpu_affinity
+from ..process.latency import LatencyMonitor
 from ..process.logging import CHILD, set_role
 from ..process.memory import used_bytes
+from ..process.oom_score import OomScore
+from ..process.title import ProcessTitle
+from ..scripting.functions import Functions
 from .fork import Child, Report, fork
 from .rdb.writer import Progress, aux_fields, write_snapshot
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from ..server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -54,15 +56,38 @@ class ChildActiveError(OSError):
     """Another persistence child is already running."""
 
 
+class ReplicationHistory(Protocol):
+    """Where the dataset stands in the replication stream. The files record it, to allow a partial sync later."""
+
+    @property
+    def snapshot_id(self) -> str: ...
+    @property
+    def link_database(self) -> int | None: ...
+    def history(self) -> bytes: ...
+    def restore(self, replid: str, offset: int, stream_database: int) -> None: ...
+
+
+@dataclass(eq=False)
 class Persistence:
     """Writes RDB snapshots and manages the forked children."""
 
-    def __init__(self, server: Server) -> None:
-        self.server = server
+    dispatcher: Dispatcher
+    reactor: Reactor
+    latency: LatencyMonitor
+    functions: Functions
+    oom_score: OomScore
+    title: ProcessTitle
+
+    def __post_init__(self) -> None:
+        self._config = self.dispatcher.config
+        self._clock = self.dispatcher.clock
+        self._keyspace = self.dispatcher.keyspace
+        self.replication: ReplicationHistory
+        self.cluster_aux: Callable[[], dict[bytes, bytes]] = dict
         self.child: Child | None = None
         self._child_count = 0
         self.saves = 0
-        self.last_save = server.clock.instant()
+        self.last_save = self._clock.instant()
         self.consecutive_failures = 0
         self.last_duration_seconds = -1
         self.last_cow_bytes = 0
@@ -70,7 +95,7 @@ class Persistence:
         self.forks = 0
         self.scheduled = False
         """Whether a background save starts as soon as no child is running (BGSAVE SCHEDULE)."""
-        self._saved_dirty = server.keyspace.dirty
+        self._saved_dirty = self._keyspace.dirty
         self._dirty_at_fork = 0
         self._is_file_obsolete = False
         """Whether a full sync has replaced the dataset since the RDB file was written."""
@@ -78,17 +103,17 @@ class Persistence:
         self._child_started_ms = 0
         self._last_try_ms = 0
         for name in ("save", "stop-writes-on-bgsave-error"):
-            server.config.on_change(name, self._update_admission_check)
-        server.config.on_change("rdbcompression", self._configure_compression)
+            self._config.on_change(name, self._update_admission_check)
+        self._config.on_change("rdbcompression", self._configure_compression)
         self._configure_compression()
 
     def _configure_compression(self) -> None:
-        lzf.enable(self.server.config.rdbcompression)
+        lzf.enable(self._config.rdbcompression)
 
     @property
     def rdb_path(self) -> Path:
         """The path of the RDB file, relative to the working directory (`dir`)."""
-        return Path(self.server.config.dbfilename)
+        return Path(self._config.dbfilename)
 
     @property
     def child_active(self) -> bool:
@@ -98,7 +123,7 @@ class Persistence:
     @property
     def changes(self) -> int:
         """Changes since the last save (rdb_changes_since_last_save)."""
-        return self.server.keyspace.dirty - self._saved_dirty
+        return self._keyspace.dirty - self._saved_dirty
 
     # -- Snapshots
 
@@ -115,46 +140,39 @@ class Persistence:
         more_aux: Mapping[bytes, bytes] = MappingProxyType({}),
     ) -> Iterator[bytes]:
         """Return the chunks of an RDB file of the current dataset, including its replication ID and offset."""
-        replication = self.server.replication
-        link = replication.link
-        has_history = link is not None or replication.primary.backlog is not None
-        # A replica's stream continues in the database that its primary selected last.
-        database = link.client.db.index if link is not None else self.server.journal.database
-        aux = (
-            aux_fields(
-                now_ms=self.server.clock.unix_ms,
-                used_memory_bytes=used_bytes(),
-                repl_id=replication.identity.replid if has_history else "",
-                repl_offset=self.server.journal.offset,
-                stream_database=max(0, database),
-            )
-            | self.server.journal.to_aux()
-            | (self.server.cluster.durability.snapshot_aux() if self.server.state.is_synchronous else {})
-            | {**more_aux}
+        replication = self.replication
+        database = replication.link_database
+        aux = aux_fields(
+            now_ms=self._clock.unix_ms,
+            used_memory_bytes=used_bytes(),
+            repl_id=replication.snapshot_id,
+            repl_offset=self.dispatcher.journal.offset,
+            stream_database=max(0, self.dispatcher.journal.database) if database is None else database,
         )
-        checksum = self.server.config.rdbchecksum
-        functions = self.server.scripting.functions.codes if with_functions else ()
+        aux |= {**self.dispatcher.journal.to_aux(), **self.cluster_aux(), **more_aux}
+        checksum = self._config.rdbchecksum
+        functions = self.functions.codes if with_functions else ()
         return write_snapshot(
-            self.server.keyspace, slots=slots, aux=aux, functions=functions, checksum=checksum, progress=progress
+            self._keyspace, slots=slots, aux=aux, functions=functions, checksum=checksum, progress=progress
         )
 
     def save(self) -> bool:
         """Write the RDB file in the foreground (SAVE) and return whether that succeeded. O(data)."""
         self.saves += 1
         try:
-            fsync = self.server.config.rdb_save_incremental_fsync
+            fsync = self._config.rdb_save_incremental_fsync
             write_snapshot_file(self.rdb_path, self.snapshot(self._new_progress()), incremental_fsync=fsync)
         except OSError as error:
             log.warning("Failed saving the DB: %s", error)
             return False
         log.info("DB saved on disk")
-        self._record_success(self.server.keyspace.dirty)
+        self._record_success(self._keyspace.dirty)
         return True
 
     def _record_success(self, dirty: int) -> None:
         self._saved_dirty = dirty
         self._is_file_obsolete = False
-        self.last_save = self.server.clock.instant()
+        self.last_save = self._clock.instant()
         self.consecutive_failures = 0
         self._update_admission_check()
 
@@ -164,7 +182,7 @@ class Persistence:
         Raises:
             OSError: If the fork fails or a child is already running.
         """
-        path, fsync = self.rdb_path, self.server.config.rdb_save_incremental_fsync
+        path, fsync = self.rdb_path, self._config.rdb_save_incremental_fsync
 
         def work(report: Report) -> None:
             write_snapshot_file(path, self.with_progress(self.snapshot, report), incremental_fsync=fsync)
@@ -174,8 +192,8 @@ class Persistence:
             on_end(child.error is None)
 
         if self.child is None:
-            self._last_try_ms = self.server.clock.monotonic_ms
-            self._dirty_at_fork = self.server.keyspace.dirty
+            self._last_try_ms = self._clock.monotonic_ms
+            self._dirty_at_fork = self._keyspace.dirty
         try:
             self._fork_snapshot("pyredis-rdb-bgsave", work, on_exit)
         except ChildActiveError:
@@ -214,12 +232,12 @@ class Persistence:
 
         def on_end(child: Child) -> None:
             self.last_cow_bytes = child.cow_bytes
-            self.last_duration_seconds = (self.server.clock.monotonic_ms - self._child_started_ms) // 1000
+            self.last_duration_seconds = (self._clock.monotonic_ms - self._child_started_ms) // 1000
             on_exit(child)
 
         self.fork(title, work, on_end, *keep)
         self.saves += 1
-        self._child_started_ms = self.server.clock.monotonic_ms
+        self._child_started_ms = self._clock.monotonic_ms
 
     def fork(self, title: str, work: Callable[[Report], None], on_exit: Callable[[Child], None], *keep: int) -> Child:
         """Fork the exclusive persistence child.
@@ -236,7 +254,7 @@ class Persistence:
             on_exit(child)
 
         self.child = self.fork_concurrently(title, work, on_end, *keep)
-        self._child_keys = sum(map(len, self.server.keyspace.databases))
+        self._child_keys = sum(map(len, self._keyspace.databases))
         return self.child
 
     def fork_concurrently(
@@ -250,27 +268,27 @@ class Persistence:
 
         def on_end(child: Child) -> None:
             self._child_count -= 1
-            self.server.state.shares_memory = self._child_count > 0
+            self.dispatcher.state.shares_memory = self._child_count > 0
             on_exit(child)
 
         def in_child(report: Report) -> None:
-            self.server.oom_score.set_role(oom_score.CHILD)
+            self.oom_score.set_role(oom_score.CHILD)
             set_role(CHILD)
             if IS_FORK_SAFE:
-                self.server.title.show(title)
-            set_cpu_affinity(self.server.config.bgsave_cpulist)
+                self.title.show(title)
+            set_cpu_affinity(self._config.bgsave_cpulist)
             work(report)
 
-        child = fork(self.server.reactor, in_child, on_end, keep)
+        child = fork(self.reactor, in_child, on_end, keep)
         self._child_count += 1
-        self.server.state.shares_memory = True
+        self.dispatcher.state.shares_memory = True
         self.forks += 1
         self.last_fork_us = child.fork_us
-        self.server.latency.add("fork", self.last_fork_us * 1000)
+        self.latency.add("fork", self.last_fork_us * 1000)
         return child
 
     def _new_progress(self) -> Progress:
-        delay_us = self.server.config.rdb_key_save_delay
+        delay_us = self._config.rdb_key_save_delay
         return Progress((lambda: time.sleep(delay_us / 1e6)) if delay_us > 0 else None)
 
     def with_progress(self, content: Callable[[Progress], Iterator[bytes]], report: Report) -> Iterator[bytes]:
@@ -309,14 +327,14 @@ class Persistence:
     @property
     def rejects_writes(self) -> bool:
         """Whether the last save failed and the configuration forbids writes until one succeeds."""
-        config = self.server.config
+        config = self._config
         return bool(self.consecutive_failures and config.stop_writes_on_bgsave_error and config.save)
 
     def _update_admission_check(self) -> None:
         if self.rejects_writes:
-            self.server.dispatcher.add_admission_check(Admission.SNAPSHOT_ERROR, CHECK_ANY, self._reject_write)
+            self.dispatcher.add_admission_check(Admission.SNAPSHOT_ERROR, CHECK_ANY, self._reject_write)
         else:
-            self.server.dispatcher.remove_admission_check(Admission.SNAPSHOT_ERROR)
+            self.dispatcher.remove_admission_check(Admission.SNAPSHOT_ERROR)
 
     @staticmethod
     def _reject_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
@@ -326,33 +344,34 @@ class Persistence:
     # -- Dataset replacement
 
     def data_replaced(self) -> None:
-        """Reset the change counter, and replace the files of the old dataset after a full sync."""
-        config = self.server.config
+        """Reset the change counter, and replace the RDB file of the old dataset after a full sync."""
+        config = self._config
         # This node may be promoted and then restart before it reaches a save point.
         self.scheduled |= config.cluster_enabled and bool(config.save) and not config.appendonly
-        self._saved_dirty = self.server.keyspace.dirty
+        self._saved_dirty = self._keyspace.dirty
         self._is_file_obsolete = True
-        self.server.append_only.data_replaced()
 
     def reset_changes(self, changes: int) -> None:
         """Set the change counter to `changes` after a load, which does not itself count as a change."""
-        self._saved_dirty = self.server.keyspace.dirty - changes
+        self._saved_dirty = self._keyspace.dirty - changes
 
     # -- Commands and cron
 
     def on_flushall(self) -> None:
         """Handle FLUSHALL: cancel the running child and, if save points are configured, save the empty dataset."""
         self.kill_child()
-        if self.server.config.save:
+        if self._config.save:
             self.save()
 
     def has_saved_everything(self) -> bool:
         """Return whether the RDB file contains the current dataset."""
-        return not (self.server.state.is_loading or self.changes or self._is_file_obsolete) and self.rdb_path.exists()
+        return (
+            not (self.dispatcher.state.is_loading or self.changes or self._is_file_obsolete) and self.rdb_path.exists()
+        )
 
     def saves_on_shutdown(self, save: bool | None) -> bool:
         """Return whether `prepare_shutdown` would take a snapshot."""
-        return not self.server.state.is_loading and (bool(self.server.config.save) if save is None else save)
+        return not self.dispatcher.state.is_loading and (bool(self._config.save) if save is None else save)
 
     def prepare_shutdown(self, save: bool | None = None) -> bool:
         """Kill the child and take the final snapshot. Return False if that save fails.
@@ -381,11 +400,11 @@ class Persistence:
         """Start a background save if one is scheduled or a save point is reached."""
         if self.child is not None:
             return
-        now_ms = self.server.clock.monotonic_ms
+        now_ms = self._clock.monotonic_ms
         may_try = not self.consecutive_failures or now_ms - self._last_try_ms > BGSAVE_RETRY_DELAY_MS
         if not may_try:
             return
-        for seconds, changes in self.server.config.save:
+        for seconds, changes in self._config.save:
             if self.changes >= changes and now_ms - self.last_save.monotonic_ms > seconds * 1000:
                 log.info("%d changes in %d seconds. Saving...", changes, seconds)
                 self.scheduled = True
@@ -397,14 +416,13 @@ class Persistence:
 
     # -- INFO
 
-    def info(self) -> dict[str, str | int]:
+    def info(self, *, is_rewriting_aof: bool) -> dict[str, str | int]:
         """Return the RDB fields of INFO persistence, in Redis's order."""
         child = self.child
-        is_saving = child is not None and not self.server.append_only.rewriting.active
-        now_ms = self.server.clock.monotonic_ms
+        is_saving = child is not None and not is_rewriting_aof
+        now_ms = self._clock.monotonic_ms
         running_seconds = (now_ms - self._child_started_ms) // 1000 if is_saving else -1
         return {
-            **self.server.loader.info(),
             "current_cow_peak": child.cow_bytes if child is not None else 0,
             "current_cow_size": child.cow_bytes if child is not None else 0,
             "current_cow_size_age": 0,
@@ -420,8 +438,6 @@ class Persistence:
             "rdb_saves": self.saves,
             "rdb_saves_consecutive_failures": self.consecutive_failures,
             "rdb_last_cow_size": self.last_cow_bytes,
-            "rdb_last_load_keys_expired": self.server.loader.keys_expired,
-            "rdb_last_load_keys_loaded": self.server.loader.keys_loaded,
         }
 
     def _fork_percent(self) -> str:

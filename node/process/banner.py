@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING
 
+from ..config.config import Config
 from ..version import REDIS_VERSION
-
-if TYPE_CHECKING:
-    from ..config.config import Config
 
 _LOGO = r"""
       ___________

@@ -7,13 +7,10 @@ before them requires the C extension.
 from __future__ import annotations
 
 import faulthandler
-from typing import TYPE_CHECKING
 
+from ..config.config import Config
 from ..native.binding import native
 from .logging import open_log
-
-if TYPE_CHECKING:
-    from ..config.config import Config
 
 WATCHDOG_MIN_MS = 200
 """Twice the interval between calls to `reset_watchdog`, to avoid false alarms."""

@@ -8,11 +8,9 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 from statistics import mean
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from ..clock import Clock
-    from ..config.config import Config
+from ..clock import Clock
+from ..config.config import Config
 
 SAMPLES_MAX = 160
 

@@ -12,13 +12,11 @@ import sys
 import time
 import traceback
 from logging.handlers import SysLogHandler, WatchedFileHandler
-from typing import TYPE_CHECKING, TextIO
+from typing import TextIO
 
+from ..config.config import Config
 from ..files import TrackedPath
 from ..platform import SYSLOG_SOCKET
-
-if TYPE_CHECKING:
-    from ..config.config import Config
 
 VERBOSE = 15
 NOTHING = logging.CRITICAL + 10

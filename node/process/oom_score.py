@@ -7,13 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from typing import TYPE_CHECKING
 
 from .. import platform
+from ..config.config import Config
 from ..config.kinds import ConfigError
-
-if TYPE_CHECKING:
-    from ..config.config import Config
 
 log = logging.getLogger("pyredis")
 

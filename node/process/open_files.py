@@ -7,12 +7,9 @@ from __future__ import annotations
 
 import logging
 import resource
-from typing import TYPE_CHECKING
 
+from ..config.config import Config
 from ..config.kinds import ConfigError
-
-if TYPE_CHECKING:
-    from ..config.config import Config
 
 log = logging.getLogger("pyredis")
 

@@ -11,12 +11,9 @@ import logging
 import os
 import signal
 import socket
-from typing import TYPE_CHECKING
 
+from ..config.config import Config
 from ..files import TrackedPath
-
-if TYPE_CHECKING:
-    from ..config.config import Config
 
 log = logging.getLogger("pyredis")
 
@@ -83,9 +80,10 @@ class Supervision:
             with contextlib.suppress(OSError):
                 self._pid_file.locate().unlink()
 
-    def info(self) -> dict[str, object]:
-        """Return the supervision field of INFO server."""
-        return {"process_supervised": "systemd" if self._by_systemd else "upstart" if self._by_upstart else "no"}
+    @property
+    def supervisor(self) -> str:
+        """The value of `process_supervised` in INFO."""
+        return "systemd" if self._by_systemd else "upstart" if self._by_upstart else "no"
 
     def _notify_systemd(self, state: str) -> None:
         """Send a state to systemd (sd_notify). A leading `@` denotes an abstract socket."""

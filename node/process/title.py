@@ -8,12 +8,10 @@ from __future__ import annotations
 import os
 import re
 import sys
-from typing import TYPE_CHECKING
 
 import setproctitle
 
-if TYPE_CHECKING:
-    from ..config.config import Config
+from ..config.config import Config
 
 PROGRAM = "pyredis-node"
 

@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from ..config.config import Config
 from ..config.special import NOTIFY_ALL
 from ..datatypes.base import VALUE_TYPES
+from ..dispatch.dispatcher import Dispatcher
 from ..keyspace.database import Database
+from ..keyspace.keyspace import Keyspace
 from ..keyspace.observer import Event
 from ..native.binding import overridden_in_c
 
 if TYPE_CHECKING:
-    from ..config.config import Config
-    from ..dispatch.dispatcher import Dispatcher
-    from ..keyspace.keyspace import Keyspace
     from .channels import PubSub
 
 CLASS_OF_GROUP = {"bitmap": "$", "hyperloglog": "$", "geo": "z", "module": "d"}

@@ -10,10 +10,10 @@ from __future__ import annotations
 import logging
 from array import array
 from collections import Counter, deque
-from typing import TYPE_CHECKING
 
 import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import Node
@@ -25,9 +25,6 @@ from ..errors import CommandError
 from ..networking.outgoing import Connector, DisconnectReason
 from ..resp.reply import RESP2, bulk
 from .channels import PubSub, Topic
-
-if TYPE_CHECKING:
-    from ..cluster.cluster import Cluster
 
 log = logging.getLogger("pyredis")
 
@@ -65,7 +62,7 @@ class Feed:
         """The versions that were sent but not yet acknowledged."""
         self._last_request_ms = 0
         tls = peers.connector.config.tls_cluster
-        address = peers.cluster.router.ip(node), node.record.client_port(tls)
+        address = node.known_ip, node.record.client_port(tls)
         self._connection = peers.connector.create(self, address, tls=tls)
 
     def start(self) -> None:
@@ -84,7 +81,7 @@ class Feed:
             return
         self._unacked_versions.append(peers.version)
         self._last_request_ms = now_ms
-        me = [peers.cluster.my_id.encode(), peers.run_id.encode()]
+        me = [peers.core.myself.id.encode(), peers.run_id.encode()]
         words = [*me, slot_set.encode(peers.wanted), b"%d" % peers.received[self.node_id]]
         self._connection.send(encode_command([b"CLUSTER", b"SYNCCHANNELS", *words]))
 
@@ -149,8 +146,10 @@ class Listener:
 class Peers:
     """Forwards local messages to other nodes, and fetches theirs for local subscribers."""
 
-    def __init__(self, pubsub: PubSub, cluster: Cluster, connector: Connector, blocking: Blocking, run_id: str) -> None:
-        self.cluster = cluster
+    def __init__(
+        self, pubsub: PubSub, core: ClusterCore, connector: Connector, blocking: Blocking, run_id: str
+    ) -> None:
+        self.core = core
         self.connector = connector
         self.clock = connector.clock
         self.blocking = blocking
@@ -227,13 +226,13 @@ class Peers:
         return all(feed.acked_version >= version or feed.is_late for feed in self._feeds.values())
 
     def _in_my_shard(self, node_id: str) -> bool:
-        core = self.cluster.core
+        core = self.core
         node, me = core.nodes.get(node_id), core.myself
         return node is not None and (node.primary_id or node.id) == (me.primary_id or me.id)
 
     def _connect(self, *, only_shard: bool) -> None:
         """Connect to every node that may have messages for local subscribers."""
-        core = self.cluster.core
+        core = self.core
         for node in core.nodes.values():
             if node.id in self._feeds or node is core.myself or node.failed:
                 continue
@@ -258,7 +257,7 @@ class Peers:
             if needed != self.wanted:
                 self.wanted = needed
                 self.version += 1
-        nodes = self.cluster.core.nodes
+        nodes = self.core.nodes
         for feed in [*self._feeds.values()]:
             node = nodes.get(feed.node_id)
             if node is None or node.failed or now_ms - self._idle_since_ms > FEED_IDLE_MS:

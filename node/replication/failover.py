@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 
 from ..dispatch.pausing import FOREVER_MS, PausePurpose
 from ..errors import CommandError
+from .replica_link import ReplicaLink
 
 if TYPE_CHECKING:
-    from ..server import Server
-    from .replica_link import ReplicaLink
+    from .replication import Replication
 
 log = logging.getLogger("pyredis")
 
@@ -34,9 +34,10 @@ class FailoverState(enum.Enum):
 class Failover:
     """The state machine of one FAILOVER command at a time."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, replication: Replication) -> None:
+        self._replication = replication
+        self._dispatcher = replication.dispatcher
         self.state = FailoverState.NONE
-        self._server = server
         self._target: tuple[str, int] | None = None
         self._force = False
         self._timeout_ends_ms: int | None = None
@@ -54,12 +55,11 @@ class Failover:
         Raises:
             CommandError: If the failover is not possible.
         """
-        server = self._server
         if self.state is not FailoverState.NONE:
             raise CommandError("FAILOVER already in progress.")
-        if server.state.is_replica:
+        if self._dispatcher.state.is_replica:
             raise CommandError("FAILOVER is not valid when server is a replica.")
-        if not server.replication.primary.links:
+        if not self._replication.primary.links:
             raise CommandError("FAILOVER requires connected replicas.")
         if force and not (timeout_ms and target):
             raise CommandError("FAILOVER with force option requires both a timeout and target HOST and IP.")
@@ -73,13 +73,13 @@ class Failover:
         self.state = FailoverState.WAITING
         self._target = target
         self._force = force
-        self._timeout_ends_ms = server.clock.monotonic_ms + timeout_ms if timeout_ms else None
-        server.blocking.pause(PausePurpose.FAILOVER, FOREVER_MS, writes_only=True)
-        server.replication.primary.request_acks()
+        self._timeout_ends_ms = self._dispatcher.clock.monotonic_ms + timeout_ms if timeout_ms else None
+        self._dispatcher.blocking.pause(PausePurpose.FAILOVER, FOREVER_MS, writes_only=True)
+        self._replication.primary.request_acks()
 
     def _find(self, target: tuple[str, int]) -> ReplicaLink | None:
         host, port = target
-        for link in self._server.replication.primary.links.values():
+        for link in self._replication.primary.links.values():
             link_host, link_port = link.address
             if (link_host.lower(), link_port) == (host.lower(), port):
                 return link
@@ -89,14 +89,14 @@ class Failover:
         """Proceed if the target has caught up or the timeout has passed. Call it after each ACK and from cron."""
         if self.state is not FailoverState.WAITING:
             return
-        if self._timeout_ends_ms is not None and self._server.clock.monotonic_ms >= self._timeout_ends_ms:
+        if self._timeout_ends_ms is not None and self._dispatcher.clock.monotonic_ms >= self._timeout_ends_ms:
             if self._force and self._target is not None:
                 log.info("FAILOVER to %s time out exceeded, failing over.", _name(self._target))
                 self._hand_off(self._target)
             else:
                 self.abort("Replica never caught up before timeout")
             return
-        replication = self._server.replication
+        replication = self._replication
         links = replication.primary.links.values() if self._target is None else [self._find(self._target)]
         for link in links:
             if link is not None and link.in_sync and link.listening_port and link.ack_offset == replication.offset:
@@ -108,7 +108,7 @@ class Failover:
     def _hand_off(self, target: tuple[str, int]) -> None:
         self.state = FailoverState.IN_PROGRESS
         self._target = target
-        self._server.replication.follow(*target)
+        self._replication.follow(*target)
 
     def on_psync_reply(self, *, accepted: bool) -> bool:
         """Handle the reply to PSYNC. Return False if that aborted a failover and closed the link."""
@@ -124,13 +124,13 @@ class Failover:
         """End the failover with this node as the primary."""
         log.info("FAILOVER to %s aborted: %s", _name(self._target), reason)
         if self.is_in_progress:
-            self._server.replication.promote()
+            self._replication.promote()
         self._end()
 
     def _end(self) -> None:
         self.state = FailoverState.NONE
         self._target = None
-        self._server.blocking.unpause(PausePurpose.FAILOVER)
+        self._dispatcher.blocking.unpause(PausePurpose.FAILOVER)
 
 
 def _name(target: tuple[str, int] | None) -> str:

@@ -9,14 +9,11 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from ..config.config import Config
 from ..networking.reactor import READABLE, Reactor
+from ..persistence.snapshots import Persistence
 from .replica_link import ReplicaLink, SyncState
-
-if TYPE_CHECKING:
-    from ..config.config import Config
-    from ..persistence.snapshots import Persistence
 
 log = logging.getLogger("pyredis")
 

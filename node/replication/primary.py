@@ -20,12 +20,12 @@ from ..process.allocated import buffer_bytes
 from ..process.logging import user_data
 from ..resp.reply import NO_REPLY
 from .full_sync import FullSync
-from .identity import ID_LENGTH, Identity
+from .identity import ID_LENGTH
 from .replica_link import ReplicaLink, SyncState
 from .restart_guard import History
 
 if TYPE_CHECKING:
-    from ..server import Server
+    from .replication import Replication
 
 log = logging.getLogger("pyredis")
 
@@ -44,7 +44,12 @@ class PrimarySide:
     __slots__ = (
         "_acks_wanted",
         "_backlog_needed_at_ms",
+        "_clock",
+        "_config",
+        "_dispatcher",
+        "_journal",
         "_last_ping_ms",
+        "_replication",
         "_waiting_since_ms",
         "backlog",
         "full_sync",
@@ -53,12 +58,15 @@ class PrimarySide:
         "links",
         "partial_syncs",
         "partial_syncs_rejected",
-        "server",
     )
 
-    def __init__(self, server: Server, identity: Identity) -> None:
-        self.server = server
-        self.identity = identity
+    def __init__(self, replication: Replication) -> None:
+        self._replication = replication
+        self._dispatcher = replication.dispatcher
+        self._config = replication.dispatcher.config
+        self._clock = replication.dispatcher.clock
+        self._journal = replication.dispatcher.journal
+        self.identity = replication.identity
         self.backlog: Backlog | None = None
         self.links: dict[Client, ReplicaLink] = {}
         """The replicas that have sent PSYNC or SYNC, oldest first."""
@@ -67,14 +75,14 @@ class PrimarySide:
         self.partial_syncs = 0
         self.partial_syncs_rejected = 0
         self._backlog_needed_at_ms = 0
-        self._last_ping_ms = server.clock.monotonic_ms
+        self._last_ping_ms = self._clock.monotonic_ms
         self._waiting_since_ms = 0
         self._acks_wanted = False
 
     # Journal
 
     def _on_backlog_data(self) -> None:
-        self.server.reactor.schedule(self)
+        self._replication.reactor.schedule(self)
 
     @overridden_in_c("primary_side_flush")
     def flush(self) -> None:
@@ -85,14 +93,14 @@ class PrimarySide:
         if self._acks_wanted:
             self._acks_wanted = False
             backlog.quiet = False
-            self.server.journal.append_control([b"REPLCONF", b"GETACK", b"*"])
+            self._journal.append_control([b"REPLCONF", b"GETACK", b"*"])
         backlog.quiet = True
         end = backlog.end
         for link in [*self.links.values()]:
             link.push(backlog)
             offset, connection = link.next_offset, link.client.connection
             if offset is not None and offset < end and connection is not None:
-                self.server.output_limits.check(connection)
+                self._replication.output_limits.check(connection)
 
     def on_fault(self) -> None:
         """Disconnect all replicas after a bug in `flush`, because they may have missed part of the stream."""
@@ -101,8 +109,10 @@ class PrimarySide:
             self.backlog.quiet = True
         self.disconnect_all("internal error")
 
-    def on_drained(self, link: ReplicaLink) -> None:
+    def on_drained(self, client: Client) -> None:
         """Send more of the stream or the snapshot after a replica's output has drained."""
+        if (link := self.links.get(client)) is None:
+            return
         if self.backlog is not None:
             link.push(self.backlog)
         if self.full_sync is not None:
@@ -121,28 +131,28 @@ class PrimarySide:
 
     def _needed_from(self) -> int | None:
         """Return the oldest offset that a replica or the AOF still needs."""
-        offsets = [link.next_offset for link in self.links.values()] + [self.server.append_only.needed_from]
+        offsets = [link.next_offset for link in self.links.values()] + [self._replication.append_only.needed_from]
         return min((offset for offset in offsets if offset is not None), default=None)
 
     def open_backlog(self) -> None:
         """Create the backlog if there is none. From then on the journal's offset advances."""
         if self.backlog is None:
-            size_bytes = self.server.config.repl_backlog_size
-            self.backlog = Backlog(size_bytes, self.server.journal.offset + 1, self._needed_from, self._on_backlog_data)
-            self.server.journal.subscribe(self.backlog)
-            self._backlog_needed_at_ms = self.server.clock.monotonic_ms
+            size_bytes = self._config.repl_backlog_size
+            self.backlog = Backlog(size_bytes, self._journal.offset + 1, self._needed_from, self._on_backlog_data)
+            self._journal.subscribe(self.backlog)
+            self._backlog_needed_at_ms = self._clock.monotonic_ms
 
     def close_backlog(self) -> None:
         """Free the backlog and take a new replication ID."""
         if self.backlog is not None:
-            self.server.journal.unsubscribe(self.backlog)
+            self._journal.unsubscribe(self.backlog)
             self.backlog = None
             self.identity.renew()
 
     def restart_backlog(self) -> None:
         """Start an empty backlog at the journal's offset, after the dataset was replaced."""
         if self.backlog is not None:
-            self.server.journal.unsubscribe(self.backlog)
+            self._journal.unsubscribe(self.backlog)
         self.backlog = None
         self.open_backlog()
 
@@ -160,15 +170,15 @@ class PrimarySide:
         link = self.link_of(client)
         if link.state is not None:
             return NO_REPLY
-        if self.server.config.cluster_enabled and self.server.cluster.is_recovering:
+        if self._replication.shard and self._replication.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
-        self.server.replication.restart_guard.admit(link.address, History(replid, offset - 1), link.claim)
+        self._replication.restart_guard.admit(link.address, History(replid, offset - 1), link.claim)
         backlog = self.backlog
         if backlog is not None and self.identity.shares_history(replid, offset) and backlog.holds(offset):
             self._enter(link)
             reply = f"+CONTINUE {self.identity.replid}" if link.accepts_psync2 else "+CONTINUE"
             client.out += reply.encode() + b"\r\n"
-            link.resume(offset, self.server.clock.monotonic_ms)
+            link.resume(offset, self._clock.monotonic_ms)
             link.push(backlog)
             self.partial_syncs += 1
             log.info("Partial resynchronization request from %s accepted. Sending %d bytes of backlog "
@@ -189,23 +199,22 @@ class PrimarySide:
         link = self.link_of(client)
         if link.state is not None:
             return NO_REPLY
-        server = self.server
-        if server.config.cluster_enabled and server.cluster.is_recovering:
+        if self._replication.shard and self._replication.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
         link.answers_psync = answers_psync
-        if link.node_id:
-            server.cluster.durability.on_full_sync(link.node_id)
+        if self._replication.shard and link.node_id:
+            self._replication.shard.on_full_sync(link.node_id)
         self.full_syncs[reason] += 1
         if self.backlog is None:
             self.identity.renew()
-            self.server.journal.database = -1
+            self._journal.database = -1
             self.open_backlog()
-            if self.server.config.cluster_enabled and not self.server.journal.offset:
-                self.server.journal.append_control([b"PING"])  # A replica at offset 0 is not listed to clients.
+            if self._config.cluster_enabled and not self._journal.offset:
+                self._journal.append_control([b"PING"])  # A replica at offset 0 is not listed to clients.
             log.info("Replication backlog created, my new replication IDs are '%s' and '%s'",
                      self.identity.replid, self.identity.replid2)  # fmt: skip
         if not self.waiting_replicas():
-            self._waiting_since_ms = self.server.clock.monotonic_ms
+            self._waiting_since_ms = self._clock.monotonic_ms
         link.state = SyncState.WAIT_SNAPSHOT
         self._enter(link)
         sync = self.full_sync
@@ -216,7 +225,7 @@ class PrimarySide:
         return NO_REPLY
 
     def _enter(self, link: ReplicaLink) -> None:
-        link.enter(no_delay=not self.server.config.repl_disable_tcp_nodelay)
+        link.enter(no_delay=not self._config.repl_disable_tcp_nodelay)
         self.links[link.client] = link
 
     def _attach(self, link: ReplicaLink, sync: FullSync) -> None:
@@ -232,11 +241,11 @@ class PrimarySide:
             return
         client.replica = None  # Break the reference cycle.
         log.info("Connection with replica %s lost.", link.name)
-        if link.node_id:
-            self.server.cluster.durability.on_link_closed(link.node_id)
+        if self._replication.shard and link.node_id:
+            self._replication.shard.on_link_closed(link.node_id)
         if self.full_sync is not None and link in self.full_sync.links:
             self.full_sync.forget(link)
-        self._backlog_needed_at_ms = self.server.clock.monotonic_ms
+        self._backlog_needed_at_ms = self._clock.monotonic_ms
         if self.backlog is not None:
             self.backlog.trim()
         self.update_admission_check()
@@ -248,7 +257,7 @@ class PrimarySide:
 
     def on_unexpected_reply(self, client: Client, args: list[bytes], reply: bytes) -> None:
         """Disconnect a replica whose command produced a reply, which would corrupt the stream."""
-        command = self.server.dispatcher.table.find(args)
+        command = self._dispatcher.table.find(args)
         name = command.name if command is not None else "<unknown>"
         if reply.startswith(b"-"):
             log.critical("== CRITICAL == This master is sending an error to its replica: '%s' after processing the "
@@ -268,22 +277,28 @@ class PrimarySide:
         """Start a snapshot for the waiting replicas, unless a child is running or the sync delay has not passed."""
         self._send_keyless_snapshots()
         waiting = self.waiting_replicas()
-        if not waiting or self.full_sync is not None or self.server.persistence.child_active:
+        if not waiting or self.full_sync is not None or self._replication.persistence.child_active:
             return
-        config = self.server.config
+        config = self._config
         enough = config.repl_diskless_sync_max_replicas
         takes_stream = all(link.accepts_eof for link in waiting)
         may_wait = config.repl_diskless_sync and takes_stream and not (enough and len(waiting) >= enough)
-        waited_ms = self.server.clock.monotonic_ms - self._waiting_since_ms
+        waited_ms = self._clock.monotonic_ms - self._waiting_since_ms
         if may_wait and waited_ms < config.repl_diskless_sync_delay * 1000:
             return
         diskless = config.repl_diskless_sync and takes_stream
         marker = secrets.token_hex(ID_LENGTH // 2).encode() if diskless else None
-        offset = self.server.journal.offset
+        offset = self._journal.offset
         for link in waiting:
             self._begin(link, offset)
         self.full_sync = FullSync(
-            self.server.reactor, self.server.persistence, config, waiting, marker, offset, self._full_sync_ended
+            self._replication.reactor,
+            self._replication.persistence,
+            config,
+            waiting,
+            marker,
+            offset,
+            self._full_sync_ended,
         )
         self.full_sync.start()
 
@@ -291,16 +306,16 @@ class PrimarySide:
         """Serve clients that want a snapshot without keys, which needs no fork."""
         for link in self.waiting_replicas():
             if link.snapshot_parts is not None:
-                snapshot = self.server.persistence.snapshot_without_keys(
+                snapshot = self._replication.persistence.snapshot_without_keys(
                     with_functions=b"functions" in link.snapshot_parts
                 )
-                self._begin(link, self.server.journal.offset)
+                self._begin(link, self._journal.offset)
                 link.send_snapshot(b"$%d\r\n%b" % (len(snapshot), snapshot))
-                link.snapshot_sent(wait_for_ack=False, now_ms=self.server.clock.monotonic_ms)
+                link.snapshot_sent(wait_for_ack=False, now_ms=self._clock.monotonic_ms)
 
     def _begin(self, link: ReplicaLink, offset: int) -> None:
         # The stream after the snapshot must begin with a SELECT.
-        self.server.journal.database = -1
+        self._journal.database = -1
         link.begin(offset)
         if link.answers_psync:
             link.send_snapshot(f"+FULLRESYNC {self.identity.replid} {offset}\r\n".encode())
@@ -310,7 +325,7 @@ class PrimarySide:
         self.full_sync = None
         if sync is None:
             return
-        now_ms = self.server.clock.monotonic_ms
+        now_ms = self._clock.monotonic_ms
         for link in [*sync.links]:
             if ok:
                 link.snapshot_sent(wait_for_ack=sync.marker is not None, now_ms=now_ms)
@@ -330,9 +345,9 @@ class PrimarySide:
         link = self.links.get(client)
         if link is not None:
             link.synced_offset = max(link.synced_offset, synced_offset)
-            link.acknowledge(offset, self.server.clock.monotonic_ms)
-            if link.node_id and may_commit:
-                self.server.cluster.durability.on_ack(link.node_id, link.incarnation, offset)
+            link.acknowledge(offset, self._clock.monotonic_ms)
+            if self._replication.shard and link.node_id and may_commit:
+                self._replication.shard.on_ack(link.node_id, link.incarnation, offset)
             if self.backlog is not None:
                 link.push(self.backlog)
 
@@ -348,21 +363,21 @@ class PrimarySide:
         """Send one REPLCONF GETACK at the end of this event-loop iteration."""
         if self.links:
             self._acks_wanted = True
-            self.server.reactor.schedule(self)
+            self._replication.reactor.schedule(self)
 
     def good_replicas(self) -> int:
         """Return how many online replicas have sent an ACK within `min-replicas-max-lag`."""
-        config = self.server.config
-        oldest_ms = self.server.clock.monotonic_ms - config.min_replicas_max_lag * 1000
+        config = self._config
+        oldest_ms = self._clock.monotonic_ms - config.min_replicas_max_lag * 1000
         return sum(link.in_sync and link.ack_time_ms >= oldest_ms for link in self.links.values())
 
     def update_admission_check(self) -> None:
         """Reject or allow writes according to `min-replicas-to-write`."""
-        config = self.server.config
-        dispatcher = self.server.dispatcher
+        config = self._config
+        dispatcher = self._dispatcher
         # As in Redis, setting either directive to 0 disables the check.
         needed = config.min_replicas_to_write if config.min_replicas_max_lag else 0
-        if needed and not self.server.state.is_replica and self.good_replicas() < needed:
+        if needed and not self._dispatcher.state.is_replica and self.good_replicas() < needed:
             dispatcher.add_admission_check(Admission.MIN_REPLICAS, CHECK_WRITE, self._reject_write)
         else:
             dispatcher.remove_admission_check(Admission.MIN_REPLICAS)
@@ -375,8 +390,8 @@ class PrimarySide:
 
     def cron(self) -> None:
         """Ping and time out replicas, start delayed full syncs, and free an idle backlog."""
-        config = self.server.config
-        now_ms = self.server.clock.monotonic_ms
+        config = self._config
+        now_ms = self._clock.monotonic_ms
         self._drop_silent(now_ms, config.repl_timeout * 1000)
         if not self.links:
             self._last_ping_ms = now_ms
@@ -386,7 +401,9 @@ class PrimarySide:
         self.start_full_sync()
         self.update_admission_check()
         ttl_ms = config.repl_backlog_ttl * 1000
-        is_needed = self.links or self.server.state.is_replica or self.server.append_only.needed_from is not None
+        is_needed = (
+            self.links or self._dispatcher.state.is_replica or self._replication.append_only.needed_from is not None
+        )
         if is_needed or config.cluster_enabled:  # A cluster's recovery compares offsets, so they must keep advancing.
             self._backlog_needed_at_ms = now_ms
         elif self.backlog is not None and 0 < ttl_ms < now_ms - self._backlog_needed_at_ms:
@@ -395,9 +412,9 @@ class PrimarySide:
 
     def _ping(self) -> None:
         """Send keepalives: PING in the stream, and a newline to replicas whose transfer has not begun."""
-        quiet = any(map(self.server.blocking.pauses.has, _QUIET_PAUSES))
-        if not self.server.state.is_replica and not quiet:
-            self.server.journal.append_control([b"PING"])
+        quiet = any(map(self._dispatcher.blocking.pauses.has, _QUIET_PAUSES))
+        if not self._dispatcher.state.is_replica and not quiet:
+            self._journal.append_control([b"PING"])
         to_file = self.full_sync is None or self.full_sync.marker is None
         for link in self.links.values():
             if link.state is SyncState.WAIT_SNAPSHOT or (link.state is SyncState.IN_SNAPSHOT and to_file):

@@ -25,7 +25,7 @@ from .restart_guard import SYNCED
 from .transfer import Transfer, TransferError
 
 if TYPE_CHECKING:
-    from ..server import Server
+    from .replication import Replication
 
 log = logging.getLogger("pyredis")
 
@@ -84,15 +84,20 @@ _TIMEOUT_MESSAGES = {
 class PrimaryLink:
     """The state machine of the link. `cron` connects, reconnects and sends acknowledgements."""
 
-    def __init__(self, server: Server, host: str, port: int, node_id: str = "") -> None:
-        self.server = server
+    def __init__(self, replication: Replication, host: str, port: int, node_id: str = "") -> None:
+        self._replication = replication
+        self._dispatcher = replication.dispatcher
+        self._config = replication.dispatcher.config
+        self._clock = replication.dispatcher.clock
+        self._journal = replication.dispatcher.journal
         self.host = host
         self.port = port
         self.node_id = node_id
         """The ID of the cluster node that is expected at the address, or ""."""
+        self._shard = replication.shard if node_id else None
         self.state = LinkState.DOWN
-        self.down_since_ms = server.clock.monotonic_ms
-        self.client = server.create_replay_client()
+        self.down_since_ms = self._clock.monotonic_ms
+        self.client = self._replication.create_client()
         self.client.peer = f"{host}:{port}".encode()
         self.transfer: Transfer | None = None
         self._stream = Replayer(self.client, self._report_divergence)
@@ -116,12 +121,12 @@ class PrimaryLink:
 
     def connect(self) -> None:
         """Start connecting to the primary."""
-        self._reset()
-        self._next_try_ms = self.server.clock.monotonic_ms + RETRY_INTERVAL_MS
+        self.close()
+        self._next_try_ms = self._clock.monotonic_ms + RETRY_INTERVAL_MS
         self.state = LinkState.CONNECTING
-        tls = self.server.config.tls_replication
+        tls = self._config.tls_replication
         address = self.host, self.port
-        self._connection = self.server.connector.create(self, address, tls=tls, output_max_bytes=OUTPUT_MAX_BYTES)
+        self._connection = self._replication.connector.create(self, address, tls=tls, output_max_bytes=OUTPUT_MAX_BYTES)
         self._connection.connect()
 
     def on_connected(self) -> None:
@@ -129,8 +134,8 @@ class PrimaryLink:
         self._handshake()
 
     def on_data(self, data: bytes) -> None:
-        self.client.last_interaction_ms = self.server.clock.monotonic_ms
-        self.server.stats.net_repl_input_bytes += len(data)
+        self.client.last_interaction_ms = self._clock.monotonic_ms
+        self._replication.stats.net_repl_input_bytes += len(data)
         self._on_received(data)
 
     def on_drained(self) -> None:
@@ -139,7 +144,7 @@ class PrimaryLink:
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         if why is DisconnectReason.CLOSED and self._reply_handlers == [self._on_psync_reply]:
             log.warning("Master did not reply to PSYNC, will try later")
-            if not self.server.replication.failover.on_psync_reply(accepted=False):
+            if not self._replication.failover.on_psync_reply(accepted=False):
                 return
         if why is DisconnectReason.TIMED_OUT:
             self.disconnect(_TIMEOUT_MESSAGES.get(self.state, "Timeout connecting to the MASTER..."))
@@ -154,7 +159,7 @@ class PrimaryLink:
     @property
     def read_offset(self) -> int:
         """The offset up to which the stream has been received, including bytes that are not applied yet."""
-        return self.server.journal.offset + len(self._unapplied) + len(self._postponed)
+        return self._journal.offset + len(self._unapplied) + len(self._postponed)
 
     @property
     def streaming(self) -> bool:
@@ -188,13 +193,13 @@ class PrimaryLink:
     # Handshake. `_reply_handlers` holds a handler for each outstanding reply.
 
     def _handshake(self) -> None:
-        config = self.server.config
+        config = self._config
         self.state = LinkState.HANDSHAKE
         self._request([b"PING"], self._on_pong)
         if self.node_id:
             self._request([b"REPLCONF", b"cluster-node-id", self.node_id.encode()], self._on_node_id_reply)
-        if self.node_id and config.cluster_enabled:
-            identity = self.server.cluster.durability.replica_identity()
+        if self._shard:
+            identity = self._shard.replica_identity()
             self._request([b"REPLCONF", b"cluster-replica", identity], self._on_cluster_replica_reply)
         own_port = config.tls_port if config.tls_replication and config.tls_port else config.port
         port = config.replica_announce_port or own_port
@@ -202,7 +207,7 @@ class PrimaryLink:
         if config.replica_announce_ip:
             self._request([b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()], self._on_optional_reply)
         self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis rejects this.
-        if self.claim and config.replica_priority and self.server.replication.restart_guard.is_monitored:
+        if self.claim and config.replica_priority and self._replication.restart_guard.is_monitored:
             self._request([b"REPLCONF", b"capa", self.claim], self._on_optional_reply)
         self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._on_capa_reply)
 
@@ -213,7 +218,7 @@ class PrimaryLink:
     def _send(self, args: list[bytes]) -> None:
         if self._connection is not None:
             data = encode_command(args)
-            self.server.stats.net_repl_output_bytes += len(data)
+            self._replication.stats.net_repl_output_bytes += len(data)
             self._connection.send(data)
 
     def _on_reply_line(self, line: bytes) -> bool:
@@ -250,7 +255,7 @@ class PrimaryLink:
     def _on_capa_reply(self, line: bytes) -> bool:
         # Redis rejects a PSYNC that arrives while earlier replies are still in its output buffer.
         self._on_optional_reply(line)
-        replication = self.server.replication
+        replication = self._replication
         replid, offset = replication.position()
         failover_option = [b"FAILOVER"] if replication.failover.is_in_progress else []
         self._request([b"PSYNC", replid.encode(), b"%d" % offset, *failover_option], self._on_psync_reply)
@@ -258,7 +263,7 @@ class PrimaryLink:
 
     def _on_psync_reply(self, line: bytes) -> bool:
         words = [word.decode(errors="replace") for word in line.split()]
-        replication = self.server.replication
+        replication = self._replication
         if not replication.failover.on_psync_reply(accepted=words[0] in ("+FULLRESYNC", "+CONTINUE")):
             return False
         if words[0] == "+FULLRESYNC" and len(words) == 3 and len(words[1]) == ID_LENGTH and words[2].isdigit():
@@ -273,7 +278,7 @@ class PrimaryLink:
         if line.startswith((b"-NOMASTERLINK", b"-LOADING")):
             log.info("MASTER is unable to PSYNC now: %s", line.decode("utf-8", "replace"))
             self.disconnect("")
-            if self.server.clock.monotonic_ms - self.down_since_ms < FAST_RETRY_MS:
+            if self._clock.monotonic_ms - self.down_since_ms < FAST_RETRY_MS:
                 self._next_try_ms = 0
             return False
         if line.startswith(b"-") and not self._reply_handlers:
@@ -287,7 +292,7 @@ class PrimaryLink:
 
     def _begin_transfer(self, replid: str, offset: int) -> None:
         self.state = LinkState.TRANSFER
-        self.transfer = Transfer(self.server.keyspace, self.server.config, replid, offset)
+        self.transfer = Transfer(self._dispatcher.keyspace, self._config, replid, offset)
 
     def _on_snapshot_data(self, data: bytes) -> None:
         transfer = self.transfer
@@ -296,35 +301,35 @@ class PrimaryLink:
         try:
             rest = transfer.feed(data)
             if rest is not None:
-                if self.node_id:
-                    self.server.cluster.durability.set_aside_if_overridden(transfer.aux)
-                self.server.scripting.functions.replace_all(transfer.functions)
+                if self._shard:
+                    self._shard.set_aside_if_overridden(transfer.aux)
+                self._replication.persistence.functions.replace_all(transfer.functions)
         except (TransferError, CommandError, OSError) as error:
             log.warning("Failed trying to load the MASTER synchronization DB: %s", error)
             self.disconnect("the snapshot cannot be loaded")
-            self._next_try_ms = self.server.clock.monotonic_ms + self._snapshot_retry_ms
+            self._next_try_ms = self._clock.monotonic_ms + self._snapshot_retry_ms
             self._snapshot_retry_ms = min(2 * self._snapshot_retry_ms, SNAPSHOT_RETRY_MAX_MS)
             return
         if transfer.started != started:
-            self.server.replication.on_transfer_started()
+            self._replication.update_admission_checks()
         if rest is None:
             self._slow_down(transfer.keys_loaded - keys)
             return
         self.transfer = None
-        self.server.replication.on_snapshot_loaded(transfer)
+        self._replication.on_snapshot_loaded(transfer)
         log.info("MASTER <-> REPLICA sync: Finished with success")
         self._go_online()
         self.acknowledge()
         if rest:
             self._on_stream_data(rest)
-        if self.node_id:  # This comes last, because the record can make this node follow another primary.
-            self.server.cluster.durability.on_full_sync_loaded(transfer.aux)
+        if self._shard:  # This comes last, because the record can make this node follow another primary.
+            self._shard.on_full_sync_loaded(transfer.aux)
 
     def _slow_down(self, keys: int) -> None:
         """Stop reading for the `key-load-delay` of this many keys."""
-        delay_ms = keys * self.server.config.key_load_delay // 1000
+        delay_ms = keys * self._config.key_load_delay // 1000
         if delay_ms > 0:
-            self._resume_ms = self.server.clock.monotonic_ms + delay_ms
+            self._resume_ms = self._clock.monotonic_ms + delay_ms
             self._set_reading(False)
 
     def _set_reading(self, reading: bool) -> None:
@@ -336,20 +341,20 @@ class PrimaryLink:
         self.state, self.claim = LinkState.CONNECTED, SYNCED
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self.client.created_ns = perf_counter_ns()
-        self.server.clients[self.client.id] = self.client
-        self.server.replication.link_changed()
+        self._replication.clients[self.client.id] = self.client
+        self._replication.link_changed()
         self.acknowledge()
 
     # Stream
 
     def _is_paused(self) -> bool:
-        return self.server.blocking.pauses.has(PausePurpose.CLIENT)
+        return self._dispatcher.blocking.pauses.has(PausePurpose.CLIENT)
 
     def _on_stream_data(self, data: bytes) -> None:
         """Apply stream data, or buffer it during CLIENT PAUSE."""
         if self._postponed or self._is_paused():
             self._postponed += data
-            if len(self._postponed) > self.server.config.client_query_buffer_limit:
+            if len(self._postponed) > self._config.client_query_buffer_limit:
                 self.disconnect("too much replication data arrived during CLIENT PAUSE")
         else:
             self._apply(data)
@@ -367,7 +372,7 @@ class PrimaryLink:
         # Complete commands go into the journal byte for byte.
         read = unapplied if held else data
         complete = len(read) - parser.tail_bytes
-        applied, epoch = 0, self.server.journal.epoch.numbers
+        applied, epoch = 0, self._journal.epoch.numbers
         if complete:
             try:
                 stream.apply(commands)
@@ -379,18 +384,18 @@ class PrimaryLink:
                 self.disconnect("the stream is not made of RESP commands")
                 return
             if applied:
-                self.server.journal.append_raw(bytes(read[:applied]))
+                self._journal.append_raw(bytes(read[:applied]))
         if held:
             del unapplied[:applied]
         elif applied < len(data):
             unapplied += data[applied:]
-        if stream.ack_wanted or (applied and self.server.state.is_synchronous):
+        if stream.ack_wanted or (applied and self._dispatcher.state.is_synchronous):
             stream.ack_wanted = False
             self.acknowledge()
-        if self.node_id and self.server.journal.epoch.numbers != epoch:
-            self.server.cluster.bus.announce_copy()
-        while stream.records and self.node_id:
-            self.server.cluster.durability.on_stream_record(stream.records.pop(0))
+        if self._shard and self._journal.epoch.numbers != epoch:
+            self._shard.announce_copy()
+        while stream.records and self._shard:
+            self._shard.on_stream_record(stream.records.pop(0))
         stream.records.clear()
 
     def _report_divergence(self, reply: bytes, name: str) -> None:
@@ -399,29 +404,29 @@ class PrimaryLink:
             "== CRITICAL == This replica is sending an error to its master: '%s' after processing the command '%s'",
             user_data(reply[1:-2].decode(errors="replace")), name,
         )  # fmt: skip
-        config = self.server.config
+        config = self._config
         if config.propagation_error_behavior in ("panic", "panic-on-replicas") and config.replica_read_only:
             log.critical("This replica panicked sending an error to its master after processing the command '%s'", name)
-            self.server.stop(1)
+            self._replication.stop_node(1)
             return
         if is_internal_error(reply):
             raise PartialTransactionError(f"the replicated command '{name}' failed with an internal error")
-        if self.server.dispatcher.table.is_custom(name):  # It may have changed a value before it failed.
+        if self._dispatcher.table.is_custom(name):  # It may have changed a value before it failed.
             raise PartialTransactionError(f"the replicated command '{name}' failed: load the primary's module version")
-        is_read_only = config.replica_read_only or self.server.state.is_synchronous
+        is_read_only = config.replica_read_only or self._dispatcher.state.is_synchronous
         if config.cluster_enabled and is_read_only and config.replica_ignore_maxmemory:
             # Otherwise this replica would count as an exact copy, and a failover to it would lose the write.
             raise ReplayError(f"the replicated command '{name}' failed, so a full sync is needed")
 
     def acknowledge(self) -> None:
         """Send REPLCONF ACK with the applied offset."""
-        self._last_ack_ms = self.server.clock.monotonic_ms
-        append_only = self.server.append_only
-        if self.server.state.is_synchronous and append_only.is_failing_to_sync:
+        self._last_ack_ms = self._clock.monotonic_ms
+        append_only = self._replication.append_only
+        if self._dispatcher.state.is_synchronous and append_only.is_failing_to_sync:
             more = [VOLATILE, b"1"]
         else:
             more = [b"FACK", b"%d" % synced] if (synced := append_only.synced_offset) >= 0 else []
-        self._send([b"REPLCONF", b"ACK", b"%d" % self.server.journal.offset, *more])
+        self._send([b"REPLCONF", b"ACK", b"%d" % self._journal.offset, *more])
 
     # Disconnection and timers
 
@@ -429,7 +434,7 @@ class PrimaryLink:
         if self.streaming:
             self._abandon_history("internal error", is_partial=True)
         else:
-            self.server.replication.identity.renew()  # A snapshot may have been adopted in part.
+            self._replication.identity.renew()  # A snapshot may have been adopted in part.
             self.disconnect("internal error")
 
     def _abandon_history(self, reason: str, *, is_partial: bool) -> None:
@@ -438,25 +443,24 @@ class PrimaryLink:
         A partial sync would repeat them, and the AOF and this node's own replicas lack them.
         `is_partial` means that the last command or transaction may have been applied in part.
         """
-        server = self.server
-        server.journal.has_partial_transaction = is_partial
+        self._journal.has_partial_transaction = is_partial
         self.disconnect(reason)
-        server.append_only.sync()
-        server.replication.primary.disconnect_all("the replication stream failed")
-        server.replication.primary.close_backlog()
-        server.append_only.data_replaced()
+        self._replication.append_only.sync()
+        self._replication.primary.disconnect_all("the replication stream failed")
+        self._replication.primary.close_backlog()
+        self._replication.append_only.data_replaced()
 
     def disconnect(self, reason: str) -> None:
         """Close the connection and keep the data. `cron` reconnects."""
         was_up = self.state is LinkState.CONNECTED
-        self._reset()
+        self.close()
         if reason:
             log.warning("MASTER link: %s", reason)
         if was_up:
-            self.down_since_ms = self.server.clock.monotonic_ms
-        self.server.replication.link_changed()
+            self.down_since_ms = self._clock.monotonic_ms
+        self._replication.link_changed()
 
-    def _reset(self) -> None:
+    def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
@@ -465,7 +469,7 @@ class PrimaryLink:
             self.transfer.drop()
             self.transfer = None
         self._resume_ms = 0
-        self.server.clients.pop(self.client.id, None)
+        self._replication.clients.pop(self.client.id, None)
         self.state = LinkState.DOWN
         self._line_buffer.clear()
         self._reply_handlers.clear()
@@ -474,20 +478,16 @@ class PrimaryLink:
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
         self._stream.discard_open_transaction()
 
-    def close(self) -> None:
-        """Close the link for good."""
-        self._reset()
-
     def cron(self) -> None:
         """Connect, time out, acknowledge, and resume after CLIENT PAUSE."""
-        now_ms = self.server.clock.monotonic_ms
+        now_ms = self._clock.monotonic_ms
         if self._postponed and not self._is_paused():
             data = bytes(self._postponed)
             self._postponed.clear()
             try:
                 self._apply(data)
             except Exception as error:
-                self.server.reactor.fault(self, error)
+                self._replication.reactor.fault(self, error)
         connection = self._connection
         if connection is None:
             if now_ms >= self._next_try_ms:
@@ -498,7 +498,7 @@ class PrimaryLink:
                 self._resume_ms = 0
                 self._set_reading(True)
         else:
-            connection.expire(self.server.config.repl_timeout * 1000)
+            connection.expire(self._config.repl_timeout * 1000)
             if self.streaming and now_ms - self._last_ack_ms >= ACK_INTERVAL_MS:
                 self.acknowledge()
             elif self.state is LinkState.TRANSFER and now_ms - self._last_ack_ms >= ACK_INTERVAL_MS:

@@ -9,14 +9,10 @@ from __future__ import annotations
 import contextlib
 import enum
 import socket
-from typing import TYPE_CHECKING
 
-from ..dispatch.client import CLIENT_REPLICA
+from ..dispatch.client import CLIENT_REPLICA, Client
+from ..journal.backlog import Backlog
 from ..native.binding import overridden_in_c
-
-if TYPE_CHECKING:
-    from ..dispatch.client import Client
-    from ..journal.backlog import Backlog
 
 SNAPSHOT_OUTPUT_HIGH_BYTES = 1 << 20
 """Reading the snapshot stops while a replica's output buffer is larger than this."""

@@ -7,15 +7,24 @@ to the current offset.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Protocol
 
 from ..dispatch.admission import Admission
 from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_ANY, CHECK_NOT_STALE, CHECK_WRITE, Command
+from ..dispatch.dispatcher import Dispatcher
+from ..dispatch.output_limits import OutputLimits
 from ..errors import READONLY, CommandError
+from ..networking.outgoing import Connector
+from ..networking.reactor import Reactor
+from ..networking.traffic import Stats
+from ..persistence.aof.manager import AppendOnlyFile
+from ..persistence.snapshots import Persistence
 from ..process import oom_score
 from ..process.logging import PRIMARY, REPLICA, set_role
+from ..pubsub.channels import PubSub
 from .failover import Failover
 from .identity import Identity
 from .local_expiry import expire_local_keys
@@ -23,9 +32,6 @@ from .primary import PrimarySide
 from .primary_link import LinkState, PrimaryLink
 from .restart_guard import History, RestartGuard
 from .transfer import Transfer
-
-if TYPE_CHECKING:
-    from ..server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -37,29 +43,65 @@ _DEMOTED = CommandError(
 )
 
 
+class Shard(Protocol):
+    """The cluster's say in replication. See `cluster.durability`."""
+
+    # On a primary
+    @property
+    def is_recovering(self) -> bool: ...
+    def on_full_sync(self, node_id: str) -> None: ...
+    def on_ack(self, node_id: str, incarnation: int, offset: int) -> None: ...
+    def on_link_closed(self, node_id: str) -> None: ...
+
+    # On a replica
+    def replica_identity(self) -> bytes: ...
+    def set_aside_if_overridden(self, aux: Mapping[bytes, bytes]) -> None: ...
+    def on_full_sync_loaded(self, aux: Mapping[bytes, bytes]) -> None: ...
+    def announce_copy(self) -> None: ...
+    def on_stream_record(self, packed: bytes) -> None: ...
+
+
+@dataclass(eq=False)
 class Replication:
     """Owns both sides of replication. `follow` makes this node a replica and `promote` a primary."""
 
-    def __init__(self, server: Server) -> None:
-        self.server = server
+    dispatcher: Dispatcher
+    reactor: Reactor
+    connector: Connector
+    clients: dict[int, Client]
+    stats: Stats
+    output_limits: OutputLimits
+    pubsub: PubSub
+    persistence: Persistence
+    append_only: AppendOnlyFile
+    create_client: Callable[[], Client]
+    stop_node: Callable[[int], None]
+
+    def __post_init__(self) -> None:
+        self._config = self.dispatcher.config
+        self._journal = self.dispatcher.journal
+        self._state = self.dispatcher.state
+        self.shard: Shard | None = None
+        """Set on a cluster node."""
         self.identity = Identity()
-        self.primary = PrimarySide(server, self.identity)
+        self.primary = PrimarySide(self)
         self.link: PrimaryLink | None = None
         """The link to the primary, or None on a primary."""
         self.on_link_change: list[Callable[[], None]] = []
         """Called when the link comes up or goes down."""
         self.on_replica_lost: list[Callable[[], None]] = []
         """Called in the next event-loop iteration after a replica's connection has closed."""
-        self.failover = Failover(server)
-        self.restart_guard = RestartGuard(server.clock, server.dispatcher, server.pubsub)
+        self.on_ack: Callable[[], None] = lambda: None
+        self.failover = Failover(self)
+        self.restart_guard = RestartGuard(self.dispatcher.clock, self.dispatcher, self.pubsub)
         self._incarnation = 0
         self._data_loaded = False
-        config = server.config
+        config = self._config
         config.on_change("repl-backlog-size", self._resize_backlog)
         for name in ("min-replicas-to-write", "min-replicas-max-lag"):
             config.on_change(name, self.primary.update_admission_check)
         for name in ("replica-read-only", "replica-serve-stale-data"):
-            config.on_change(name, self._update_admission_checks)
+            config.on_change(name, self.update_admission_checks)
 
     @property
     def link_up(self) -> bool:
@@ -69,7 +111,7 @@ class Replication:
     @property
     def offset(self) -> int:
         """The replication offset, in bytes of the stream."""
-        return self.server.journal.offset
+        return self._journal.offset
 
     @property
     def async_loading(self) -> bool:
@@ -87,24 +129,33 @@ class Replication:
         transfer = self.link.transfer if self.link is not None else None
         if transfer is None or not transfer.started:
             return "none"
-        mode = self.server.config.repl_diskless_load
-        if mode == "disabled" or (mode == "on-empty-db" and any(map(len, self.server.keyspace.databases))):
+        mode = self._config.repl_diskless_load
+        if mode == "disabled" or (mode == "on-empty-db" and any(map(len, self.dispatcher.keyspace.databases))):
             return "file"
         same = transfer.replid == self.identity.replid and self.primary.backlog is not None
         return "async" if mode == "swapdb" and same else "other"
 
+    @property
+    def link_database(self) -> int | None:
+        """On a replica, the database in which the stream continues."""
+        return None if self.link is None else self.link.client.db.index
+
+    @property
+    def snapshot_id(self) -> str:
+        """The replication ID for an RDB file, or "" if the offset does not advance."""
+        return self.identity.replid if self.link is not None or self.primary.backlog is not None else ""
+
     def history(self) -> bytes:
         """Return the replication ID for the AOF, or b"" if no partial sync could make use of it."""
-        server = self.server
-        if not (server.config.cluster_enabled or self.link is not None or self.primary.links):
+        if not (self._config.cluster_enabled or self.link is not None or self.primary.links):
             return b""
         return self.identity.replid.encode()
 
     def set_synchronous(self, is_synchronous: bool, incarnation: int) -> None:
         """Switch the durability mode. A replica reconnects if the incarnation that it has announced has changed."""
-        was_synchronous, self.server.state.is_synchronous = self.server.state.is_synchronous, is_synchronous
+        was_synchronous, self._state.is_synchronous = self._state.is_synchronous, is_synchronous
         if is_synchronous != was_synchronous:
-            self._update_admission_checks()
+            self.update_admission_checks()
         before, self._incarnation = self._incarnation, incarnation
         if self.link is not None and self.link_up:
             if before != incarnation:
@@ -120,7 +171,7 @@ class Replication:
         If `connect` is False or the dataset is still loading, the connection is made later.
         """
         self.restart_guard.disarm()
-        down_since_ms = self.server.clock.monotonic_ms
+        down_since_ms = self.dispatcher.clock.monotonic_ms
         if self.link is not None:
             if (self.link.host, self.link.port, self.link.node_id) == (host, port, node_id):
                 return
@@ -130,20 +181,20 @@ class Replication:
             database = self.link.client.db
         else:
             # The router hands a gateway's blocked commands back, so that they continue on the new primary.
-            self.server.blocking.abort_all(_DEMOTED, keep=lambda client: client.backend is not None)
-            database = self.server.keyspace.databases[max(0, self.server.journal.database)]
-        self.server.journal.frozen = True
-        self.link = PrimaryLink(self.server, host, port, node_id)
-        self.server.state.is_replica = True
+            self.dispatcher.blocking.abort_all(_DEMOTED, keep=lambda client: client.backend is not None)
+            database = self.dispatcher.keyspace.databases[max(0, self._journal.database)]
+        self._journal.frozen = True
+        self.link = PrimaryLink(self, host, port, node_id)
+        self._state.is_replica = True
         self.link.down_since_ms = down_since_ms
         # After a partial sync, the stream continues in the selected database.
         self.link.client.db = database
-        if not self.server.config.cluster_enabled:
-            self.server.config.replicaof = (host, port)
+        if not self._config.cluster_enabled:
+            self._config.replicaof = (host, port)
         set_role(REPLICA)
-        self.server.oom_score.set_role(oom_score.REPLICA)
+        self.persistence.oom_score.set_role(oom_score.REPLICA)
         # Replicas stay connected, and are dropped only if the replication ID changes.
-        self._update_admission_checks()
+        self.update_admission_checks()
         self.primary.update_admission_check()
         log.info("REPLICAOF %s:%d enabled", host, port)
         if connect and self._data_loaded:
@@ -156,69 +207,68 @@ class Replication:
             return
         self.link.close()
         self.link = None
-        self.server.state.is_replica = False
+        self._state.is_replica = False
         self._accept_partial_transaction()
-        if not self.server.config.cluster_enabled:
-            self.server.config.replicaof = None
+        if not self._config.cluster_enabled:
+            self._config.replicaof = None
         set_role(PRIMARY)
-        self.server.oom_score.set_role(oom_score.PRIMARY)
+        self.persistence.oom_score.set_role(oom_score.PRIMARY)
         self.identity.shift(self.offset)
-        self.server.journal.frozen = False
-        self.server.journal.database = -1
+        self._journal.frozen = False
+        self._journal.database = -1
         self.primary.disconnect_all("this node became a primary")
-        self._update_admission_checks()
+        self.update_admission_checks()
         self.primary.update_admission_check()
         self.primary.open_backlog()
-        if self.server.journal.has_local_writes:
+        if self._journal.has_local_writes:
             # Later writes may depend on them, so the AOF and other replicas need them too.
-            self.server.journal.has_local_writes = False
+            self._journal.has_local_writes = False
             self.identity.clear_secondary()
-            self.server.append_only.sync()
-            self.server.append_only.data_replaced()
+            self.append_only.sync()
+            self.append_only.data_replaced()
         log.info("Setting secondary replication ID to %s, valid up to offset: %d. New replication ID is %s",
                  self.identity.replid2, self.identity.second_offset, self.identity.replid)  # fmt: skip
         log.info("MASTER MODE enabled")
 
     def _accept_partial_transaction(self) -> None:
         """Clear the mark, in the files too, because a primary's data is authoritative."""
-        server = self.server
-        if server.journal.has_partial_transaction:
+        if self._journal.has_partial_transaction:
             log.warning("This node failed to apply its primary's last command, which may have taken effect in part.")
-            server.journal.has_partial_transaction = False
-            server.persistence.scheduled |= bool(server.config.save)
-            if server.config.appendonly:
-                server.append_only.rewriting.schedule()
+            self._journal.has_partial_transaction = False
+            self.persistence.scheduled |= bool(self._config.save)
+            if self._config.appendonly:
+                self.append_only.rewriting.schedule()
 
     def on_data_loaded(self) -> None:
         self._data_loaded = True
         if self.link is None:
             self._arm_restart_guard()
             self._accept_partial_transaction()
-            if self.server.journal.has_local_writes:  # Other replicas of the same history lack them.
-                self.server.journal.has_local_writes = False
+            if self._journal.has_local_writes:  # Other replicas of the same history lack them.
+                self._journal.has_local_writes = False
                 self.identity.clear_secondary()
         else:
-            if self.server.journal.has_local_writes:  # A full sync discards them, as a restart does in Redis.
+            if self._journal.has_local_writes:  # A full sync discards them, as a restart does in Redis.
                 self.primary.close_backlog()
-            self._update_admission_checks()
+            self.update_admission_checks()
             self.link.connect()
 
     def _arm_restart_guard(self) -> None:
         loaded_offset = max(0, self.identity.second_offset - 1)
         # Data that was saved without an offset cannot be compared with a replica's.
-        is_comparable = loaded_offset or not any(map(len, self.server.keyspace.databases))
-        if is_comparable and not self.server.config.cluster_enabled:
+        is_comparable = loaded_offset or not any(map(len, self.dispatcher.keyspace.databases))
+        if is_comparable and not self._config.cluster_enabled:
             self.restart_guard.arm(History(self.identity.replid2, loaded_offset))
 
     def restore(self, replid: str, offset: int, stream_database: int) -> None:
         """Restore the replication state that was saved with the loaded dataset."""
-        self.server.journal.offset = offset
+        self._journal.offset = offset
         if self.link is not None:
             self.identity.replid = replid
             self.link.client.select(stream_database)
             self.primary.restart_backlog()
         else:
-            self.server.journal.epoch.end(offset)
+            self._journal.epoch.end(offset)
             self.identity.replid2 = replid
             self.identity.second_offset = offset + 1
             self.primary.open_backlog()
@@ -227,7 +277,7 @@ class Replication:
 
     def position(self) -> tuple[str, int]:
         """Return the ID and offset to send in PSYNC, or ("?", -1) to ask for a full sync."""
-        if self.primary.backlog is None or self.server.journal.has_partial_transaction:
+        if self.primary.backlog is None or self._journal.has_partial_transaction:
             return "?", -1
         return self.identity.replid, self.offset + 1
 
@@ -240,38 +290,35 @@ class Replication:
 
     def on_snapshot_loaded(self, transfer: Transfer) -> None:
         """Replace the keys with the primary's snapshot."""
-        keyspace = self.server.keyspace
+        keyspace = self.dispatcher.keyspace
         for ours, theirs in zip(keyspace.databases, transfer.staging.databases, strict=True):
             ours.swap_contents(theirs)
         keyspace.locally_expiring.clear()
         transfer.drop()
-        self.server.journal.load_aux(transfer.aux)
+        self._journal.load_aux(transfer.aux)
         self.identity.replid = transfer.replid
         self.identity.clear_secondary()
-        self.server.journal.offset = transfer.offset
+        self._journal.offset = transfer.offset
         self.primary.disconnect_all("the data set was replaced")
         self.primary.restart_backlog()
         if self.link is not None:
             self.link.client.select(transfer.stream_database)
-        self.server.persistence.data_replaced()
-
-    def on_transfer_started(self) -> None:
-        """Update the admission checks when a snapshot starts loading."""
-        self._update_admission_checks()
+        self.persistence.data_replaced()
+        self.append_only.data_replaced()
 
     def link_changed(self) -> None:
         """Notify the listeners that the link has come up or gone down."""
-        self._update_admission_checks()
+        self.update_admission_checks()
         for callback in self.on_link_change:
             callback()
 
     # Admission checks
 
-    def _update_admission_checks(self) -> None:
-        dispatcher = self.server.dispatcher
-        config = self.server.config
-        self.server.expiry_rule.update()
-        if self.link is not None and (config.replica_read_only or self.server.state.is_synchronous):
+    def update_admission_checks(self) -> None:
+        dispatcher = self.dispatcher
+        config = self._config
+        self.dispatcher.expiry_rule.update()
+        if self.link is not None and (config.replica_read_only or self._state.is_synchronous):
             dispatcher.add_admission_check(Admission.READ_ONLY, CHECK_WRITE, self._reject_write)
         elif self.link is not None:
             dispatcher.add_admission_check(Admission.READ_ONLY, CHECK_WRITE, self._record_local_write)
@@ -279,7 +326,7 @@ class Replication:
             dispatcher.remove_admission_check(Admission.READ_ONLY)
         if self.link is not None and not self.link_up and not config.replica_serve_stale_data:
             dispatcher.add_admission_check(Admission.STALE_REPLICA, CHECK_NOT_STALE, self._reject_stale)
-        elif self.server.journal.has_partial_transaction:
+        elif self._journal.has_partial_transaction:
             dispatcher.add_admission_check(Admission.STALE_REPLICA, CHECK_ANY, self._reject_data_command)
         else:
             dispatcher.remove_admission_check(Admission.STALE_REPLICA)
@@ -297,7 +344,7 @@ class Replication:
         return READONLY if command.is_write and not client.flags & CLIENT_PRIMARY else None
 
     def _record_local_write(self, client: Client, command: Command, args: list[bytes]) -> None:
-        self.server.journal.has_local_writes |= command.is_write
+        self._journal.has_local_writes |= command.is_write
 
     @staticmethod
     def _reject_stale(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
@@ -309,17 +356,15 @@ class Replication:
 
     # Other callbacks
 
-    def on_drained(self, client: Client) -> None:
-        """Continue the stream or the full sync after a replica's output has drained."""
-        link = self.primary.links.get(client)
-        if link is not None:
-            self.primary.on_drained(link)
+    def on_unsynced_writes(self) -> None:
+        if self._state.is_synchronous and self.link is not None:
+            self.link.disconnect("AOF write failed")  # This drops the pending acknowledgement.
 
     def forget(self, client: Client) -> None:
         """Clean up after a client has disconnected, if it was a replica."""
         if client.replica is not None:
             self.primary.forget(client)
-            self.server.reactor.continue_later(self)
+            self.reactor.continue_later(self)
 
     def on_time_slice(self) -> None:
         for callback in self.on_replica_lost:
@@ -330,7 +375,7 @@ class Replication:
 
     def _resize_backlog(self) -> None:
         if self.primary.backlog is not None:
-            self.primary.backlog.resize(self.server.config.repl_backlog_size)
+            self.primary.backlog.resize(self._config.repl_backlog_size)
 
     def cron(self) -> None:
         """Run the periodic work of both roles."""
@@ -338,5 +383,5 @@ class Replication:
         if self.link is not None:
             self.link.cron()
         self.failover.check()
-        expire_local_keys(self.server.keyspace)
+        expire_local_keys(self.dispatcher.keyspace)
         self.primary.cron()

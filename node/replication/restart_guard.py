@@ -7,17 +7,15 @@ rejects syncs, data commands and PING. Any Sentinel, also Redis's, then sees it 
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from ..clock import Clock
 from ..dispatch.admission import Admission
+from ..dispatch.client import Client
 from ..dispatch.command import CHECK_ANY, Command
+from ..dispatch.dispatcher import Dispatcher
 from ..errors import CommandError
-
-if TYPE_CHECKING:
-    from ..clock import Clock
-    from ..dispatch.client import Client
-    from ..dispatch.dispatcher import Dispatcher
-    from ..pubsub.channels import PubSub
+from ..pubsub.channels import PubSub
 
 log = logging.getLogger("pyredis")
 

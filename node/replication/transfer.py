@@ -6,16 +6,13 @@ The served data does not change until the whole snapshot has been read and its c
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
 
+from ..config.config import Config
 from ..encodings.errors import RdbFormatError
 from ..keyspace.keyspace import Keyspace
 from ..persistence.rdb.load import load_entries
 from ..persistence.rdb.reader import SnapshotReader
 from .identity import ID_LENGTH
-
-if TYPE_CHECKING:
-    from ..config.config import Config
 
 log = logging.getLogger("pyredis")
 

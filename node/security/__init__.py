@@ -1,1 +1,1 @@
-"""Authentication, ACLs and TLS."""
+"""Authentication, the registry of users and the ACL log."""

@@ -85,7 +85,7 @@ def soft_output_limit(node: Any) -> Timeout:
 def login_throttling(node: Any) -> Timeout:
     for _ in range(FREE_FAILURES):
         node.ask("AUTH", "nobody", "wrong")
-    yield RECORD_TTL_MS, lambda: not login_delay_ms(node.client, b"nobody")
+    yield RECORD_TTL_MS, lambda: not login_delay_ms(node.server.users, node.client, b"nobody")
 
 
 def silent_replica(node: Any) -> Timeout:

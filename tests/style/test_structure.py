@@ -12,8 +12,11 @@ from importlib.metadata import packages_distributions
 from importlib.util import resolve_name
 from itertools import chain
 from pathlib import Path
+from typing import get_origin, get_type_hints
 
 import pytest
+
+from tests.support.node import Node
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +48,7 @@ def test_sentinel_core_is_sans_io() -> None:
 
 
 def test_gossip_core_has_no_import_cycle() -> None:
-    """Unlike import-linter, this sees TYPE_CHECKING imports, so no component can take the `ClusterCore`."""
+    """Unlike the layers, this also covers the modules within a package."""
     imports: dict[str, set[str]] = {}
     for path in (ROOT / "gossip").rglob("*.py"):
         parts = ("pyredis_cluster", *path.relative_to(ROOT).with_suffix("").parts)
@@ -68,23 +71,6 @@ def test_only_two_modules_connect_to_other_nodes() -> None:
         if isinstance(node, ast.Attribute) and node.attr in connecting
     }
     assert found <= {"node/networking/outgoing.py", "node/cluster/streams.py"}
-
-
-def test_only_coordinators_import_the_server() -> None:
-    """Lower layers take their collaborators as arguments. Unlike import-linter, this sees TYPE_CHECKING imports."""
-    allowed = (
-        *("main", "commands/", "gateway/", "lifecycle/", "migration/", "observability/", "cluster/", "replication/"),
-        *("persistence/aof/", "persistence/snapshots", "persistence/startup", "memory/eviction.", "memory/reclaiming"),
-        *("scripting/running", "modules/listeners", "dispatch/dispatcher", "dispatch/replay"),
-        *("dispatch/client.", "dispatch/connection", "networking/listeners"),
-    )
-    importers = {
-        path.relative_to(ROOT / "node").as_posix()
-        for path in (ROOT / "node").rglob("*.py")
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.ImportFrom) and any(alias.name in ("Server", "server") for alias in node.names)
-    }
-    assert not {name for name in importers if not name.startswith(allowed)}
 
 
 LINUX_ONLY = re.compile(
@@ -131,7 +117,11 @@ def test_every_imported_library_is_declared() -> None:
     assert not {name for name in imported if declared.isdisjoint(map(normalize, distributions.get(name, ())))}
 
 
-def test_package_list_matches_the_folders() -> None:
-    listed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["packages"]
-    folders = [path.parent.relative_to(ROOT).parts for path in MODULES if path.name == "__init__.py"]
-    assert set(listed) == {".".join(("pyredis_cluster", *parts[parts[0] == "cluster" :])) for parts in folders}
+def test_handlers_get_components_of_the_types_that_they_declare() -> None:
+    """They are bound by name, which mypy cannot check."""
+    for command in Node().server.dispatcher.table.each():
+        function = command.function
+        for name in reversed(command.components):
+            declared = get_type_hints(function)[name]
+            assert isinstance(function.__self__, get_origin(declared) or declared), command.name
+            function = function.__func__

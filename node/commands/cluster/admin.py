@@ -24,7 +24,7 @@ GROUP = "cluster"
 ADMIN = "no_async_loading admin stale"
 
 
-def require_cluster(server: Server, client: Client) -> Cluster:
+def require_cluster(server: Server) -> Cluster:
     """Return the cluster, or raise CommandError if cluster mode is disabled."""
     return server.cluster
 
@@ -66,7 +66,7 @@ def meet(server: Server, client: Client, args: list[bytes]) -> bytes:
     Forces a node to handshake with another node.
     Complexity: O(1)
     """
-    cluster = require_cluster(server, client)
+    cluster = server.cluster
     if len(args) > 5:
         raise subcommand_error(args)
     port = integer_or_none(args[3])
@@ -78,7 +78,7 @@ def meet(server: Server, client: Client, args: list[bytes]) -> bytes:
         if bus_port is None:
             raise CommandError(f"Invalid bus port specified: {as_text(args[4])}")
     host = as_text(args[2])
-    cluster.run(lambda: admin.meet(cluster.core, host, port, bus_port, cluster.bus.now_ms()))
+    cluster.bus.operate(lambda: admin.meet(cluster.core, host, port, bus_port, cluster.bus.now_ms()))
     return OK
 
 
@@ -114,7 +114,9 @@ def replicate(server: Server, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     has_keys = _has_keys(client)
-    cluster.run(lambda: admin.replicate(cluster.core, as_text(args[2]), has_keys=has_keys, now_ms=cluster.bus.now_ms()))
+    cluster.bus.operate(
+        lambda: admin.replicate(cluster.core, as_text(args[2]), has_keys=has_keys, now_ms=cluster.bus.now_ms())
+    )
     return OK
 
 
@@ -133,7 +135,7 @@ def failover(server: Server, client: Client, args: list[bytes]) -> bytes:
         raise SyntaxError_
     if not mode and server.state.is_replica and (rejection := server.append_only.rejection) is not None:
         raise rejection
-    cluster.run(lambda: admin.failover(cluster.core, mode.decode(), cluster.bus.now_ms()))
+    cluster.bus.operate(lambda: admin.failover(cluster.core, mode.decode(), cluster.bus.now_ms()))
     return OK
 
 
@@ -151,8 +153,8 @@ def reset(server: Server, client: Client, args: list[bytes]) -> bytes:
     if mode not in (b"hard", b"soft"):
         raise SyntaxError_
     hard, has_keys = mode == b"hard", _has_keys(client)
-    cluster.run(lambda: admin.require_spare_replica(cluster.core))
-    cluster.run(lambda: admin.reset(cluster.core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
+    cluster.bus.operate(lambda: admin.require_spare_replica(cluster.core))
+    cluster.bus.operate(lambda: admin.reset(cluster.core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
     return OK
 
 
@@ -164,7 +166,7 @@ def bump_epoch(server: Server, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     cluster = server.cluster
-    bumped = cluster.run(lambda: admin.bump_epoch(cluster.core, cluster.bus.now_ms()))
+    bumped = cluster.bus.operate(lambda: admin.bump_epoch(cluster.core, cluster.bus.now_ms()))
     return simple(b"%b %d" % (b"BUMPED" if bumped else b"STILL", cluster.core.myself.config_epoch))
 
 
@@ -177,7 +179,7 @@ def set_config_epoch(server: Server, client: Client, args: list[bytes]) -> bytes
     """
     cluster = server.cluster
     epoch = parse_integer(args[2])
-    cluster.run(lambda: admin.set_config_epoch(cluster.core, epoch, cluster.bus.now_ms()))
+    cluster.bus.operate(lambda: admin.set_config_epoch(cluster.core, epoch, cluster.bus.now_ms()))
     return OK
 
 
@@ -199,12 +201,12 @@ def save_config(server: Server, client: Client, args: list[bytes]) -> bytes:
 
 
 def _add(cluster: Cluster, slots: list[int]) -> bytes:
-    cluster.run(lambda: admin.add_slots(cluster.core, slots, cluster.bus.now_ms()))
+    cluster.bus.operate(lambda: admin.add_slots(cluster.core, slots, cluster.bus.now_ms()))
     return OK
 
 
 def _delete(cluster: Cluster, slots: list[int]) -> bytes:
-    cluster.run(lambda: admin.del_slots(cluster.core, slots, cluster.bus.now_ms()))
+    cluster.bus.operate(lambda: admin.del_slots(cluster.core, slots, cluster.bus.now_ms()))
     return OK
 
 
@@ -257,7 +259,7 @@ def flush_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     has_keys = _has_keys(client)
-    cluster.run(lambda: admin.flush_slots(cluster.core, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
+    cluster.bus.operate(lambda: admin.flush_slots(cluster.core, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
     return OK
 
 
@@ -272,19 +274,19 @@ def set_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     core = cluster.core
-    cluster.run(lambda: admin.require_primary(core))
+    cluster.bus.operate(lambda: admin.require_primary(core))
     slot = parse_slot(args[2])
     action = args[3].lower()
     node_id = as_text(args[4]) if len(args) == 5 else ""
     if action == b"stable" and len(args) == 4:
         if slot in core.slot_map.importing:
             _require_no_keys_in_other_databases(client, slot)
-        cluster.run(lambda: admin.set_slot_stable(core, slot))
+        cluster.bus.operate(lambda: admin.set_slot_stable(core, slot))
     elif action == b"migrating" and len(args) == 5:
-        cluster.run(lambda: admin.set_slot_migrating(core, slot, node_id))
+        cluster.bus.operate(lambda: admin.set_slot_migrating(core, slot, node_id))
     elif action == b"importing" and len(args) == 5:
         server.migrations.require_no_leftovers(slot)
-        cluster.run(lambda: admin.set_slot_importing(core, slot, node_id))
+        cluster.bus.operate(lambda: admin.set_slot_importing(core, slot, node_id))
     elif action == b"node" and len(args) == 5:
         # Without a live owner, the leftover keys are the only copy, and adopting them is what the operator wants.
         if node_id == core.myself.id and cluster.is_foreign(slot):
@@ -321,7 +323,7 @@ def keyslot(server: Server, client: Client, args: list[bytes]) -> bytes:
     Returns the hash slot of a key in the selected database.
     Complexity: O(N) where N is the number of bytes in the key
     """
-    require_cluster(server, client)
+    require_cluster(server)
     return integer(client.db.slot_of(args[2]))
 
 
@@ -332,7 +334,7 @@ def count_keys_in_slot(server: Server, client: Client, args: list[bytes]) -> byt
     Returns the number of keys in a hash slot of the selected database.
     Complexity: O(1)
     """
-    require_cluster(server, client)
+    require_cluster(server)
     slot = parse_integer(args[2])
     if not 0 <= slot < SLOT_COUNT:
         raise CommandError("Invalid slot")
@@ -353,7 +355,7 @@ def get_keys_in_slot(server: Server, client: Client, args: list[bytes]) -> bytes
     Returns the key names in a hash slot of the selected database.
     Complexity: O(N) where N is the number of requested keys
     """
-    require_cluster(server, client)
+    require_cluster(server)
     slot, count = parse_integer(args[2]), parse_integer(args[3])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise CommandError("Invalid slot or number of keys")
@@ -367,7 +369,7 @@ def cluster_help(server: Server, client: Client, args: list[bytes]) -> bytes:
     Returns helpful text about the different subcommands.
     Complexity: O(1)
     """
-    require_cluster(server, client)
+    require_cluster(server)
     return container_help(client)
 
 
@@ -381,7 +383,7 @@ def asking(server: Server, client: Client, args: list[bytes]) -> bytes:
     Signals that a cluster client is following an -ASK redirect.
     Complexity: O(1)
     """
-    require_cluster(server, client)
+    require_cluster(server)
     client.flags |= CLIENT_ASKING
     return OK
 
@@ -393,7 +395,7 @@ def readonly(server: Server, client: Client, args: list[bytes]) -> bytes:
     Enables read-only queries for a connection to a Redis Cluster replica node.
     Complexity: O(1)
     """
-    require_cluster(server, client)
+    require_cluster(server)
     client.flags |= CLIENT_READONLY
     return OK
 
@@ -405,6 +407,6 @@ def readwrite(server: Server, client: Client, args: list[bytes]) -> bytes:
     Enables read-write queries for a connection to a Redis Cluster replica node.
     Complexity: O(1)
     """
-    require_cluster(server, client)
+    require_cluster(server)
     client.flags &= ~CLIENT_READONLY
     return OK

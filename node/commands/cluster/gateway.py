@@ -23,7 +23,7 @@ def cluster_gateway(server: Server, client: Client, args: list[bytes]) -> bytes:
     Internal. Turns a new connection into a gateway's upstream connection, or into a client of this node's gateway.
     Complexity: O(1)
     """
-    require_cluster(server, client)
+    require_cluster(server)
     connection, gateway = client.connection, server.gateway
     is_new = not (client.subscriptions or client.tracking or client.watch or client.db.index)
     if connection is None or gateway is None or connection.dispatcher is not server.dispatcher or not is_new:

@@ -39,7 +39,7 @@ def import_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
     transaction unless they are all CLUSTER RESTOREBATCH. If a command fails, it stops and deletes the key.
     Complexity: Depends on the commands
     """
-    require_cluster(server, client)
+    require_cluster(server)
     _, _, checkpoint, expected, new, encoded = args
     dispatcher, original_db = client.dispatcher, client.db
     if not client.dispatcher.expiry_rule.is_importing:

@@ -55,7 +55,7 @@ def nodes(server: Server, client: Client, args: list[bytes]) -> bytes:
 
 def _replicas(server: Server, client: Client, args: list[bytes]) -> bytes:
     cluster = server.cluster
-    node = cluster.run(lambda: admin.require_node(cluster.core, as_text(args[2])))
+    node = cluster.bus.operate(lambda: admin.require_node(cluster.core, as_text(args[2])))
     if not node.is_primary:
         raise CommandError("The specified node is not a master")
     replicas = cluster.core.member_index.replicas_of(node.id)
@@ -93,7 +93,7 @@ def count_failure_reports(server: Server, client: Client, args: list[bytes]) -> 
     Complexity: O(N) where N is the number of failure reports
     """
     cluster = server.cluster
-    node = cluster.run(lambda: admin.require_node(cluster.core, as_text(args[2])))
+    node = cluster.bus.operate(lambda: admin.require_node(cluster.core, as_text(args[2])))
     return integer(cluster.core.detector.report_count(node))
 
 
@@ -108,7 +108,7 @@ def _endpoint(server: Server, client: Client, node: Node) -> bytes:
     """Encode a node for CLUSTER SLOTS: its preferred endpoint, port, ID and additional metadata."""
     cluster = server.cluster
     kind = client.config.cluster_preferred_endpoint_type
-    ip, hostname = cluster.router.ip(node).encode(), node.record.hostname.encode()
+    ip, hostname = node.known_ip.encode(), node.record.hostname.encode()
     endpoint = client.resp.null if kind == "unknown-endpoint" else bulk(cluster.router.endpoint(node).encode())
     metadata: list[bytes] = []
     if kind != "ip":
@@ -151,7 +151,7 @@ def _shard_node(server: Server, client: Client, node: Node) -> bytes:
     fields = [
         (b"id", bulk(node.id.encode())),
         *((name, integer(port)) for name, port in ((b"port", record.port), (b"tls-port", record.tls_port)) if port),
-        (b"ip", bulk(cluster.router.ip(node).encode())),
+        (b"ip", bulk(node.known_ip.encode())),
         (b"endpoint", bulk(cluster.router.endpoint(node).encode())),
     ]
     if node.record.hostname:

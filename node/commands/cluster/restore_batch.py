@@ -44,7 +44,7 @@ def restore_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
     They may be in different slots. If the batch or one of its keys is rejected, nothing is stored.
     Complexity: O(N) where N is the size of the batch
     """
-    require_cluster(server, client)
+    require_cluster(server)
     database = client.db
     try:
         by_key = decode_batch(args[2], database.index, client.config)

@@ -18,7 +18,7 @@ from ...errors import CommandError
 from ...resp.reply import array, bulk, bulk_array
 from ...server import Server
 from ..server.databases import KeyScanOptions
-from .admin import parse_slot, require_cluster
+from .admin import parse_slot
 
 START: Final = b"0"
 """The cursor at the start and at the end of a scan."""
@@ -64,7 +64,7 @@ def cluster_scan(server: Server, client: Client, args: list[bytes]) -> bytes:
     Iterates over the keys in the cluster.
     Complexity: O(N) where N is the number of elements returned.
     """
-    cluster = require_cluster(server, client)
+    cluster = server.cluster
     options = _Options.parse(args, 2)
     if args[1] == START:
         return _reply(_cursor(options.slot or 0), [])

@@ -70,7 +70,7 @@ def migrate_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     limits the bytes per second at which each job sends the existing keys.
     Complexity: O(N) where N is the number of slots; the transfer runs in the background
     """
-    require_cluster(server, client)
+    require_cluster(server)
     options = _MigrateOptions.parse(args, 2)
     for slots, target_id in options.plans:
         server.migrations.start(slots, target_id, options.max_bytes_per_s)
@@ -84,7 +84,7 @@ def cancel_slot_migrations(server: Server, client: Client, args: list[bytes]) ->
     Cancels this node's outgoing slot migrations. The node keeps the slots.
     Complexity: O(N) where N is the number of migrations
     """
-    require_cluster(server, client)
+    require_cluster(server)
     server.migrations.cancel_all()
     return OK
 
@@ -113,7 +113,7 @@ def get_slot_migrations(server: Server, client: Client, args: list[bytes]) -> by
     Lists this node's running and recent slot migrations, newest first.
     Complexity: O(N) where N is the number of migrations
     """
-    require_cluster(server, client)
+    require_cluster(server)
     return array([_describe(client, job) for job in server.migrations.jobs()])
 
 
@@ -125,7 +125,7 @@ def sync_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     node record.
     Complexity: O(N) where N is the number of slots
     """
-    cluster = require_cluster(server, client)
+    cluster = server.cluster
     migrations = server.migrations
     verb = args[2].upper()
     if verb == b"FINISH" and len(args) == 5:

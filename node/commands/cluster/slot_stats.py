@@ -118,7 +118,7 @@ def measure_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     Has the effect of cluster-slot-stats-enabled until this connection is closed or reset.
     Complexity: O(1)
     """
-    require_cluster(server, client)
+    require_cluster(server)
     server.observation.measure_slots_for(client)
     return OK
 

@@ -84,7 +84,7 @@ def config_resetstat(server: Server, client: Client, args: list[bytes]) -> bytes
     Resets the server's statistics.
     Complexity: O(1)
     """
-    server.info.reset()
+    server.reset_stats()
     return OK
 
 

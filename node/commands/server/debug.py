@@ -26,9 +26,9 @@ from ...dispatch.command import command
 from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
 from ...keyspace.accesses import AccessMetric
 from ...keyspace.digest import dataset_digest, hexadecimal, value_digest
-from ...observability.info.sections import LRU_CLOCK_MASK
 from ...operations.elements import listpack_entries
 from ...operations.hashes import shift_expiry_times
+from ...reporting.sections import LRU_CLOCK_MASK
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
 from ...security.protected import NOT_ALLOWED, is_allowed
 from ...server import Server
@@ -502,6 +502,6 @@ def _empty(server: Server, client: Client, args: list[bytes]) -> bytes:
         if other.blocked is not None and other.blocked.kind == "pause" and other.connection is not None:
             other.connection.close("DEBUG EMPTY")
     server.faults.end()
-    server.info.reset()
+    server.reset_stats()
     server.observation.recorder.clear()
     return array([*map(bulk, commands_run)])

@@ -6,6 +6,7 @@ from ...dispatch.client import CLIENT_SCRIPT, Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...lifecycle.shutdown import FAILED, ShutdownOptions
+from ...reporting.info import info_text
 from ...resp.reply import OK, bulk_array
 from ...server import Server
 
@@ -28,7 +29,7 @@ def info(server: Server, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1), or O(N) for N keys if keysizes is named
     """
     names = [arg.decode("utf-8", "surrogateescape") for arg in args[1:]]
-    text = server.info.text(names)
+    text = info_text(server, names)
     if client.origin.backend is not None:
         text = text.replace("\nredis_mode:cluster", "\nredis_mode:standalone")
         text = text.replace("\ncluster_enabled:1", "\ncluster_enabled:0")

@@ -7,8 +7,8 @@ from ...dispatch.command import Command, command, subcommands_of
 from ...dispatch.docs import container_help
 from ...dispatch.histogram import cumulative_us
 from ...errors import CommandError, as_text
-from ...observability.latency_report import doctor_report, graph
 from ...process.latency import LatencyMonitor
+from ...reporting.latency_report import doctor_report, graph
 from ...resp.reply import array, bulk, integer
 
 ADMIN = "admin noscript loading stale"

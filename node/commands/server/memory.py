@@ -11,10 +11,10 @@ from ...dispatch.command import command, key
 from ...dispatch.docs import container_help
 from ...errors import SyntaxError_
 from ...keyspace.sizes import key_bytes
-from ...observability.info.sections import memory_overhead
-from ...observability.memory_report import doctor_report
 from ...process.allocated import allocator_stats, malloc_stats
 from ...process.memory import resident_bytes
+from ...reporting.memory_report import doctor_report
+from ...reporting.sections import memory_overhead
 from ...resp.reply import OK, bulk, integer
 from ...server import Server
 
@@ -59,8 +59,8 @@ def memory_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
     """
     resp = client.resp
     server.lazy_free.free_now()
-    used = server.info.update_peak()
-    peak = server.info.peak_bytes
+    used = server.sampler.update_peak()
+    peak = server.sampler.peak_bytes
     resident = resident_bytes()
     overhead = memory_overhead(server)
     keys = sum(map(len, server.keyspace.databases))

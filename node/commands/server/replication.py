@@ -267,7 +267,7 @@ def _acknowledge(server: Server, client: Client, args: Sequence[bytes]) -> bytes
         offsets = int(offset[:ACK_DIGITS_MAX]), int(synced[:ACK_DIGITS_MAX])
         server.replication.primary.acknowledge(client, *offsets, may_commit=VOLATILE not in more)
         server.blocking.check_conditions()
-        server.migrations.release_replies()
+        server.replication.on_ack()
         server.replication.failover.check()
     return NO_REPLY
 

@@ -5,14 +5,11 @@ from __future__ import annotations
 import contextlib
 import logging
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from ...config.config import Config
 from ...encodings.errors import LoadError
 from ...files import sync_directory, write_atomically
 from .manifest import BASE, FileEntry, Manifest, ManifestError
-
-if TYPE_CHECKING:
-    from ...config.config import Config
 
 log = logging.getLogger("pyredis")
 

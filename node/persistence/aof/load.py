@@ -9,23 +9,22 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from time import perf_counter
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import BinaryIO, Final
 
+from ...dispatch.client import Client
+from ...dispatch.dispatcher import Dispatcher
 from ...dispatch.replay import UNKNOWN, Replayer, ReplayError
 from ...encodings.errors import LoadError, RdbFormatError
 from ...errors import is_internal_error
 from ...process.logging import user_data
 from ...resp.parser import RequestParser
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
+from .directory import AofFiles
 from .manifest import BASE, FileEntry
 from .writer import HISTORY_MARK
-
-if TYPE_CHECKING:
-    from ...server import Server
-    from .directory import AofFiles
 
 log = logging.getLogger("pyredis")
 
@@ -37,16 +36,24 @@ BULK_MAX_BYTES: Final = 1 << 40
 class AofLoad:
     """An AOF load, driven by iterating over `steps()`. `found` is whether the manifest lists any files."""
 
-    def __init__(self, server: Server, files: AofFiles) -> None:
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        files: AofFiles,
+        create_client: Callable[[], Client],
+        load_functions: Callable[[list[bytes]], None],
+    ) -> None:
+        self._create_client = create_client
+        self._load_functions = load_functions
+        self._dispatcher = dispatcher
         self.found = False
         self.keys_loaded = 0
         self.bytes_total = 0
         self.bytes_loaded = 0
-        self.started = server.clock.instant()
+        self.started = self._dispatcher.clock.instant()
         self.aux: dict[bytes, bytes] = {}
         """RDB AUX fields. Includes `repl-id` and the final `repl-offset` if the files record them."""
         self.expired: list[tuple[int, bytes]] = []
-        self._server = server
         self._files = files
         self._has_skipped = False
 
@@ -81,7 +88,7 @@ class AofLoad:
                     rest = load.reader.leftover
                 else:
                     file.seek(0)
-                commands = _CommandReader(self._server, entry.name, file.tell() - len(rest))
+                commands = _CommandReader(self._create_client(), entry.name, file.tell() - len(rest))
                 while rest or (rest := file.read(READ_BYTES)):
                     self.bytes_loaded += len(rest)
                     yield commands.feed(rest)
@@ -112,18 +119,17 @@ class AofLoad:
             self.aux.pop(b"repl-id", None)
 
     def _create_snapshot_load(self, path: Path) -> FileLoad:
-        server = self._server
         return FileLoad(
             path,
-            server.keyspace,
-            server.config,
+            self._dispatcher.keyspace,
+            self._dispatcher.config,
             # Expired keys are deleted by a command in an incremental file, or by normal expiry.
             expired_before_ms=None,
-            verify_checksum=server.config.rdbchecksum and server.state.verifies_checksums,
+            verify_checksum=self._dispatcher.config.rdbchecksum and self._dispatcher.state.verifies_checksums,
         )
 
     def _read_snapshot(self, load: FileLoad, file: BinaryIO, name: str) -> Iterator[int]:
-        is_base = name != self._server.config.appendfilename
+        is_base = name != self._dispatcher.config.appendfilename
         log.info("Reading RDB base file on AOF loading..." if is_base else "Reading RDB preamble from AOF file...")
         before = self.bytes_loaded
         try:
@@ -134,10 +140,10 @@ class AofLoad:
             log.warning("Error reading the RDB base file %s, AOF loading aborted: %s", name, error)
             raise LoadError("Fatal error loading the append-only file's base, check server logs.") from error
         self.aux = load.reader.aux
-        self._server.journal.load_aux(load.aux)
+        self._dispatcher.journal.load_aux(load.aux)
         self.keys_loaded += load.keys_loaded
-        self._server.loader.load_functions(load.reader.functions)
-        log_metadata(load.reader, self._server.clock.unix_ms)
+        self._load_functions(load.reader.functions)
+        log_metadata(load.reader, self._dispatcher.clock.unix_ms)
 
     def _handle_truncation(self, path: Path, commands: _CommandReader, is_last: bool) -> None:
         """Truncate an incomplete tail if that is allowed, and raise LoadError otherwise."""
@@ -148,7 +154,7 @@ class AofLoad:
             log.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", name)
             commands.applied = _transaction_start(path, commands.applied)
         valid_size = commands.applied
-        if self._server.config.aof_load_truncated:
+        if self._dispatcher.config.aof_load_truncated:
             log.warning("!!! Warning: short read while loading the AOF file %s!!!", name)
             log.warning("!!! Truncating the AOF %s at offset %d !!!", name, valid_size)
             if not is_last:
@@ -171,11 +177,11 @@ class AofLoad:
 class _CommandReader:
     """Parses and replays the commands of one file."""
 
-    def __init__(self, server: Server, name: str, start: int) -> None:
+    def __init__(self, client: Client, name: str, start: int) -> None:
         self._name = name
         self._parser = RequestParser(BULK_MAX_BYTES)
         self._parser.allows_inline = False
-        self._client = server.create_replay_client()
+        self._client = client
         self._stream = Replayer(self._client, self._on_command_error)
         self._read_offset = start
         self.applied = start

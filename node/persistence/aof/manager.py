@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import enum
 import logging
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
 from time import perf_counter_ns, sleep
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
@@ -19,18 +22,18 @@ from ...dispatch.admission import Admission
 from ...dispatch.client import CLIENT_PRIMARY, Client
 from ...dispatch.command import CHECK_ANY, CHECK_WRITE, Command
 from ...dispatch.connection import close_unanswered
+from ...dispatch.dispatcher import Dispatcher
 from ...encodings.errors import LoadError
 from ...errors import CommandError
 from ...files import write_snapshot_file
+from ...journal.backlog import Backlog
+from ...networking.reactor import Reactor
+from ...process.latency import LatencyMonitor
 from ..fsync_thread import Disk
+from ..snapshots import Persistence
 from .directory import AofFiles
 from .rewrite import AofRewriter
 from .writer import AofWriter
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from ...server import Server
 
 log = logging.getLogger("pyredis")
 
@@ -44,6 +47,14 @@ LOG_INTERVAL_MS: Final = 30_000
 _REBUILDING = CommandError("The append-only file is being rebuilt after a full sync", "TRYAGAIN")
 
 
+class BacklogOwner(Protocol):
+    """Holds the replication backlog, from which the file is written."""
+
+    backlog: Backlog | None
+
+    def open_backlog(self) -> None: ...
+
+
 class State(enum.Enum):
     """The state of the append-only file."""
 
@@ -53,30 +64,41 @@ class State(enum.Enum):
     ON = 2
 
 
+@dataclass(eq=False)
 class AppendOnlyFile:
     """Writes the journal to the AOF. Call `open` at startup; `flush` then runs before replies are sent."""
 
-    def __init__(self, server: Server) -> None:
+    dispatcher: Dispatcher
+    reactor: Reactor
+    clients: dict[int, Client]
+    latency: LatencyMonitor
+    persistence: Persistence
+
+    def __post_init__(self) -> None:
+        self._config = self.dispatcher.config
+        self._journal = self.dispatcher.journal
         self.state = State.OFF
+        self.source: BacklogOwner
+        self.on_unsynced_writes: Callable[[], None]
+        """Called when `appendfsync always` has failed, so that the latest writes must not be acknowledged."""
         self.flush_sleep_us = 0
         """An artificial delay before each write (DEBUG AOF-FLUSH-SLEEP)."""
         self.error: OSError | None = None
         """The current write error, if any."""
         self.delayed_fsyncs = 0
-        self.files = AofFiles(server.config)
-        self.rewriting = AofRewriter(server, self)
-        self._server = server
+        self.files = AofFiles(self._config)
+        self.rewriting = AofRewriter(self)
         self._disk = Disk()
         self._writer: AofWriter | None = None
         self._synced_ms = self._postponed_since_ms = self._logged_ms = 0
-        server.config.on_change("appendonly", self._on_appendonly_change)
-        server.config.on_change("aof-disable-auto-gc", self.rewriting.clean)
+        self._config.on_change("appendonly", self._on_appendonly_change)
+        self._config.on_change("aof-disable-auto-gc", self.rewriting.clean)
 
     # -- Startup
 
     def open(self) -> None:
         """Start appending after the dataset has been loaded, if `appendonly` is set. Raises LoadError."""
-        if not self._server.config.appendonly:
+        if not self._config.appendonly:
             self.files.read(upgrade=False)
             return
         files = self.files
@@ -85,7 +107,7 @@ class AppendOnlyFile:
         try:
             files.make_directory()
             if not manifest.files:
-                manifest = manifest.with_base(files.name, is_rdb=self._server.config.aof_use_rdb_preamble, kept=0)
+                manifest = manifest.with_base(files.name, is_rdb=self._config.aof_use_rdb_preamble, kept=0)
                 assert manifest.base is not None
                 write_snapshot_file(files.path(manifest.base), self.rewriting.base(), incremental_fsync=False)
                 log.info("Creating AOF base file %s on server start", manifest.base.name)
@@ -102,23 +124,20 @@ class AppendOnlyFile:
 
     def _write_to(self, path: Path, *, is_new: bool = False) -> None:
         """Switch to writing to `path` and close the previous file. Raises OSError."""
-        self._server.replication.primary.open_backlog()
-        writer = AofWriter(
-            self._server, self._disk, path, header=self._select_header() if is_new else b"", is_new=is_new
-        )
+        writer = AofWriter(self, self._disk, path, header=self._select_header() if is_new else b"", is_new=is_new)
         if self._writer is None:
-            self._server.reactor.commit_barrier.append(self.flush)
+            self.reactor.commit_barrier.append(self.flush)
         else:
             self._writer.close()
         self._writer = writer
 
     def _select_header(self) -> bytes:
         """Return the SELECT that starts a new file on a replica. On a primary, make the journal emit one."""
-        link = self._server.replication.link
-        if link is None:
-            self._server.journal.database = -1
+        database = self.persistence.replication.link_database
+        if database is None:
+            self._journal.database = -1
             return b""
-        return encode_command([b"SELECT", b"%d" % link.client.db.index])
+        return encode_command([b"SELECT", b"%d" % database])
 
     def next_file(self) -> None:
         """Switch to a new incremental file at the start of a rewrite. Raises OSError."""
@@ -152,14 +171,14 @@ class AppendOnlyFile:
     @property
     def is_failing_to_sync(self) -> bool:
         """Whether `appendfsync always` is set, but a restart would not load the latest writes."""
-        return (self.error is not None or self.is_waiting) and self._server.config.appendfsync == "always"
+        return (self.error is not None or self.is_waiting) and self._config.appendfsync == "always"
 
     def on_rewrite_finished(self) -> None:
         """Record that a rewrite has finished, so the files now contain the dataset."""
         if self.is_waiting:
             self.state = State.ON
-            self._server.dispatcher.remove_admission_check(Admission.AOF_REBUILD)
-            self._server.blocking.check_conditions()
+            self.dispatcher.remove_admission_check(Admission.AOF_REBUILD)
+            self.dispatcher.blocking.check_conditions()
 
     @property
     def size(self) -> int:
@@ -174,7 +193,7 @@ class AppendOnlyFile:
     @property
     def unwritten_bytes(self) -> int:
         """The number of journal bytes not yet written to the file."""
-        return 0 if self._writer is None else self._server.journal.offset - self._writer.offset
+        return 0 if self._writer is None else self._journal.offset - self._writer.offset
 
     @property
     def needed_from(self) -> int | None:
@@ -193,25 +212,25 @@ class AppendOnlyFile:
         writer = self._writer
         if writer is None or (self.error is not None and not force):
             return
-        if writer.offset == self._server.journal.offset and writer.offset == writer.synced_offset:
+        if writer.offset == self._journal.offset and writer.offset == writer.synced_offset:
             return
         try:
             self._write(writer, force=force)
         except OSError as error:
             self._on_write_error(error)
         else:
-            if self.error is not None and writer.offset == self._server.journal.offset:
+            if self.error is not None and writer.offset == self._journal.offset:
                 log.info("AOF write error looks solved, Redis can write again.")
                 self.error = None
                 self._update_admission_check()
 
     def _write(self, writer: AofWriter, *, force: bool) -> None:
-        config = self._server.config
+        config = self._config
         policy = config.appendfsync
-        latency = self._server.latency
+        latency = self.latency
         if writer.poll_sync():
-            self._server.blocking.check_conditions()
-        if writer.offset != self._server.journal.offset:
+            self.dispatcher.blocking.check_conditions()
+        if writer.offset != self._journal.offset:
             if policy == "everysec" and writer.syncing and not force and self._may_postpone():
                 return
             if self.flush_sleep_us:
@@ -220,7 +239,7 @@ class AppendOnlyFile:
             started_ns = perf_counter_ns()
             writer.write()
             latency.add("aof-write", perf_counter_ns() - started_ns)
-        skips_fsync = config.no_appendfsync_on_rewrite and self._server.persistence.child_active
+        skips_fsync = config.no_appendfsync_on_rewrite and self.persistence.child_active
         if skips_fsync or writer.offset == writer.synced_offset:
             return
         if policy == "always":
@@ -228,18 +247,18 @@ class AppendOnlyFile:
             self._sync(writer)
             latency.add("aof-fsync-always", perf_counter_ns() - started_ns)
         elif policy == "everysec" and not writer.syncing:
-            now_ms = self._server.clock.monotonic_ms
+            now_ms = self.dispatcher.clock.monotonic_ms
             if now_ms - self._synced_ms >= SYNC_INTERVAL_MS:
                 self._synced_ms = now_ms
                 writer.begin_sync()
 
     def _sync(self, writer: AofWriter) -> None:
         writer.sync()
-        self._server.blocking.check_conditions()
+        self.dispatcher.blocking.check_conditions()
 
     def _may_postpone(self) -> bool:
         """Return whether to postpone a write that the running fsync would block."""
-        now_ms = self._server.clock.monotonic_ms
+        now_ms = self.dispatcher.clock.monotonic_ms
         self._postponed_since_ms = self._postponed_since_ms or now_ms
         if now_ms - self._postponed_since_ms < POSTPONED_MAX_MS:
             return True
@@ -250,31 +269,29 @@ class AppendOnlyFile:
 
     def _on_write_error(self, error: OSError) -> None:
         """Record a write error. The unsynced data stays in the backlog, and `cron` retries it."""
-        now_ms = self._server.clock.monotonic_ms
+        now_ms = self.dispatcher.clock.monotonic_ms
         if self.error is None or now_ms - self._logged_ms > LOG_INTERVAL_MS:
             self._logged_ms = now_ms
             log.warning("Error writing to the AOF file: %s", error.strerror)
         is_first, self.error = self.error is None, error
         self._update_admission_check()
-        if is_first and self._server.config.appendfsync == "always":
+        if is_first and self._config.appendfsync == "always":
             # Disconnect instead of replying: an OK would promise durability for a write that may be lost.
-            close_unanswered(self._server.clients, "AOF write failed")
-            replication = self._server.replication
-            if self._server.state.is_synchronous and replication.link is not None:
-                replication.link.disconnect("AOF write failed")  # This drops the pending acknowledgement.
+            close_unanswered(self.clients, "AOF write failed")
+            self.on_unsynced_writes()
 
     def _update_admission_check(self) -> None:
         """Reject writes on a primary while there is a write error; otherwise accept them."""
         if self.error is not None:
-            self._server.dispatcher.add_admission_check(Admission.AOF_ERROR, CHECK_ANY, self._reject_write)
+            self.dispatcher.add_admission_check(Admission.AOF_ERROR, CHECK_ANY, self._reject_write)
         else:
-            self._server.dispatcher.remove_admission_check(Admission.AOF_ERROR)
+            self.dispatcher.remove_admission_check(Admission.AOF_ERROR)
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         # In sync mode, a read must not show an unacknowledged write that a restart would undo.
-        rejects_reads = self.is_failing_to_sync and self._server.state.is_synchronous
+        rejects_reads = self.is_failing_to_sync and self.dispatcher.state.is_synchronous
         is_rejected = command.is_write or command.name == "ping" or (rejects_reads and command.is_data_command)
-        if not is_rejected or client.flags & CLIENT_PRIMARY or self._server.state.is_replica:
+        if not is_rejected or client.flags & CLIENT_PRIMARY or self.dispatcher.state.is_replica:
             return None
         return self.rejection
 
@@ -289,12 +306,12 @@ class AppendOnlyFile:
 
     def _on_appendonly_change(self) -> None:
         """Apply CONFIG SET appendonly."""
-        if self._server.config.appendonly and self.state is State.OFF:
+        if self._config.appendonly and self.state is State.OFF:
             self.state = State.FIRST_REWRITE
             if not self.rewriting.begin_or_schedule():
                 self.state = State.OFF
                 raise ConfigError("Unable to turn on AOF. Check server logs.")
-        elif not self._server.config.appendonly and self.state is not State.OFF:
+        elif not self._config.appendonly and self.state is not State.OFF:
             self.stop()
 
     def sync(self) -> bool:
@@ -314,7 +331,7 @@ class AppendOnlyFile:
         self.rewriting.abandon()
         self.discard()
         self.state = State.OFF
-        self._server.dispatcher.remove_admission_check(Admission.AOF_REBUILD)
+        self.dispatcher.remove_admission_check(Admission.AOF_REBUILD)
 
     def discard(self) -> None:
         """Close the file without writing pending data, and clear any write error."""
@@ -323,8 +340,8 @@ class AppendOnlyFile:
             self._writer = None
             self.error = None
             self._update_admission_check()
-            self._server.reactor.commit_barrier.remove(self.flush)
-            self._server.blocking.check_conditions()
+            self.reactor.commit_barrier.remove(self.flush)
+            self.dispatcher.blocking.check_conditions()
 
     def data_replaced(self) -> None:
         """Rebuild the AOF after a full sync. The files contain the old dataset until the rewrite finishes."""
@@ -332,12 +349,12 @@ class AppendOnlyFile:
             self.rewriting.abandon()
             self.discard()
             self.state = State.FIRST_REWRITE
-            self._server.dispatcher.add_admission_check(Admission.AOF_REBUILD, CHECK_WRITE, self._reject_until_rebuilt)
+            self.dispatcher.add_admission_check(Admission.AOF_REBUILD, CHECK_WRITE, self._reject_until_rebuilt)
             self.rewriting.begin_or_schedule()
 
     def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Keep a replica that is promoted before its rewrite ends from acknowledging what a restart would not load."""
-        must_be_durable = self._server.config.appendfsync == "always" and not self._server.state.is_replica
+        must_be_durable = self._config.appendfsync == "always" and not self.dispatcher.state.is_replica
         return _REBUILDING if must_be_durable and command.is_write else None
 
     def cron(self) -> None:

@@ -20,7 +20,6 @@ from ..fork import Child, Report
 from ..rdb.writer import Progress
 
 if TYPE_CHECKING:
-    from ...server import Server
     from .manager import AppendOnlyFile
 
 log = logging.getLogger("pyredis")
@@ -39,12 +38,14 @@ def _child_file(pid: int) -> Path:
 class AofRewriter:
     """Runs AOF rewrites: on request, when scheduled, or according to auto-aof-rewrite-percentage."""
 
-    def __init__(self, server: Server, file: AppendOnlyFile) -> None:
+    def __init__(self, file: AppendOnlyFile) -> None:
+        self._dispatcher = file.dispatcher
+        self._config = file.dispatcher.config
+        self._clock = file.dispatcher.clock
         self.scheduled = False
         self.active = False
         self.cow_bytes = 0
         """The copy-on-write memory used by the last child."""
-        self._server = server
         self._file = file
         self._count = 0
         self._failures = 0
@@ -62,21 +63,20 @@ class AofRewriter:
 
     def base(self, progress: Progress | None = None) -> Iterator[bytes]:
         """Return the chunks of a base file: an RDB snapshot, or commands with `aof-use-rdb-preamble no`."""
-        journal = self._server.journal
+        journal = self._dispatcher.journal
         # Only a snapshot can record these marks. Loading goes by a file's content, not by its name.
-        if self._server.config.aof_use_rdb_preamble or journal.has_partial_transaction or journal.has_local_writes:
-            return self._server.persistence.snapshot(progress, more_aux={b"aof-base": b"1"})
+        if self._config.aof_use_rdb_preamble or journal.has_partial_transaction or journal.has_local_writes:
+            return self._file.persistence.snapshot(progress, more_aux={b"aof-base": b"1"})
         return self._commands(progress or Progress())
 
     def _commands(self, progress: Progress) -> Iterator[bytes]:
-        server = self._server
         chunk = bytearray()
-        if server.config.aof_timestamp_enabled:
-            chunk += b"#TS:%d\r\n" % (server.clock.unix_ms // 1000)
-        for code in server.scripting.functions.codes:
+        if self._config.aof_timestamp_enabled:
+            chunk += b"#TS:%d\r\n" % (self._clock.unix_ms // 1000)
+        for code in self._file.persistence.functions.codes:
             chunk += encode_command([b"FUNCTION", b"LOAD", code])
-        chunk += b"".join(map(encode_command, server.journal.state_entries()))
-        for database in server.keyspace.databases:
+        chunk += b"".join(map(encode_command, self._dispatcher.journal.state_entries()))
+        for database in self._dispatcher.keyspace.databases:
             if len(database):
                 chunk += encode_command([b"SELECT", b"%d" % database.index])
             for key in database.keys():  # noqa: SIM118 - not a dict
@@ -94,18 +94,17 @@ class AofRewriter:
 
     def begin(self) -> None:
         """Switch to a new incremental file and fork the child. Raises OSError."""
-        server = self._server
-        fsync = server.config.aof_rewrite_incremental_fsync
+        fsync = self._config.aof_rewrite_incremental_fsync
         try:
             self._file.files.make_directory()
             self._older_size += self._file.size
             self._file.next_file()
 
             def work(report: Report) -> None:
-                chunks = server.persistence.with_progress(self.base, report)
+                chunks = self._file.persistence.with_progress(self.base, report)
                 write_snapshot_file(_child_file(os.getpid()), chunks, incremental_fsync=fsync)
 
-            child = server.persistence.fork("pyredis-aof-rewrite", work, self._on_child_exit)
+            child = self._file.persistence.fork("pyredis-aof-rewrite", work, self._on_child_exit)
         except OSError as error:
             log.warning("Can't rewrite append only file in background: %s", error)
             self._ok = False
@@ -113,11 +112,11 @@ class AofRewriter:
         log.info("Background append only file rewriting started by pid %d", child.pid)
         self.active, self.scheduled = True, False
         self._count += 1
-        self._started_ms = server.clock.monotonic_ms
+        self._started_ms = self._clock.monotonic_ms
 
     def begin_or_schedule(self) -> bool:
         """Start a rewrite, or schedule it if a child or a transaction is running. Return False on failure."""
-        if self._server.persistence.child_active or self._server.journal.held is not None:
+        if self._file.persistence.child_active or self._dispatcher.journal.held is not None:
             log.info("AOF was enabled but there is already another background operation. An AOF background was "
                      "scheduled to start when possible.")  # fmt: skip
             self.schedule()
@@ -138,14 +137,14 @@ class AofRewriter:
         self.scheduled = False
         if self.active:
             log.info("Killing running AOF rewrite child")
-            self._server.persistence.close()
+            self._file.persistence.close()
 
     # -- Finishing
 
     def _on_child_exit(self, child: Child) -> None:
         self.active = False
         self.cow_bytes = child.cow_bytes
-        self._last_duration_seconds = (self._server.clock.monotonic_ms - self._started_ms) // 1000
+        self._last_duration_seconds = (self._clock.monotonic_ms - self._started_ms) // 1000
         temp_path = _child_file(child.pid)
         try:
             if child.error is None:
@@ -177,7 +176,7 @@ class AofRewriter:
         """Make the child's file the new base. On OSError, the old files stay authoritative."""
         file, files = self._file, self._file.files
         is_first = file.is_waiting
-        is_rdb = self._server.config.aof_use_rdb_preamble
+        is_rdb = self._config.aof_use_rdb_preamble
         manifest = files.manifest.with_base(files.name, is_rdb=is_rdb, kept=int(file.is_on))
         assert manifest.base is not None
         temp_path.rename(files.path(manifest.base))
@@ -201,10 +200,10 @@ class AofRewriter:
 
     def cron(self) -> None:
         """Start a rewrite that is due, unless a child is running or the backoff applies."""
-        if self._server.persistence.child_active:
+        if self._file.persistence.child_active:
             return
         if not self.scheduled:
-            config, size = self._server.config, self.size
+            config, size = self._config, self.size
             percentage = config.auto_aof_rewrite_percentage
             if not self._file.is_on or not percentage or size <= config.auto_aof_rewrite_min_size:
                 return
@@ -219,7 +218,7 @@ class AofRewriter:
 
     def _is_delayed(self) -> bool:
         """Return whether to back off after repeated failures, each of which leaves an extra file behind."""
-        now_ms = self._server.clock.monotonic_ms
+        now_ms = self._clock.monotonic_ms
         if self._failures < FAILURES_BEFORE_DELAY:
             self._delay_minutes = self._retry_at_ms = 0
             return False
@@ -242,7 +241,7 @@ class AofRewriter:
     def info(self) -> dict[str, str | int]:
         """Return the AOF fields of INFO persistence, in Redis's order."""
         file = self._file
-        now_ms = self._server.clock.monotonic_ms
+        now_ms = self._clock.monotonic_ms
         fields: dict[str, str | int] = {
             "aof_enabled": int(file.is_on or file.is_waiting),
             "aof_rewrite_in_progress": int(self.active),

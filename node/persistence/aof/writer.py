@@ -16,7 +16,7 @@ from ...platform import sync_data
 from ..fsync_thread import Disk, DiskJob
 
 if TYPE_CHECKING:
-    from ...server import Server
+    from .manager import AppendOnlyFile
 
 WRITE_MAX_BYTES: Final = 1 << 20
 """The most journal data to pass to one write call."""
@@ -32,10 +32,14 @@ class AofWriter:
     The constructor, `write` and `sync` raise OSError. Data affected by a failure is truncated and written again later.
     """
 
-    def __init__(self, server: Server, disk: Disk, path: Path, *, header: bytes = b"", is_new: bool = False) -> None:
+    def __init__(self, file: AppendOnlyFile, disk: Disk, path: Path, *, header: bytes, is_new: bool) -> None:
+        self._source = file.source
+        self._source.open_backlog()
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | (os.O_TRUNC if is_new else 0)
         self._fd = os.open(path, flags, 0o644)
-        self._server = server
+        self._dispatcher = file.dispatcher
+        self._journal = file.dispatcher.journal
+        self._replication = file.persistence.replication
         self._disk = disk
         self._header = header
         self._job: DiskJob | None = None
@@ -43,7 +47,7 @@ class AofWriter:
         self._timestamp = 0
         self._history = self._synced_history = b""
         self.size = self.synced_size = os.fstat(self._fd).st_size
-        self.offset = self.synced_offset = server.journal.offset
+        self.offset = self.synced_offset = self._journal.offset
 
     @property
     def syncing(self) -> bool:
@@ -52,8 +56,7 @@ class AofWriter:
 
     def write(self) -> None:
         """Append the journal data after `offset`. O(bytes)."""
-        backlog = self._server.replication.primary.backlog
-        end = self._server.journal.offset
+        backlog, end = self._source.backlog, self._journal.offset
         assert backlog is not None
         before = self.size, self.offset, self._history
         try:
@@ -69,7 +72,7 @@ class AofWriter:
 
     def write_history(self) -> None:
         """Record a change of replication history that no write has followed, as after a failover."""
-        if self.offset == self._server.journal.offset and self._server.replication.history() != self._history:
+        if self.offset == self._journal.offset and self._replication.history() != self._history:
             before = self.size, self.offset, self._history
             try:
                 self._append((b"" if self.size else self._header) + self._annotation())
@@ -83,12 +86,12 @@ class AofWriter:
         These are the replication history, if it changed, and with aof-timestamp-enabled one timestamp per second.
         """
         lines = b""
-        history = self._server.replication.history()
+        history = self._replication.history()
         if history != self._history:
             self._history = history
             lines = HISTORY_MARK + b"%d %b\r\n" % (self.offset, history)
-        if self._server.config.aof_timestamp_enabled:
-            before, self._timestamp = self._timestamp, self._server.clock.unix_ms // 1000
+        if self._dispatcher.config.aof_timestamp_enabled:
+            before, self._timestamp = self._timestamp, self._dispatcher.clock.unix_ms // 1000
             if self._timestamp > before:
                 lines += b"#TS:%d\r\n" % self._timestamp
         return lines

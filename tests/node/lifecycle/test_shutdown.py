@@ -36,7 +36,7 @@ def test_signal_shuts_down_with_the_configured_options(
 ) -> None:
     saves: list[bool | None] = []
     monkeypatch.setattr(node.server.persistence, "prepare_shutdown", lambda save: saves.append(save) or True)
-    assert node.server.shutdown_on_signal(words)
+    assert node.server.shutdown.on_signal(words)
     assert saves == [{(): None}.get(words, saved)]
 
 

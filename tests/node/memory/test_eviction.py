@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES
+from pyredis_cluster.node.reporting.info import section_fields
 
 if TYPE_CHECKING:
     from tests.support.node import Node
@@ -59,7 +60,7 @@ def test_lru_evicts_oldest_keys_and_propagates_deletions(full: Node) -> None:
     full.ask("EXISTS", "key:1")
     assert evicted(full, "allkeys-lru", 8) == {1, 2}
     assert sorted(full.propagated()) == [[b"DEL", b"key:1"], [b"DEL", b"key:2"]]
-    assert full.server.info.fields("stats")["evicted_keys"] == 2
+    assert section_fields(full.server, "stats")["evicted_keys"] == 2
 
 
 def test_volatile_policies_spare_keys_without_ttl(full: Node) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slot_set import mask_of
-from pyredis_cluster.node.cluster.cluster import STALE_EPOCH
+from pyredis_cluster.node.cluster.bus import STALE_EPOCH
 from pyredis_cluster.node.cluster.event_log import EventLog
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.migration.export import SlotExport
@@ -149,6 +149,7 @@ def with_cluster(node: Any) -> FakeCluster:
     """Attach a fake cluster to an in-process node and return it."""
     cluster = FakeCluster()
     node.server._cluster = cluster
+    node.server._enable_migrations()
     return cluster
 
 
@@ -161,7 +162,7 @@ class ScriptedTarget:
         now_ms = server.clock.unix_ms
         self.job = Job("j" * 40, True, tuple(slots), ME, OTHER, now_ms, now_ms)
         self.ended: list[SlotExport] = []
-        self.export = SlotExport(server, server.migrations, self.job, self.listener.getsockname(), self.ended.append)
+        self.export = SlotExport(server.migrations, self.job, self.listener.getsockname(), self.ended.append)
         self.export.start()
         self.sock, _ = self.listener.accept()
         self._parser = RequestParser(1 << 30)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.observability.info.key_sizes import SAMPLES, key_sizes_fields
+from pyredis_cluster.node.reporting.key_sizes import SAMPLES, key_sizes_fields
 
 
 def test_large_database_is_sampled_without_bias_from_hash_tags(node: Any) -> None:

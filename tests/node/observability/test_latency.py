@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.observability.latency_report import GRAPH_COLUMNS, graph
 from pyredis_cluster.node.process.latency import SAMPLES_MAX, Event
+from pyredis_cluster.node.reporting.latency_report import GRAPH_COLUMNS, graph
 
 pytestmark = pytest.mark.usefixtures("plane")
 

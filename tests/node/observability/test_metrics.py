@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from prometheus_client.metrics_core import Metric
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
-from pyredis_cluster.node.observability.metrics.collector import text
-from pyredis_cluster.node.observability.metrics.server import CONNECTIONS_MAX, REQUEST_MAX_BYTES
+from pyredis_cluster.node.reporting.metrics.collector import text
+from pyredis_cluster.node.reporting.metrics.server import CONNECTIONS_MAX, REQUEST_MAX_BYTES
 
 from tests.support.processes import Processes, ServerProcess, free_port, wait_until
 

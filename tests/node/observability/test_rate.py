@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyredis_cluster.node.observability.info.rate import SAMPLES, Rate
+from pyredis_cluster.node.observability.sampler import SAMPLES, Rate
 from pyredis_cluster.node.process.memory import human_bytes, resident_bytes, used_bytes
 
 

@@ -17,6 +17,7 @@ from pyredis_cluster.node.encodings.errors import LoadError, RdbFormatError
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.snapshots import BGSAVE_RETRY_DELAY_MS, ChildActiveError
+from pyredis_cluster.node.reporting.info import section_fields
 
 CHILD_TIMEOUT_SECONDS = 10
 HOUR_MS = 3_600_000
@@ -81,7 +82,7 @@ def test_bgsave_writes_a_point_in_time_snapshot(node: Any) -> None:
     node.ask("SET", "a", "2")
     wait(node)
     assert node.server.persistence.changes == 1
-    assert node.server.persistence.info()["rdb_last_bgsave_status"] == "ok"
+    assert section_fields(node.server, "persistence")["rdb_last_bgsave_status"] == "ok"
     reloaded(node)
     assert node.ask("GET", "a") == b"1"
 
@@ -128,7 +129,7 @@ def test_cancelled_bgsave_keeps_the_old_file_and_is_not_a_failure(node: Any, dir
     node.ask("CONFIG", "SET", "rdb-key-save-delay", 10_000_000)
     node.ask("SET", "a", "2")
     node.ask("BGSAVE")
-    assert node.server.persistence.info()["rdb_bgsave_in_progress"] == 1
+    assert section_fields(node.server, "persistence")["rdb_bgsave_in_progress"] == 1
     node.server.persistence.kill_child()
     wait(node)
     assert node.server.persistence.consecutive_failures == 0
@@ -180,7 +181,7 @@ def test_writes_are_rejected_after_a_failed_bgsave_until_one_succeeds(
     node.server.config.dbfilename = "missing/dump.rdb"
     node.ask("BGSAVE")
     wait(node)
-    assert node.server.persistence.info()["rdb_last_bgsave_status"] == "err"
+    assert section_fields(node.server, "persistence")["rdb_last_bgsave_status"] == "err"
     assert node.error("SET", "a", "2").startswith("MISCONF Redis is configured to save RDB snapshots")
     assert node.error("PING").startswith("MISCONF")
     assert node.ask("GET", "a") == b"1"
@@ -348,7 +349,7 @@ def test_data_commands_are_rejected_while_loading(node: Any) -> None:
             assert node.server.state.is_loading
             assert node.error("GET", "a") == "LOADING Redis is loading the dataset in memory"
             assert node.error("SAVE").startswith("LOADING")
-            info = node.server.persistence.info()
+            info = section_fields(node.server, "persistence")
             assert info["loading"] == 1
             assert info["loading_loaded_bytes"] == info["loading_total_bytes"] > 0
             assert node.server.persistence.prepare_shutdown(True)

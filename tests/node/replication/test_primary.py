@@ -58,7 +58,7 @@ class Wire:
         while self.client.out:
             taken += self.client.out
             self.client.out.clear()
-            self.server.replication.on_drained(self.client)
+            self.server.replication.primary.on_drained(self.client)
         return bytes(taken)
 
 

@@ -94,7 +94,7 @@ def test_rates_follow_the_counters(node: Any) -> None:
         server.dispatcher.table.by_name[b"ping"].calls += 50
         server.stats.net_input_bytes += 50 * len(b"PING\r\n")
         node.advance(100)
-        server.info.cron()
+        server.sampler.cron()
     assert 400 <= int(info(node, "stats")["instantaneous_ops_per_sec"]) <= 600
 
 

@@ -22,6 +22,7 @@ from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
 from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer
 from pyredis_cluster.node.persistence.aof.manager import POSTPONED_MAX_MS
+from pyredis_cluster.node.reporting.info import section_fields
 
 DIRECTORY = Path("appendonlydir")
 INCREMENT = DIRECTORY / "appendonly.aof.1.incr.aof"
@@ -330,7 +331,7 @@ def test_rewrite_replaces_the_earlier_files(start: Start, preamble: str) -> None
 def test_rewrite_does_not_count_as_a_snapshot(start: Start) -> None:
     node = start()
     rewrite(node)
-    fields = node.server.persistence.info()
+    fields = section_fields(node.server, "persistence")
     assert (fields["rdb_saves"], fields["rdb_last_bgsave_time_sec"]) == (0, -1)
 
 

@@ -17,11 +17,11 @@ import trio
 
 from ...networking.fairness import serve_fairly
 from ...networking.listeners import listen
+from ...server import Server
 
 if TYPE_CHECKING:
     import h11
 
-    from ...server import Server
 
 log = logging.getLogger("pyredis")
 

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from ..process.memory import container_limit_bytes, human_bytes, resident_bytes
-from .info.sections import memory_overhead
-
-if TYPE_CHECKING:
-    from ..server import Server
+from ..server import Server
+from .sections import memory_overhead
 
 MIN_REPORTED_BYTES = 5 << 20
 """Below this usage, no problems are reported."""
@@ -27,7 +23,7 @@ CACHED_SCRIPTS_MANY = 1000
 
 def doctor_report(server: Server) -> str:
     """Return the human-readable report. O(clients)."""
-    used = server.info.update_peak()
+    used = server.sampler.update_peak()
     if used < MIN_REPORTED_BYTES:
         return "The node uses very little memory. Try again when it has more data.\n"
     findings = _findings(server, used)
@@ -41,8 +37,8 @@ def _findings(server: Server, used: int) -> list[str]:
     overhead = memory_overhead(server)
     clients = max(1, len(server.clients))
     findings = []
-    if server.info.peak_bytes > PEAK_FACTOR * used:
-        peak = human_bytes(server.info.peak_bytes)
+    if server.sampler.peak_bytes > PEAK_FACTOR * used:
+        peak = human_bytes(server.sampler.peak_bytes)
         findings.append(f"Peak: usage was once much higher ({peak}). Use MEMORY PURGE to release free memory.")
     if resident - PROGRAM_BYTES > FRAGMENTATION_FACTOR * used:
         free = human_bytes(resident - used)

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import zip_longest
-from typing import TYPE_CHECKING
 
+from ..config.config import Config
 from ..process.latency import Event
-
-if TYPE_CHECKING:
-    from ..config.config import Config
 
 GRAPH_COLUMNS = 80
 GRAPH_ROWS = 4

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from ...datatypes.base import type_of
-from ...keyspace.database import Database, Value
-from ...keyspace.keyspace import Keyspace
-from ...values.packed import Packed, length_of
-from ...values.table import random_key
+from ..datatypes.base import type_of
+from ..keyspace.database import Database, Value
+from ..keyspace.keyspace import Keyspace
+from ..values.packed import Packed, length_of
+from ..values.table import random_key
 
 EXACT_MAX_KEYS = 2000
 SAMPLES = 500

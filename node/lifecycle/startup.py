@@ -7,54 +7,64 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass
 
 import trio
 
 from ..dispatch.admission import Admission
 from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_NOT_LOADING, Command
+from ..dispatch.dispatcher import Dispatcher
 from ..encodings.errors import LoadError, RdbFormatError
 from ..errors import CommandError
-from .aof.load import AofLoad
-from .rdb.load import FileLoad, log_metadata
-
-if TYPE_CHECKING:
-    from ..server import Server
+from ..networking.reactor import Reactor
+from ..persistence.aof.load import AofLoad
+from ..persistence.aof.manager import AppendOnlyFile
+from ..persistence.rdb.load import FileLoad, log_metadata
+from ..persistence.snapshots import Persistence
+from ..scripting.functions import Functions
 
 log = logging.getLogger("pyredis")
 
 _LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
 
 
+@dataclass(eq=False)
 class Loader:
     """Loads the dataset. Call `prepare` before serving clients, then `load`."""
 
-    def __init__(self, server: Server) -> None:
+    dispatcher: Dispatcher
+    reactor: Reactor
+    functions: Functions
+    persistence: Persistence
+    append_only: AppendOnlyFile
+    create_client: Callable[[], Client]
+
+    def __post_init__(self) -> None:
+        self._config = self.dispatcher.config
         self.loading: FileLoad | AofLoad | None = None
         self.loaded_aux: dict[bytes, bytes] = {}
         self.keys_loaded = 0
         self.keys_expired = 0
-        self._server = server
-        self._persistence = server.persistence
 
     def prepare(self) -> None:
         """Choose what to load and, if there is anything, reject commands that need data until `load` ends."""
-        if self._server.config.appendonly:
-            self._set_loading(AofLoad(self._server, self._server.append_only.files))
+        if self._config.appendonly:
+            self._set_loading(self._aof_load())
         elif self._has_rdb_file():
             self._set_loading(self._file_load())
 
     def _set_loading(self, load: FileLoad | AofLoad | None) -> None:
         """Record the load in progress. While there is one, commands that need data get LOADING."""
-        self.loading, self._server.state.is_loading = load, load is not None
+        self.loading, self.dispatcher.state.is_loading = load, load is not None
         if load is None:
-            self._server.dispatcher.remove_admission_check(Admission.LOADING)
+            self.dispatcher.remove_admission_check(Admission.LOADING)
         else:
-            self._server.dispatcher.add_admission_check(Admission.LOADING, CHECK_NOT_LOADING, _reject)
+            self.dispatcher.add_admission_check(Admission.LOADING, CHECK_NOT_LOADING, _reject)
 
     def _has_rdb_file(self) -> bool:
-        return bool(self._server.config.dbfilename) and self._persistence.rdb_path.exists()
+        return bool(self._config.dbfilename) and self.persistence.rdb_path.exists()
 
     async def load(self) -> None:
         """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.
@@ -74,40 +84,43 @@ class Loader:
                 load = self.loading = self._file_load()
                 await self._run(load)
         except (OSError, RdbFormatError) as error:
-            log.warning("%s: %s. Terminating server after rdb file reading failure.", self._persistence.rdb_path, error)
+            log.warning("%s: %s. Terminating server after rdb file reading failure.", self.persistence.rdb_path, error)
             raise LoadError("Fatal error loading the DB, check server logs. Exiting.") from error
         if isinstance(load, FileLoad):
-            self._server.journal.load_aux(load.aux)
+            self.dispatcher.journal.load_aux(load.aux)
             self._finish_rdb_load(load)
         self._set_loading(None)
-        self._persistence.reset_changes(0)
+        self.persistence.reset_changes(0)
         source = "append only file" if isinstance(load, AofLoad) else "disk"
         log.info("DB loaded from %s: %.3f seconds", source, (time.monotonic_ns() - started_ns) / 1e9)
         self._restore_history(load)
 
     async def _run(self, load: FileLoad | AofLoad) -> None:
-        with self._server.reactor.without_lingering():
+        with self.reactor.without_lingering():
             for keys in load.steps():
-                await trio.sleep(max(0, keys * self._server.config.key_load_delay) / 1e6)
+                await trio.sleep(max(0, keys * self._config.key_load_delay) / 1e6)
+
+    def _aof_load(self) -> AofLoad:
+        return AofLoad(self.dispatcher, self.append_only.files, self.create_client, self.load_functions)
 
     def _file_load(self, *, may_replace: bool = False) -> FileLoad:
-        config = self._server.config
+        config = self._config
         # A replica keeps expired keys until its primary sends DEL. A cluster node may yet turn out to be one.
-        keeps_expired = self._server.state.is_replica or config.cluster_enabled
-        expired_before_ms = None if keeps_expired else self._server.clock.unix_ms
+        keeps_expired = self.dispatcher.state.is_replica or config.cluster_enabled
+        expired_before_ms = None if keeps_expired else self.dispatcher.clock.unix_ms
         return FileLoad(
-            self._persistence.rdb_path,
-            self._server.keyspace,
+            self.persistence.rdb_path,
+            self.dispatcher.keyspace,
             config,
             expired_before_ms=expired_before_ms,
             may_replace=may_replace,
-            verify_checksum=config.rdbchecksum and self._server.state.verifies_checksums,
+            verify_checksum=config.rdbchecksum and self.dispatcher.state.verifies_checksums,
         )
 
     def load_functions(self, codes: list[bytes], *, replace: bool = False) -> None:
         """Load the function libraries found in an RDB file. Raises LoadError if one is invalid."""
         try:
-            self._server.scripting.functions.load_all(codes, replace=replace)
+            self.functions.load_all(codes, replace=replace)
         except CommandError as error:
             raise LoadError(f"Failed loading the functions of the RDB: {error.message}") from None
 
@@ -115,7 +128,7 @@ class Loader:
         self.keys_loaded = load.keys_loaded
         self.keys_expired = len(load.expired)
         self.load_functions(load.reader.functions, replace=may_replace)
-        log_metadata(load.reader, self._server.clock.unix_ms)
+        log_metadata(load.reader, self.dispatcher.clock.unix_ms)
         skipped = load.reader.empty_keys_skipped
         text = f"Done loading RDB, keys loaded: {load.keys_loaded}, keys expired: {self.keys_expired}"
         log.info("%s%s.", text, f", empty keys skipped: {skipped}" if skipped else "")
@@ -126,24 +139,24 @@ class Loader:
         replid = aux.get(b"repl-id", b"")
         offset = aux.get(b"repl-offset", b"")
         database = aux.get(b"repl-stream-db", b"0")
-        in_range = database.isdigit() and int(database) < len(self._server.keyspace.databases)
+        in_range = database.isdigit() and int(database) < len(self.dispatcher.keyspace.databases)
         if len(replid) == 40 and replid.isalnum() and offset.isdigit() and in_range:
-            self._server.replication.restore(replid.decode(), int(offset), int(database))
+            self.persistence.replication.restore(replid.decode(), int(offset), int(database))
             self._journal_expired(load)
 
     def _journal_expired(self, load: FileLoad | AofLoad) -> None:
         """Delete the keys that the load has skipped as expired from the replicas and the AOF, which still have them."""
         for index, key in load.expired:
-            self._server.journal.append(index, [b"DEL", key])
+            self.dispatcher.journal.append(index, [b"DEL", key])
 
     def reload(self, *, save: bool = True, flush: bool = True, merge: bool = False) -> bool:
         """Save, flush and load the dataset (DEBUG RELOAD). Return whether that succeeded."""
-        if save and not self._persistence.save():
+        if save and not self.persistence.save():
             return False
-        changes = self._persistence.changes
+        changes = self.persistence.changes
         if flush:
-            self._server.keyspace.flush()
-            self._server.scripting.functions.flush()
+            self.dispatcher.keyspace.flush()
+            self.functions.flush()
         load = self._file_load(may_replace=merge)
         try:
             load.run()
@@ -152,23 +165,22 @@ class Loader:
             log.warning("DEBUG RELOAD failed: %s", error)
             return False
         self._journal_expired(load)
-        self._persistence.reset_changes(changes)
+        self.persistence.reset_changes(changes)
         log.info("DB reloaded by DEBUG RELOAD")
         return True
 
     def reload_append_only(self) -> bool:
         """Flush the dataset and load the AOF (DEBUG LOADAOF). Return whether that succeeded."""
-        server = self._server
-        server.append_only.flush(force=True)
-        if server.append_only.error is not None:
+        self.append_only.flush(force=True)
+        if self.append_only.error is not None:
             return False
-        journal, subscribers = server.journal, server.journal.subscribers
+        journal, subscribers = self.dispatcher.journal, self.dispatcher.journal.subscribers
         for subscriber in subscribers:  # They have already seen the commands that are replayed.
             journal.unsubscribe(subscriber)
-        self._set_loading(load := AofLoad(server, server.append_only.files))
+        self._set_loading(load := self._aof_load())
         try:
-            server.keyspace.flush()
-            server.scripting.functions.flush()
+            self.dispatcher.keyspace.flush()
+            self.functions.flush()
             for _ in load.steps():
                 pass
         except LoadError as error:
@@ -178,7 +190,7 @@ class Loader:
             self._set_loading(None)
             for subscriber in subscribers:
                 journal.subscribe(subscriber)
-            self._persistence.reset_changes(0)
+            self.persistence.reset_changes(0)
         return True
 
     def info(self) -> dict[str, str | int]:
@@ -187,7 +199,7 @@ class Loader:
         fields: dict[str, str | int] = {"loading": int(load is not None), "async_loading": 0}
         if load is None:
             return fields
-        elapsed_seconds = (self._server.clock.monotonic_ms - load.started.monotonic_ms) // 1000
+        elapsed_seconds = (self.dispatcher.clock.monotonic_ms - load.started.monotonic_ms) // 1000
         remaining_bytes = load.bytes_total - load.bytes_loaded
         memory = load.aux.get(b"used-mem", b"")
         return fields | {

@@ -1,4 +1,4 @@
-"""The INFO fields that do not belong to a specific component.
+"""The INFO fields about the process, its clients, its memory and its counters.
 
 Python's own allocator does not report fragmentation, so without the C extension it appears in `rss_overhead_bytes`.
 """
@@ -9,17 +9,15 @@ import os
 import platform
 import resource
 import sys
-from typing import TYPE_CHECKING
 
-from ...dispatch.client_info import client_type, memory_bytes, query_bytes
-from ...native.binding import disabled_reason, extension_status
-from ...platform import POLLER_NAME, read_thread_usage
-from ...process.allocated import allocator_stats
-from ...process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
-from ...version import REDIS_VERSION, VERSION
-
-if TYPE_CHECKING:
-    from ...server import Server
+from ..dispatch.client_info import client_type, memory_bytes, query_bytes
+from ..native.binding import disabled_reason, extension_status
+from ..platform import POLLER_NAME, read_thread_usage
+from ..process.allocated import allocator_stats
+from ..process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
+from ..server import Server
+from ..version import REDIS_VERSION, VERSION
+from .replication import replication_memory, replication_stats
 
 Fields = dict[str, object]
 
@@ -45,7 +43,7 @@ def server_fields(server: Server) -> Fields:
         "atomicvar_api": "none",
         "gcc_version": "0.0.0",
         "process_id": os.getpid(),
-        "process_supervised": "no",
+        "process_supervised": server.supervisor,
         "run_id": server.run_id,
         "tcp_port": config.port or config.tls_port,
         "server_time_usec": server.clock.unix_ms * 1000,
@@ -97,6 +95,7 @@ def clients_fields(server: Server) -> Fields:
         "paused_reason": pauses.reason,
         "paused_actions": ("write" if pauses.writes_only else "all") if pauses.active else "none",
         "paused_timeout_milliseconds": max(0, pauses.until_ms - server.clock.monotonic_ms) if pauses.active else 0,
+        **server.tracking.clients_fields(),
     }
 
 
@@ -148,8 +147,8 @@ def memory_fields(server: Server) -> Fields:
     """Return INFO memory."""
     config = server.config
     server.lazy_free.free_now()
-    used = server.info.update_peak()
-    peak = server.info.peak_bytes
+    used = server.sampler.update_peak()
+    peak = server.sampler.peak_bytes
     resident = resident_bytes()
     overhead = memory_overhead(server)
     dataset = max(0, used - overhead["overhead.total"])
@@ -163,7 +162,7 @@ def memory_fields(server: Server) -> Fields:
         "used_memory_rss_human": human_bytes(resident),
         "used_memory_peak": peak,
         "used_memory_peak_human": human_bytes(peak),
-        "used_memory_peak_time": server.info.peak_unix_ms // 1000,
+        "used_memory_peak_time": server.sampler.peak_unix_ms // 1000,
         "used_memory_peak_perc": f"{used * 100 / peak:.2f}%",
         "used_memory_overhead": overhead["overhead.total"],
         "used_memory_startup": 0,
@@ -189,8 +188,7 @@ def memory_fields(server: Server) -> Fields:
         "mem_fragmentation_ratio": f"{resident / used:.2f}",
         "mem_fragmentation_bytes": resident - used,
         "mem_not_counted_for_evict": server.eviction.not_counted_bytes(),
-        "mem_replication_backlog": 0,
-        "mem_total_replication_buffers": 0,
+        **replication_memory(server),
         "mem_replica_full_sync_buffer": 0,
         "mem_clients_slaves": overhead["clients.slaves"],
         "mem_clients_normal": overhead["clients.normal"],
@@ -200,11 +198,11 @@ def memory_fields(server: Server) -> Fields:
         "mem_allocator": "pyredis" if server.allocated.is_current else "python",
         "lazyfree_pending_objects": server.lazy_free.pending,
         "lazyfreed_objects": server.lazy_free.freed,
+        **server.garbage_collector.info(),
+        "active_defrag_running": server.defragmenter.cpu_percent,
     }
 
 
-_SYNC_PLACEHOLDERS = ("sync_full", "sync_partial_ok", "sync_partial_err")
-"""Listed to keep Redis's field order. `replication_stats` supplies the values."""
 _ALWAYS_ZERO_STATS = (
     *("slave_expires_tracked_keys", "unexpected_error_replies", "reply_buffer_shrinks", "reply_buffer_expands"),
     *("io_threaded_reads_processed", "io_threaded_writes_processed"),
@@ -213,45 +211,50 @@ _ALWAYS_ZERO_STATS = (
 
 
 def stats_fields(server: Server) -> Fields:
-    """Return INFO stats, without the fields that other components contribute."""
-    stats, info, keyspace = server.stats, server.info, server.keyspace
-    fields: Fields = {
+    """Return INFO stats."""
+    stats, sampler, keyspace = server.stats, server.sampler, server.keyspace
+    return {
         "total_connections_received": stats.connections_received,
         "total_commands_processed": server.dispatcher.commands_processed,
-        "instantaneous_ops_per_sec": round(info.commands_rate.per_second()),
+        "instantaneous_ops_per_sec": round(sampler.commands_rate.per_second()),
         "total_net_input_bytes": stats.net_input_bytes,
         "total_net_output_bytes": stats.net_output_bytes,
         "total_net_repl_input_bytes": stats.net_repl_input_bytes,
         "total_net_repl_output_bytes": stats.net_repl_output_bytes,
-        "instantaneous_input_kbps": f"{info.input_rate.per_second() / 1024:.2f}",
-        "instantaneous_output_kbps": f"{info.output_rate.per_second() / 1024:.2f}",
+        "instantaneous_input_kbps": f"{sampler.input_rate.per_second() / 1024:.2f}",
+        "instantaneous_output_kbps": f"{sampler.output_rate.per_second() / 1024:.2f}",
         "rejected_connections": stats.connections_rejected,
-    }
-    fields |= dict.fromkeys(_SYNC_PLACEHOLDERS, 0)
-    fields |= {
+        **replication_stats(server),
         "expired_subkeys": keyspace.expired_subkeys,
         "expired_keys": keyspace.expired_keys,
         "evicted_scripts": server.scripting.scripts.evicted,
         "keyspace_hits": keyspace.hits,
         "keyspace_misses": keyspace.misses,
-    }
-    fields |= {"latest_fork_usec": server.persistence.last_fork_us, "total_forks": server.persistence.forks}
-    fields |= dict.fromkeys(_ALWAYS_ZERO_STATS, 0)
-    fields["migrate_cached_sockets"] = len(server.migrate_links)
-    return fields | {
+        "latest_fork_usec": server.persistence.last_fork_us,
+        "total_forks": server.persistence.forks,
+        **dict.fromkeys(_ALWAYS_ZERO_STATS, 0),
+        "migrate_cached_sockets": len(server.migrate_links),
         "total_error_replies": sum(server.dispatcher.errors.values()),
         "dump_payload_sanitizations": 0,
         "total_reads_processed": stats.reads_processed,
         **_event_loop_fields(server),
         "client_query_buffer_limit_disconnections": stats.query_limit_disconnections,
         "client_output_buffer_limit_disconnections": stats.output_limit_disconnections,
+        **server.observation.stats_fields(),
+        **server.users.log.counts,
+        **server.pubsub.info_fields(),
+        **server.tracking.stats_fields(),
+        **server.defragmenter.stats_fields(),
+        **server.eviction.stats_fields(),
+        "evicted_clients": server.client_eviction.evicted,
+        **({} if server.pubsub.peers is None else {"pubsub_messages_lost": server.pubsub.peers.lost_messages}),
     }
 
 
 def _event_loop_fields(server: Server) -> Fields:
     """Return the number of event-loop iterations with ready sockets, and the time spent in them and in commands."""
-    cycles_per_second = server.info.cycles_rate.per_second()
-    busy_us_per_second = server.info.busy_rate.per_second() / 1000
+    cycles_per_second = server.sampler.cycles_rate.per_second()
+    busy_us_per_second = server.sampler.busy_rate.per_second() / 1000
     command_ns = sum([command.nanoseconds for command in server.dispatcher.table.original.values()])
     return {
         "eventloop_cycles": server.reactor.cycles,

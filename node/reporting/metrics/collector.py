@@ -6,7 +6,6 @@ Each step takes well under a millisecond, so rendering can yield often. Imported
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from prometheus_client.metrics_core import Metric
 from prometheus_client.openmetrics.exposition import CONTENT_TYPE_LATEST, generate_latest
@@ -14,10 +13,9 @@ from prometheus_client.openmetrics.exposition import CONTENT_TYPE_LATEST, genera
 from ...cluster.bus_report import info_fields
 from ...dispatch.command import Command
 from ...dispatch.histogram import cumulative_us, percentiles_us
+from ...server import Server
+from ..info import section_fields
 from .names import COUNTERS, GAUGES, SYNC_GAUGES, SYNC_STATES, WORDS
-
-if TYPE_CHECKING:
-    from ...server import Server
 
 CONTENT_TYPE: str = CONTENT_TYPE_LATEST
 END = b"# EOF\n"
@@ -81,7 +79,7 @@ def _info(server: Server) -> Iterator[Metric]:
     """Yield the INFO fields that have a metric name."""
     fields: dict[str, object] = {}
     for section in _SECTIONS:
-        found = server.info.fields(section)
+        found = section_fields(server, section)
         fields |= found
         for field, value in found.items():
             name = GAUGES.get(field) or COUNTERS.get(field)
@@ -112,7 +110,7 @@ def _replication(fields: Mapping[str, object]) -> Iterator[Metric]:
 
 
 def _databases(server: Server) -> Iterator[Metric]:
-    databases = {name: _pairs(value) for name, value in server.info.fields("keyspace").items()}
+    databases = {name: _pairs(value) for name, value in section_fields(server, "keyspace").items()}
     for name, key, unit in (
         ("db_keys", "keys", 1),
         ("db_keys_expiring", "expires", 1),
@@ -205,7 +203,7 @@ def _cluster(server: Server) -> Iterator[Metric]:
 
 def _durability(server: Server) -> Iterator[Metric]:
     """Yield the durability mode and, in sync mode, this node's state, the in-sync set and the commit lag."""
-    fields = server.info.fields("cluster")
+    fields = section_fields(server, "cluster")
     is_sync = fields["cluster_durability"] == "sync"
     yield _family("cluster_durability_sync", "Whether replication is synchronous", [({}, is_sync)])
     if not is_sync:

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ...replication.primary_link import LinkState, PrimaryLink
-from ...replication.restart_guard import AHEAD
-
-if TYPE_CHECKING:
-    from ...server import Server
+from ..replication.primary_link import LinkState, PrimaryLink
+from ..replication.restart_guard import AHEAD
+from ..server import Server
 
 Fields = dict[str, object]
 
