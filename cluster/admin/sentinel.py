@@ -17,7 +17,7 @@ from .waiting import READY_TIMEOUT_S, wait_for
 
 SERVICE_NAME = "mymaster"
 """The name under which local Sentinels monitor their primary."""
-_UNSETTLED_FLAGS = {"s_down", "disconnected", "failover_in_progress"}
+_NOT_READY_FLAGS = {"s_down", "disconnected", "failover_in_progress"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +104,7 @@ def _read_sentinel(link: NodeLink, info: dict[str, str], expected: Sequence[Addr
     others = [each for kind in ("REPLICAS", "SENTINELS") for each in link.call("SENTINEL", kind, SERVICE_NAME)]
     problems = ["is in TILT mode"] if info["sentinel_tilt"] != "0" else []
     for view in (primary, *map(parse_fields, others)):
-        if address_of(view) in expected and _UNSETTLED_FLAGS.intersection(view["flags"].split(",")):
+        if address_of(view) in expected and _NOT_READY_FLAGS.intersection(view["flags"].split(",")):
             problems.append(f"sees {address_of(view)} as {view['flags']}")
         elif address_of(view) in expected and view.get("master-link-status") == "err":
             problems.append(f"has not seen {address_of(view)} in sync")

@@ -14,7 +14,7 @@ from .history import FaultEvent
 from .load import Load
 from .schedule import ScheduledFault
 
-SETTLE_S = 0.3
+FAULT_FREE_S = 0.3
 """Undisturbed load before an episode, whose writes must survive it, and after the last one."""
 
 
@@ -36,11 +36,11 @@ def run_episode(
     Raises:
         OperatorError: If the cluster does not heal.
     """
-    history, settled_s = arena.history, time.monotonic() + SETTLE_S
+    history, fault_free_until_s = arena.history, time.monotonic() + FAULT_FREE_S
 
     def inject(scheduled: ScheduledFault, injection: Injection) -> FaultEvent:
         fault, error = scheduled.fault, ""
-        time.sleep(max(0, settled_s - time.monotonic()) + scheduled.delay_s)
+        time.sleep(max(0, fault_free_until_s - time.monotonic()) + scheduled.delay_s)
         started_s = history.now()
         try:
             if len(injection.shards) < fault.shards:

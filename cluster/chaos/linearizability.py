@@ -58,9 +58,9 @@ def check_linearizable(history: KeyHistory, configurations_max: int = CONFIGURAT
 
 
 class _Search:
-    """The moves between configurations: pairs of a bit set of settled operations and a model state.
+    """The moves between configurations: pairs of a bit set of decided operations and a model state.
 
-    An operation is settled once the search has either applied it or left it out.
+    An operation is decided once the search has either applied it or left it out.
     """
 
     def __init__(self, history: KeyHistory) -> None:
@@ -80,16 +80,16 @@ class _Search:
                 self._sent_before[index] = pipelines.get(operation.pipeline, 0)
                 pipelines[operation.pipeline] = self._sent_before[index] | 1 << index
 
-    def unvisited_successors(self, settled: int, state: Any, visited: set[tuple[int, Any]]) -> Iterator[Any]:
-        for successor in self._successors(settled, state):
+    def unvisited_successors(self, decided: int, state: Any, visited: set[tuple[int, Any]]) -> Iterator[Any]:
+        for successor in self._successors(decided, state):
             if successor not in visited:
                 visited.add(successor)
                 yield successor
 
-    def _successors(self, settled: int, state: Any) -> Iterator[tuple[int, Any]]:
-        candidates, first_to_end = self._candidates(settled)
+    def _successors(self, decided: int, state: Any) -> Iterator[tuple[int, Any]]:
+        candidates, first_to_end = self._candidates(decided)
         for index in candidates:
-            overtaken = self._sent_before[index] & ~settled
+            overtaken = self._sent_before[index] & ~decided
             if overtaken & self._required:
                 continue
             operation = self._operations[index]
@@ -98,26 +98,26 @@ class _Search:
             else:
                 after, result = self._model.step(state, operation.function, operation.args)
             if (result == operation.result) if operation.outcome is Outcome.OK else (after != state):
-                yield settled | overtaken | 1 << index, after
+                yield decided | overtaken | 1 << index, after
         if not self._required >> first_to_end & 1:
-            yield settled | 1 << first_to_end, state
+            yield decided | 1 << first_to_end, state
 
-    def _candidates(self, settled: int) -> tuple[list[int], int]:
-        """Return the operations that may take effect next, and the unsettled one that ended first."""
+    def _candidates(self, decided: int) -> tuple[list[int], int]:
+        """Return the operations that may take effect next, and the undecided one that ended first."""
         operations = self._operations
-        first_unsettled = first_to_end = (~settled & (settled + 1)).bit_length() - 1
+        first_undecided = first_to_end = (~decided & (decided + 1)).bit_length() - 1
         candidates = []
-        for index in range(first_unsettled, self._completed_count):
+        for index in range(first_undecided, self._completed_count):
             if operations[index].start_s > operations[first_to_end].end_s:
                 break
-            if not settled >> index & 1:
+            if not decided >> index & 1:
                 candidates.append(index)
                 if operations[index].end_s < operations[first_to_end].end_s:
                     first_to_end = index
         candidates += [
             index
             for index in range(self._completed_count, len(operations))
-            if not settled >> index & 1 and operations[index].start_s <= operations[first_to_end].end_s
+            if not decided >> index & 1 and operations[index].start_s <= operations[first_to_end].end_s
         ]
         return candidates, first_to_end
 

@@ -19,7 +19,7 @@ from .arena import Arena, Injection, Shard, list_shards
 from .checks import check_history
 from .clients import BundledClient, StandaloneClient
 from .cpu_load import CpuLoad
-from .episode import SETTLE_S, run_episode
+from .episode import FAULT_FREE_S, run_episode
 from .faults import FAULTS, Fault, Impact
 from .history import History, Operation, Outcome
 from .load import BATCH_SIZE, RETRY_TIMEOUT_S, Load, Recorder, Worker
@@ -173,7 +173,7 @@ def _measure(
     with OutageLoad(arena, shards, rate_per_s, probed) as load:
         (event,) = run_episode(arena, load, shards, [scheduled], hold)
         healed_s = history.now()
-        time.sleep(SETTLE_S)
+        time.sleep(FAULT_FREE_S)
     if event.error:
         raise OperatorError(f"{event.name} was not completed: {event.error}")
     arena.check_slots()

@@ -24,7 +24,7 @@ from ..local.sentinel import SENTINELS
 from . import snapshots
 from .arena import CATCH_UP_TIMEOUT_S, Arena
 from .clients import BundledClient
-from .episode import SETTLE_S
+from .episode import FAULT_FREE_S
 from .faults import Impact
 from .history import FaultEvent, History, Incident, LossWindow, Snapshot
 from .load import Load, Recorder, Worker
@@ -107,11 +107,11 @@ class _Run:
         with self._make_load() as load:
             deadline_s = time.monotonic() + options.duration_s
             for injected, name in enumerate(cycle(self._rng.sample(faults, len(faults))), start=1):
-                time.sleep(SETTLE_S)
+                time.sleep(FAULT_FREE_S)
                 on_fault([self._inject(name, GROUP_FAULTS[name])])
                 if time.monotonic() >= deadline_s and injected >= options.fault_count:
                     break
-            time.sleep(SETTLE_S)
+            time.sleep(FAULT_FREE_S)
         driver = self._connect("driver")
         with closing(driver.client):
             driver.read_all(load.final_reads())

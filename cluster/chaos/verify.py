@@ -28,7 +28,7 @@ from ..resharding.fix import fix_slots
 from . import snapshots
 from .arena import Arena, Injection, Shard, list_shards
 from .clients import BundledClient, Client, DirectClient, StandaloneClient
-from .episode import SETTLE_S, run_episode
+from .episode import FAULT_FREE_S, run_episode
 from .faults import FAULTS, LOAD_USER, Fault
 from .firewall import Firewall
 from .history import FaultEvent, History, Incident, LossWindow, Snapshot
@@ -213,7 +213,7 @@ class _Run:
                 injected += len(episode)
                 if time.monotonic() >= deadline_s and injected >= options.fault_count:
                     break
-            time.sleep(SETTLE_S)
+            time.sleep(FAULT_FREE_S)
         with arena.connect() as driver:
             driver.read_all(self._load.final_reads())
         arena.check_slots()

@@ -20,7 +20,7 @@ from .servers import HOST, TIMEOUT_S, Programs, Server, run_server
 PRIMARIES = 3
 POLL_S = 0.002
 _KEY = "b"  # Slot 3300, which redis-cli assigns to the first node.
-_SETTLE_S = 2.0
+_STABILIZE_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ def measure_failover(programs: Programs, redis_cli: str, fault: Fault) -> dict[s
             for program in programs.values()
         ]
         replicas = list(pool.map(partial(_create_cluster, redis_cli), clusters))
-        time.sleep(_SETTLE_S)
+        time.sleep(_STABILIZE_S)
         outages = pool.map(lambda nodes, replica: time_until_write(nodes[0], fault.signal, replica), clusters, replicas)
         return dict(zip(programs, outages, strict=True))
 

@@ -56,7 +56,7 @@ SWEEP_DEPTH = 50
 IDLE_S = 10.0
 DATA_SET_COMMANDS = 100_000
 _LOAD_BATCH = 200
-_SETTLE_S = 0.5
+_STABILIZE_S = 0.5
 
 Queues = list[list[Command]]
 """The commands to send on each connection."""
@@ -174,7 +174,7 @@ def measure_commands(programs: Programs, calls: Mapping[str, str], rounds: int) 
 def measure_idle(programs: Programs) -> dict[str, float]:
     """Return the share of a core that each primary uses without clients, in the production configuration."""
     with _run_production(programs) as servers:
-        time.sleep(_SETTLE_S)
+        time.sleep(_STABILIZE_S)
         before_ns = {name: server.cpu_ns() for name, server in servers.items()}
         time.sleep(IDLE_S)
         return {name: (server.cpu_ns() - before_ns[name]) / (IDLE_S * 1e9) for name, server in servers.items()}
@@ -183,24 +183,24 @@ def measure_idle(programs: Programs) -> dict[str, float]:
 def measure_memory(program: Sequence[str], command: Callable[[int], str], items_per_command: int) -> float:
     """Load a data set into a new server, and return the growth of its RSS in bytes per item."""
     with run_server(program) as server:
-        time.sleep(_SETTLE_S)
+        time.sleep(_STABILIZE_S)
         before = server.rss_bytes()
         _load(server, (command(n).split() for n in range(DATA_SET_COMMANDS)))
-        time.sleep(_SETTLE_S)
+        time.sleep(_STABILIZE_S)
         return (server.rss_bytes() - before) / (DATA_SET_COMMANDS * items_per_command)
 
 
 def measure_mixed_memory(program: Sequence[str], workloads: Sequence[Workload]) -> float:
     """Load and run each workload in a database of its own on a new server, and return the growth of its RSS."""
     with run_server(program) as server:
-        time.sleep(_SETTLE_S)
+        time.sleep(_STABILIZE_S)
         before = server.rss_bytes()
         for database, workload in enumerate(workloads):
             _load(server, [("SELECT", database), *workload.preparation()])
             _load(
                 server, (each for _, commands in islice(workload.operations(), MIXED_OPERATIONS) for each in commands)
             )
-        time.sleep(_SETTLE_S)
+        time.sleep(_STABILIZE_S)
         return server.rss_bytes() - before
 
 

@@ -43,7 +43,7 @@ class Group:
         for sentinel in self.sentinels:
             sentinel.call("SENTINEL", "DEBUG", "tilt-trigger", PATIENT_MS, "info-period", 500, "publish-period", 500)
         wait_until(lambda: all(map(self._knows_all, self.sentinels)), "discovery", TIMEOUT_S)
-        self.settle()
+        self.wait_until_stable()
 
     def _knows_all(self, sentinel: ServerProcess) -> bool:
         fields = parse_fields(sentinel.call("SENTINEL", "MASTER", NAME))
@@ -55,7 +55,7 @@ class Group:
             Address("127.0.0.1", each.port) for each in self.servers + self.sentinels if each.process.poll() is None
         ]
 
-    def settle(self) -> ServerProcess:
+    def wait_until_stable(self) -> ServerProcess:
         wait_for_group(self.addresses, Access(), TIMEOUT_S)
         return next(each for each in self.servers if each.port == read_group(self.addresses, Access()).primary.port)
 
@@ -82,11 +82,11 @@ def test_redis_py_follows_failovers_that_the_first_sentinel_leads(
     with discovery.master_for(NAME, retry=None) as client:
         with writing(partial(client.sadd, "numbers")) as acknowledged:
             fail_over_group(group.addresses, Access())
-            primary = group.settle()
+            primary = group.wait_until_stable()
         assert programs[0] is not OURS or acknowledged <= {*map(int, primary.call("SMEMBERS", "numbers"))}
         with writing(partial(client.sadd, "numbers")), impatient(group.sentinels):
             primary.kill()
-            group.settle()
+            group.wait_until_stable()
     for connection in discovery.sentinels:
         connection.close()
 
@@ -102,7 +102,7 @@ def test_redis_sentinels_replace_our_primary_that_restarts_empty(processes: Proc
     old.start()
     wait_until(lambda: "restarted with less data" in old.log(), "a replica reconnects")
     with impatient(group.sentinels):
-        assert group.settle().call("GET", "k") == b"v"
+        assert group.wait_until_stable().call("GET", "k") == b"v"
 
 
 @pytest.mark.requires(REDIS)

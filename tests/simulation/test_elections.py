@@ -102,8 +102,8 @@ def test_best_replica_wins_in_any_start_order(order: tuple[int, ...], gap_ms: in
     assert best in primaries(simulation)
 
 
-def settle(simulation: Simulation) -> None:
-    simulation.run_until(lambda: simulation.is_healthy() and simulation.is_replicating(), 15_000, "settled")
+def run_until_stable(simulation: Simulation) -> None:
+    simulation.run_until(lambda: simulation.is_healthy() and simulation.is_replicating(), 15_000, "stable")
     simulation.run(500)
 
 
@@ -178,10 +178,10 @@ def test_latest_snapshot_wins_when_a_shard_restarts_after_failovers(seed: int) -
     for _ in range(3):
         steps = [shard.save, *rng.choices(actions, k=rng.randrange(5))]
         for step in rng.sample(steps, len(steps)):
-            settle(shard.simulation)
+            run_until_stable(shard.simulation)
             step()
         shard.restart_from_snapshots(has_old_configs=rng.random() < 0.5)
-        settle(shard.simulation)
+        run_until_stable(shard.simulation)
         assert shard.primary() is shard.last_saver
 
 
@@ -190,7 +190,7 @@ def test_replica_with_less_data_does_not_replace_a_primary_that_is_behind(is_fro
     simulation = created(1, 9, 2)
     primary, other = primaries(simulation)[:2]
     stale, best = replicas_of(simulation, primary)
-    settle(simulation)
+    run_until_stable(simulation)
     stale.replication.stall()
     if is_from_another_shard:
         simulation.crash(stale)
@@ -288,7 +288,7 @@ def test_a_minority_stops_writing_within_the_node_timeout_and_rejoins_by_itself(
 def fail_over(simulation: Simulation, replica: SimNode) -> None:
     assert simulation.operator.fail_over(replica, "")
     expect_promotions(simulation, simulation.report.promotions + 1, 5000)
-    settle(simulation)
+    run_until_stable(simulation)
 
 
 def test_manual_failover_waits_for_a_restarted_primary_to_lead() -> None:
@@ -320,7 +320,7 @@ def test_node_that_hears_of_its_successor_before_its_own_promotion_follows_it() 
     for record in (*records, promotion):
         node.live_core().merge(record)
     node.apply()
-    settle(simulation)
+    run_until_stable(simulation)
 
 
 def test_source_of_a_slot_keeps_it_when_it_replaces_the_target() -> None:
@@ -330,7 +330,7 @@ def test_source_of_a_slot_keeps_it_when_it_replaces_the_target() -> None:
     simulation.run(1000)
     while source.served:
         assert key_moves.advance(simulation, 0, target)
-    settle(simulation)
+    run_until_stable(simulation)
     assert simulation.operator.fail_over(source, "")
     expect_promotions(simulation, 1, 1000)
     assert source.served & 1

@@ -57,14 +57,14 @@ def duel(seed: int) -> None:
     """Let two replicas that cannot reach each other compete over a slow network."""
     simulation = rivals(seed, SLOW_MS)
     simulation.run(3000)
-    settle(simulation)
+    run_until_stable(simulation)
 
 
 def duel_with_late_answers(seed: int) -> None:
     """Run a duel in which votes arrive after the election has timed out."""
     simulation = rivals(seed, LATE_MS)
     simulation.run(5000)
-    settle(simulation)
+    run_until_stable(simulation)
 
 
 def duel_among_restarts(seed: int) -> None:
@@ -83,7 +83,7 @@ def duel_among_restarts(seed: int) -> None:
     simulation.tap = tap
     simulation.run(3000)
     simulation.tap = None
-    settle(simulation)
+    run_until_stable(simulation)
 
 
 def rivals(seed: int, delay_max_ms: float) -> Simulation:
@@ -109,10 +109,10 @@ def lone_voter(seed: int) -> None:
         admin.failover(node.core, "force", node.clock())
         node.apply()
     simulation.run(5000)
-    settle(simulation)
+    run_until_stable(simulation)
 
 
-def settle(simulation: Simulation) -> None:
+def run_until_stable(simulation: Simulation) -> None:
     simulation.delays_ms = (0.1, 1)
     simulation.heal()
     for node in simulation.nodes:
@@ -183,7 +183,7 @@ def manual_failover(seed: int) -> None:
     admin.failover(replica.core, "", replica.clock())
     replica.apply()
     simulation.run_until(lambda: simulation.report.promotions > 0, 1000, "failed over")
-    settle(simulation)
+    run_until_stable(simulation)
 
 
 def forget_one(seed: int) -> None:
@@ -213,7 +213,7 @@ def return_late(seed: int) -> None:
         simulation.run(1000)
         simulation.crash(old)
         simulation.run_until(lambda: simulation.report.promotions >= replaced, 5000, "failed over")  # noqa: B023
-        settle(simulation)
+        run_until_stable(simulation)
         assert old.core is not None
         assert not old.core.myself.is_primary, "the old primary took its slots back"
 
@@ -223,7 +223,7 @@ def claim_unheard(seed: int) -> None:
     simulation, source, target = start_handoff(seed)
     simulation.cut([target], simulation.nodes, 6000)
     simulation.run(6000)
-    settle(simulation)
+    run_until_stable(simulation)
     assert source.served & MOVED == MOVED
 
 
@@ -234,7 +234,7 @@ def claim_missed(seed: int) -> None:
     simulation.run(0.4)
     simulation.cut([source], simulation.nodes, 6000)
     simulation.run(6000)
-    settle(simulation)
+    run_until_stable(simulation)
     assert target.served & MOVED == MOVED
 
 
@@ -279,7 +279,7 @@ def restart_behind_damaged_replicas(seed: int) -> None:
     for replica in replicas:
         replica.is_partial = True
     primary.lose_entries(10)
-    settle(simulation)
+    run_until_stable(simulation)
 
 
 def take_over_in_a_crashing_pair(seed: int) -> None:
@@ -291,7 +291,7 @@ def restart_empty(seed: int) -> None:
     simulation, primary, _, _ = start_trio(seed)
     simulation.crash(primary)
     primary.lose_data()
-    settle(simulation)
+    run_until_stable(simulation)
 
 
 def kill_primary_of_a_stale_replica(seed: int) -> None:
@@ -323,7 +323,7 @@ def restart_target_with_old_config(seed: int) -> None:
         assert key_moves.advance(simulation, 0, target)
     simulation.crash(target)
     target.nodes_file.text = old_config
-    settle(simulation)
+    run_until_stable(simulation)
     simulation.run(1000)
 
 

@@ -67,7 +67,7 @@ def test_an_empty_shard_ends_with_one_primary_after_a_minute_of_faults(seed: int
     assert source.core is not None
     shard_id = source.core.myself.record.shard_id
     assert SlotMove(simulation, source, target, source.core.myself.owned).start(stream_ms=0)
-    simulation.run_until(simulation.is_settled, 5000, "emptied")
+    simulation.run_until(simulation.is_stable, 5000, "emptied")
     simulation.run_with_faults(MINUTE_MS)
     shard = primary(simulation).core.member_index.shard(shard_id)  # type: ignore[union-attr]
     assert sum(node.is_primary for node in shard) == min(1, len(shard))

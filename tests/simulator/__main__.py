@@ -65,7 +65,7 @@ def _summary(run: Run, report: Report) -> str:
     faults = ", ".join(f"{name} {count}" for name, count in sorted(counts.items())) or "none"
     return (
         f"seed {run.seed}: {report.messages} messages, {report.promotions} promotions, {report.overlaps} overlaps, "
-        f"recovered after {report.settled_ms:.0f} ms, outages [{outages}] ms, faults: {faults}, trace {report.trace}"
+        f"recovered after {report.recovery_ms:.0f} ms, outages [{outages}] ms, faults: {faults}, trace {report.trace}"
     )
 
 

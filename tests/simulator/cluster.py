@@ -34,7 +34,7 @@ from .network import Network
 from .operator import Operator
 from .replication import FULL_SYNC_MS, LAGS_MS
 
-SETTLE_MAX_MS = 45_000.0
+RECOVERY_MAX_MS = 45_000.0
 """How long the cluster has to recover after the last fault."""
 JOIN_MAX_MS = 20_000.0
 CHECK_EVERY_MS = 20.0
@@ -66,7 +66,7 @@ class Report:
     injected: Counter[str] = field(default_factory=Counter)
     datagrams: dict[str, int] = field(default_factory=dict)
     """The number of datagrams hit by each fault."""
-    settled_ms: float = 0.0
+    recovery_ms: float = 0.0
     outages_ms: list[float] = field(default_factory=list)
     trace: str = ""
 
@@ -411,7 +411,7 @@ class Simulation:
         epochs = [core.myself.config_epoch for core in cores if core.myself.is_primary]
         return len(set(epochs)) == len(epochs)
 
-    def is_settled(self) -> bool:
+    def is_stable(self) -> bool:
         """Return whether the cluster is healthy and no sync, migration or operator task is pending."""
         is_idle = self.is_replicating() and not self.moves and self.operator.done()
         return is_idle and self.is_healthy() and self.is_in_sync()
@@ -423,7 +423,7 @@ class Simulation:
     def read_all_keys(self) -> None:
         """Run until clients have read every key again, which reveals any lost write."""
         since_ms = self.now_ms
-        self.run_until(lambda: min(self.history.read_at_ms) > since_ms, SETTLE_MAX_MS, "serving all keys")
+        self.run_until(lambda: min(self.history.read_at_ms) > since_ms, RECOVERY_MAX_MS, "serving all keys")
 
     def is_replicating(self) -> bool:
         """Return whether every replica is linked to its primary."""
@@ -449,7 +449,7 @@ class Simulation:
             node.set_disk_full(False)
             self.restart(node)
             self.resume(node)
-        self._report.settled_ms = self.run_until(self.is_settled, SETTLE_MAX_MS, "recovered")
+        self._report.recovery_ms = self.run_until(self.is_stable, RECOVERY_MAX_MS, "recovered")
         if self.config.sync_durability:
             self.read_all_keys()
         for node in self.nodes:

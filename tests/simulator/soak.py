@@ -33,7 +33,7 @@ class Tally:
     overlaps: int = 0
     replies: int = 0
     destroyed_keys: int = 0
-    settled_max_ms: float = 0.0
+    recovery_max_ms: float = 0.0
     cpu_seconds: float = 0.0
     faults: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
@@ -42,7 +42,7 @@ class Tally:
         counts = ("seeds", "messages", "promotions", "overlaps", "replies", "destroyed_keys")
         for name in (*counts, "minutes", "cpu_seconds"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
-        self.settled_max_ms = max(self.settled_max_ms, other.settled_max_ms)
+        self.recovery_max_ms = max(self.recovery_max_ms, other.recovery_max_ms)
         self.faults += other.faults
         self.failures += other.failures
 
@@ -52,7 +52,7 @@ class Tally:
         return (
             f"{self.seeds} seeds, {self.minutes / 60:.1f} virtual hours, {self.messages} messages, {rate:.0f} a second "
             f"of CPU time, {self.promotions} failovers, {self.overlaps} of live primaries, recovered within "
-            f"{self.settled_max_ms:.0f} ms, {checked if self.replies else ''}{len(self.failures)} broken invariants"
+            f"{self.recovery_max_ms:.0f} ms, {checked if self.replies else ''}{len(self.failures)} broken invariants"
         )
 
 
@@ -79,7 +79,7 @@ def play(seeds: range, minutes: float, faults: str, durability: str = "async") -
         tally.overlaps += report.overlaps
         tally.replies += report.replies
         tally.destroyed_keys += report.destroyed_keys
-        tally.settled_max_ms = max(tally.settled_max_ms, report.settled_ms)
+        tally.recovery_max_ms = max(tally.recovery_max_ms, report.recovery_ms)
         tally.faults += report.injected + Counter(report.datagrams)
         gc.collect()
     return tally

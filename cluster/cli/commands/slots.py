@@ -37,7 +37,7 @@ from ..options import FiniteRange, Operator, allow_data_loss_option, confirm, wi
 from ..prompts import ask_for_reshard, require_without_terminal
 from ..reshard_state import ReshardRequest, delete_request, load_request, request_path, save_request
 
-FIX_SETTLE_S = 10.0
+FIX_RECOVERY_S = 10.0
 """How long `fix` waits for its repairs to reach all nodes."""
 
 
@@ -409,7 +409,7 @@ def fix(
         with allowing_data_loss(overridden), _bar(operator, len(repairs), "fixing") as (bar, task):
             outcome = fix_slots(topology, repairs, replace, lambda _: bar.advance(task))
     operator.console.print(f"{outcome.slots_fixed} slots repaired, {outcome.keys_moved} keys moved")
-    _require_serving(target, FIX_SETTLE_S)
+    _require_serving(target, FIX_RECOVERY_S)
 
 
 def _require_serving(target: Target, timeout_s: float) -> None:

@@ -32,7 +32,7 @@ def test_no_interleaving_serves_a_replaced_value(client: redis.Redis, redis_node
     rng = random.Random(seed)
     history = [0]
     """The values that the database has held. The last is current."""
-    settled = 0
+    last_completed = 0
     """The position in `history` of the latest value whose write has returned."""
 
     def load(key: str) -> int:
@@ -50,7 +50,7 @@ def test_no_interleaving_serves_a_replaced_value(client: redis.Redis, redis_node
     for value in range(1, 1500):
         choice = rng.random()
         if choice < 0.2 and len(readers) < 3:
-            readers[Stepper(client, cache.get, "k")] = settled
+            readers[Stepper(client, cache.get, "k")] = last_completed
         elif 0.2 <= choice < 0.27 and len(writers) < 2:
             writers[Stepper(client, cache.set, "k", value)] = value
         elif 0.27 <= choice < 0.3:
@@ -63,7 +63,7 @@ def test_no_interleaving_serves_a_replaced_value(client: redis.Redis, redis_node
             with suppress(LookupError):
                 call.step()
             if call.effect is None and call in writers:
-                settled = max(settled, history.index(writers.pop(call)))
+                last_completed = max(last_completed, history.index(writers.pop(call)))
             elif call.effect is None:
                 oldest = readers.pop(call)
                 assert call.result is None or call.result in history[oldest:]

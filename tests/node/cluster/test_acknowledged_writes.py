@@ -56,8 +56,8 @@ class Shard:
     def wait_until_ok(self) -> None:
         def is_ok(node: ServerProcess) -> bool:
             members = node.call("CLUSTER", "NODES")
-            is_settled = b"learner" not in members and b"fail" not in members and b"slave" in members
-            if not (is_settled and info(node)["cluster_state"] == "ok" and in_sync(node)):
+            is_stable = b"learner" not in members and b"fail" not in members and b"slave" in members
+            if not (is_stable and info(node)["cluster_state"] == "ok" and in_sync(node)):
                 return False
             # As in Redis, SIGTERM fails while a replica is writing its first AOF after a full sync.
             persistence = node.info("persistence")

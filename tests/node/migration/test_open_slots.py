@@ -60,8 +60,8 @@ class Migration:
         def is_ok(node: ServerProcess) -> bool:
             members = node.call("CLUSTER", "NODES")
             is_complete = members.count(b"\n") == len(self.nodes)
-            is_settled = is_complete and b"learner" not in members and b"fail" not in members
-            return is_settled and info(node)["cluster_state"] == "ok" and in_sync(node)
+            is_stable = is_complete and b"learner" not in members and b"fail" not in members
+            return is_stable and info(node)["cluster_state"] == "ok" and in_sync(node)
 
         wait_until(lambda: all(map(is_ok, self.nodes)), "the cluster is healthy")
 

@@ -177,16 +177,16 @@ def test_restarted_replica_discards_its_local_writes(processes: Processes, appen
     primary.call("SET", "shared", 1)
     replica = processes.node(replicaof=f"127.0.0.1 {primary.port}", appendonly=appendonly)
 
-    def is_settled() -> bool:
+    def is_stable() -> bool:
         is_up = replica.info("replication")["master_link_status"] == "up"
         return is_up and (appendonly == "no" or replica.has_complete_aof())
 
-    wait_until(is_settled, "the replica is in sync")
+    wait_until(is_stable, "the replica is in sync")
     replica.call("CONFIG", "SET", "replica-read-only", "no")
     replica.call("DEL", "shared")
     replica.call(command)
-    wait_until(is_settled, "the deletion is saved")
+    wait_until(is_stable, "the deletion is saved")
     replica.kill()
     replica.start()
-    wait_until(is_settled, "the replica is in sync again")
+    wait_until(is_stable, "the replica is in sync again")
     assert replica.call("GET", "shared") == b"1"

@@ -40,7 +40,7 @@ KINDS = ["set", "options", "two", "key", "refused", "unknown", "length"]
 commands = st.lists(st.tuples(st.sampled_from(KINDS), st.sampled_from(SIZES)), min_size=1, max_size=4)
 
 
-def settle(node: InProcessNode) -> bytes:
+def run_until_idle(node: InProcessNode) -> bytes:
     """Run the node until it has read all input, and return its replies."""
     replies = b""
     for _ in range(ROUNDS_MAX):
@@ -62,7 +62,7 @@ def send_in_pieces(data: bytes, cuts: list[float]) -> tuple[bytes, Any]:
         node.socket.setblocking(False)
         for start, stop in pairwise(places):
             node.socket.sendall(data[start:stop])
-            replies += settle(node)
+            replies += run_until_idle(node)
         parser = node.connection.parser
         held = [parser.pending_bytes, parser._remaining, parser._bulk_bytes, len(parser._args)]
         state = [dataset_digest(node.server.keyspace), node.server.stats.net_input_bytes, node.connection.closed, held]
@@ -93,7 +93,7 @@ def test_partial_large_argument_counts_as_pending() -> None:
         node.run_once()
         assert node.connection.parser.pending_bytes == held + 50_000
         node.socket.sendall(data[70_000:])
-        settle(node)
+        run_until_idle(node)
         assert node.connection.parser.pending_bytes == 0
 
 
@@ -105,7 +105,7 @@ def test_large_argument_waits_for_preceding_blocked_command(compiled: bool) -> N
         node.socket.setblocking(False)
         for start in range(0, len(data), 20_000):
             node.socket.sendall(data[start : start + 20_000])
-            assert settle(node) == b""
+            assert run_until_idle(node) == b""
         assert node.server.blocking.unblock(node.connection.client, with_error=False)
-        replies = b"".join(settle(node) for _ in range(5))
+        replies = b"".join(run_until_idle(node) for _ in range(5))
     assert replies == b"*-1\r\n+OK\r\n$60000\r\n" + value + b"\r\n"

@@ -337,7 +337,7 @@ class World:
         self.servers += [SimServer(self, self.servers[0].address) for _ in range(replicas)]
         self.sentinels = [SimSentinel(self, quorum) for _ in range(sentinels)]
         self._write()
-        self.settle()
+        self.run_until_stable()
 
     def after(self, delay_ms: int, action: Action) -> None:
         heappush(self._timers, (self.now_ms + delay_ms, next(self._sequence), action))
@@ -379,17 +379,17 @@ class World:
         for sentinel in self.sentinels:
             sentinel.is_disk_full = False
 
-    def settle(self) -> SimServer:
+    def run_until_stable(self) -> SimServer:
         """Run until there has been one primary for a while, which every running host follows, and return it."""
         calm = 0
         for _ in range(300):
             self.run(1000)
-            calm = calm + 1 if self._is_settled() else 0
+            calm = calm + 1 if self._is_stable() else 0
             if calm == 3:
                 return next(each for each in self.sentinels if each.is_up).primary
         raise AssertionError("no agreement on one primary:\n" + "\n".join(map(str, self.events[-60:])))
 
-    def _is_settled(self) -> bool:
+    def _is_stable(self) -> bool:
         sentinels = [each for each in self.sentinels if each.is_up]
         primary = sentinels[0].primary
         replicas = [each for each in self.servers if each.is_up and each is not primary]

@@ -68,7 +68,7 @@ def test_one_leader_per_epoch_and_one_primary_after_healing(seeds: range) -> Non
             if rng.random() < 0.3:
                 world.heal()
         world.heal()
-        world.settle()
+        world.run_until_stable()
 
 
 @with_seeds(12, 500)
@@ -86,7 +86,7 @@ def test_manual_failover_loses_no_write(seeds: range) -> None:
         world.run(12_000)
         assert seed % 3 or world.count("+promoted-slave"), seed
         world.heal()
-        assert world.settle().writes == world.acknowledged, seed
+        assert world.run_until_stable().writes == world.acknowledged, seed
 
 
 @pytest.mark.parametrize("do_pauses_work", [True, False])
@@ -96,7 +96,7 @@ def test_manual_failover_is_abandoned_if_the_replica_does_not_catch_up(do_pauses
     world.do_pauses_work, replica.is_lagging = do_pauses_work, True
     world.run(1000)
     request_failover(world.sentinels[0])
-    assert world.settle() is primary
+    assert world.run_until_stable() is primary
     assert world.count("-failover-abort-slave-timeout") == 1
     assert primary.writes == world.acknowledged
 
@@ -116,7 +116,7 @@ def test_manual_failover_hands_over_from_a_primary_that_has_just_recovered(outag
     request_failover(world.sentinels[0])
     world.run(2000)
     replica.is_lagging = False
-    assert world.settle() is replica
+    assert world.run_until_stable() is replica
     assert replica.writes == world.acknowledged
 
 
@@ -127,7 +127,7 @@ def test_manual_failover_leaves_a_primary_whichever_command_is_denied(command: s
     for index in hardened:
         world.servers[index].denied_command = command
     request_failover(world.sentinels[0])
-    assert world.settle().writes == world.acknowledged
+    assert world.run_until_stable().writes == world.acknowledged
     assert world.count("+promoted-slave") == (command == "CONFIG")
 
 
@@ -150,7 +150,7 @@ def test_manual_failover_loses_no_write_whenever_the_primary_falters(seeds: rang
         replica.is_lagging = False
         world.run(8000)
         assert world.sentinels[0].primary.is_writable, seed
-        assert world.settle().writes == world.acknowledged, seed
+        assert world.run_until_stable().writes == world.acknowledged, seed
 
 
 @with_seeds(12, 500)
@@ -190,7 +190,7 @@ def test_primary_hands_over_only_if_it_will_reject_writes(denied: str) -> None:
     primary, replica = world.servers
     primary.is_read_only, primary.denied_command = False, denied
     request_failover(world.sentinels[0])
-    assert (world.settle(), primary.is_read_only) == ((primary, False) if denied else (replica, True))
+    assert (world.run_until_stable(), primary.is_read_only) == ((primary, False) if denied else (replica, True))
 
 
 def test_only_an_operator_can_fail_over_without_a_majority() -> None:
@@ -200,7 +200,7 @@ def test_only_an_operator_can_fail_over_without_a_majority() -> None:
     world.run(15_000)
     assert world.count("+odown") and not world.count("+elected-leader")
     request_failover(world.sentinels[0])
-    assert world.settle() is not world.servers[0]
+    assert world.run_until_stable() is not world.servers[0]
 
 
 @pytest.mark.parametrize(("priorities", "winner"), [((100, 100), 2), ((1, 100), 1), ((100, 0), 1)])
@@ -210,7 +210,7 @@ def test_replica_is_chosen_by_priority_and_then_offset(priorities: tuple[int, in
     lagging.is_lagging, (lagging.priority, current.priority) = True, priorities
     world.run(1000)
     primary.kill()
-    assert world.settle() is world.servers[winner]
+    assert world.run_until_stable() is world.servers[winner]
 
 
 @pytest.mark.parametrize("kept", [0, 10])
@@ -221,7 +221,7 @@ def test_best_copy_replaces_a_primary_that_has_lost_data_whatever_the_priorities
     world.run(1000)
     replicated = {*current.writes}
     restart_with(primary, kept)
-    assert world.settle() is current
+    assert world.run_until_stable() is current
     assert replicated <= {*current.writes}
 
 
@@ -231,7 +231,7 @@ def test_parallel_syncs_limits_the_replicas_that_are_reconfigured_at_once(limit:
     for sentinel in world.sentinels:
         sentinel.monitor.group.settings.parallel_syncs = limit
     world.servers[0].kill()
-    world.settle()
+    world.run_until_stable()
     changes = {"+slave-reconf-sent": 1, "+slave-reconf-done": -1}
     assert max(accumulate(changes.get(name, 0) for _, _, name, _ in world.events)) == limit
 
@@ -244,7 +244,7 @@ def test_stalled_sentinel_does_not_act_until_tilt_ends() -> None:
     world.sentinels[0].is_frozen = False
     world.run(29_000)
     assert world.count("+tilt") == 1 and not world.count("+sdown")
-    assert world.settle() is not world.servers[0]
+    assert world.run_until_stable() is not world.servers[0]
 
 
 def test_sentinel_that_cannot_save_does_not_vote() -> None:
@@ -254,7 +254,7 @@ def test_sentinel_that_cannot_save_does_not_vote() -> None:
     world.run(30_000)
     assert not world.count("+elected-leader")
     world.sentinels[0].is_disk_full = False
-    assert world.settle() is not world.servers[0]
+    assert world.run_until_stable() is not world.servers[0]
 
 
 def test_primary_that_recovers_during_the_election_is_kept() -> None:
@@ -265,7 +265,7 @@ def test_primary_that_recovers_during_the_election_is_kept() -> None:
     primary.is_frozen = False
     world.run(1000)
     sentinel.is_disk_full = False
-    assert world.settle() is primary
+    assert world.run_until_stable() is primary
     assert world.count("-failover-abort-master-recovered") == 1
 
 
@@ -274,10 +274,10 @@ def test_higher_offset_in_an_abandoned_history_does_not_win(is_demoted: bool) ->
     world = World(0)
     former = world.servers[0]
     former.kill()
-    primary = world.settle()
+    primary = world.run_until_stable()
     former.writes += range(10_000)
     former.saved_upstream, former.is_lagging = primary.address if is_demoted else None, True
     former.start()
     world.run(2000)
     restart_with(primary, 0)
-    assert world.settle() not in (former, primary)
+    assert world.run_until_stable() not in (former, primary)

@@ -135,11 +135,11 @@ class Cluster(Standalone):
         return False
 
     def _wait_for_agreement(self, is_done: Callable[[], bool]) -> None:
-        def has_settled() -> bool:
+        def is_stable() -> bool:
             self.members = [read_member(link) for link in self.links]
             return describe_unready(self.members) is None and is_done()
 
-        wait_for(has_settled, "the nodes agree on the new topology")
+        wait_for(is_stable, "the nodes agree on the new topology")
 
     def _owner(self, slot: int) -> Member:
         return next(member for member in self.members if slot in member.myself.slots)
