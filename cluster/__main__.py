@@ -12,7 +12,7 @@ def main() -> None:
     # Handle Ctrl-C before the slow imports.
     interrupts.install()
     gc.disable()  # They create almost no garbage.
-    from .cli.main import run
+    from .cli.commands.main import run
 
     gc.freeze()
     gc.enable()

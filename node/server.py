@@ -154,7 +154,7 @@ class Server:
         self.listeners = Listeners(config, reactor, stats, self.handshakes, clients, users.allows_host, self._serve)
         dispatcher = Dispatcher(config, state, self.keyspace, self.journal, reactor, table, users.check_permissions)
         self.dispatcher, self.blocking, self.expiry_rule = dispatcher, dispatcher.blocking, dispatcher.expiry_rule
-        self.blocking.on_deadline = self._move_timer
+        self.blocking.on_deadline = lambda: self._timer_moved.set()
         self.faults = Faults(self.dispatcher, self.blocking, self.connector)
 
         # Services
@@ -500,9 +500,6 @@ class Server:
                 client.flags |= CLIENT_CLOSING
         self.reactor.ignore_events()
         self._serving.cancel()
-
-    def _move_timer(self) -> None:
-        self._timer_moved.set()
 
     async def _run_cron(self) -> None:
         while True:

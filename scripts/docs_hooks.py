@@ -36,7 +36,7 @@ def api_page() -> Iterator[str]:
 
 def cli_page() -> Iterator[str]:
     yield "::: mkdocs-click"
-    yield "    :module: pyredis_cluster.cli.main\n    :command: cli\n    :prog_name: pyredis-cluster"
+    yield "    :module: pyredis_cluster.cli.commands.main\n    :command: cli\n    :prog_name: pyredis-cluster"
 
 
 def directives_page() -> Iterator[str]:

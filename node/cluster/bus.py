@@ -126,10 +126,9 @@ class Bus(LocalReplication):
     on_demotion: Callable[[], None]
 
     def __post_init__(self) -> None:
-        self._config = self.dispatcher.config
+        self._config = config = self.dispatcher.config
         self._journal = self.dispatcher.journal
         self._keyspace = self.dispatcher.keyspace
-        config = self._config
         port = config.cluster_port or (config.tls_port if config.tls_cluster else config.port) + BUS_PORT_OFFSET
         if not 0 < port <= PORT_MAX:
             raise ListenError("Redis port number too high for cluster mode. Use a port lower than 55536.")

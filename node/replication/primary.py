@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import secrets
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ..dispatch.admission import Admission
@@ -81,9 +82,6 @@ class PrimarySide:
 
     # Journal
 
-    def _on_backlog_data(self) -> None:
-        self._replication.reactor.schedule(self)
-
     @overridden_in_c("primary_side_flush")
     def flush(self) -> None:
         """Send new journal data to the replicas."""
@@ -138,7 +136,8 @@ class PrimarySide:
         """Create the backlog if there is none. From then on the journal's offset advances."""
         if self.backlog is None:
             size_bytes = self._config.repl_backlog_size
-            self.backlog = Backlog(size_bytes, self._journal.offset + 1, self._needed_from, self._on_backlog_data)
+            on_data = partial(self._replication.reactor.schedule, self)
+            self.backlog = Backlog(size_bytes, self._journal.offset + 1, self._needed_from, on_data)
             self._journal.subscribe(self.backlog)
             self._backlog_needed_at_ms = self._clock.monotonic_ms
 

@@ -17,7 +17,7 @@ from pyredis_cluster.chaos.faults import FAULTS
 from pyredis_cluster.chaos.history import FaultEvent, History, LossWindow, Operation, Outcome, Snapshot
 from pyredis_cluster.chaos.models import MODELS
 from pyredis_cluster.chaos.verify import CLIENT_KINDS, VerifyOptions, run_verify
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 
 pytestmark = pytest.mark.slow
 

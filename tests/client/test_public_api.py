@@ -51,7 +51,7 @@ def test_blocking_client_does_not_import_trio() -> None:
 
 def test_nodes_cli_and_plugin_do_not_import_redis_py() -> None:
     """Importing redis-py takes longer than starting a node, and costs 14 MB."""
-    names = "cli.main node.main node.server local.fork_server testing.plugin testing.cluster"
+    names = "cli.commands.main node.main node.server local.fork_server testing.plugin testing.cluster"
     modules = ", ".join(f"pyredis_cluster.{name}" for name in names.split())
     code = f"import sys, {modules}; print('redis' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == "False"

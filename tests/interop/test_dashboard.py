@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 from playwright.sync_api import Page, expect, sync_playwright
 from pyredis_cluster import ClusterClient
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.dashboard import directory_of, serve_dashboard

@@ -1,1 +1,1 @@
-"""The subcommands of `pyredis-cluster`."""
+"""`pyredis-cluster` and its subcommands."""

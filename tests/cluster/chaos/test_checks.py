@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from pyredis_cluster.chaos.checks import check_history
 from pyredis_cluster.chaos.history import Event, FaultEvent, History, Incident, LossWindow, Outcome, Snapshot
 from pyredis_cluster.chaos.models import READ
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from .histories import KEY, op

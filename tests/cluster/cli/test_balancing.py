@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from pyredis_cluster.admin.balance import SlotUsage, plan_balance
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.topology import read_topology
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.diagnostics.slot_load import Reading, estimate_cpu_rates
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.local.launcher import LaunchedCluster

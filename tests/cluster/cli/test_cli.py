@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import Topology, read_topology
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.cli.options import Operator
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.gossip.model.slots import key_slot

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.dashboard.values import PREVIEWS, REPLY_MAX_BYTES, SERIALIZED_MAX_BYTES
 from pyredis_cluster.testing import LocalCluster
 

@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 from pyredis_cluster import ClusterClient
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.dashboard import Api, directory_of, serve_dashboard

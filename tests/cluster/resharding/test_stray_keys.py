@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.topology import Member, read_member, read_topology
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.errors import MigrationFailed
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.local.launcher import LaunchedCluster

@@ -14,7 +14,7 @@ from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access, NodeLink
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.waiting import describe_unready, wait_until_members
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.cli.options import Operator
 from pyredis_cluster.client.sync.client import ClusterClient
 

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner, Result
-from pyredis_cluster.cli.main import cli
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.errors import OperatorError

@@ -27,7 +27,7 @@ def test_systemd_is_notified_of_readiness_and_shutdown(tmp_path: Path, monkeypat
         node.detach()  # Supervision overrides daemonize, so this does not fork.
         node.started()
         assert (tmp_path / "pid").read_text() == f"{os.getpid()}\n"
-        assert node.info() == {"process_supervised": "systemd"}
+        assert node.supervisor == "systemd"
         node.ready()
         node.stopping()
         node.remove_pid_file()

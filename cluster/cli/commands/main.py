@@ -10,27 +10,27 @@ from typing import IO, Any, NoReturn
 
 import click
 
-from .._util import interrupts
-from .._util.invocation import PROGRAM
-from .._util.terminal import prepare_streams
-from ..errors import OperatorError
-from .commands.acl import acl
-from .commands.backup import backup, restore
-from .commands.chaos import chaos
-from .commands.completion import COMPLETION_VARIABLE, completion
-from .commands.config import config
-from .commands.create import create
-from .commands.dashboard import dashboard
-from .commands.functions import functions
-from .commands.importing import diff, import_command
-from .commands.inspect import check, events, status
-from .commands.local import destroy, kill, list_command, logs, restart, start, stop
-from .commands.nodes import add_node_command, del_node_command, failover
-from .commands.scale import scale
-from .commands.shell import call, open_command
-from .commands.slots import fix, rebalance, reshard
-from .commands.verify import verify
-from .options import Operator
+from ..._util import interrupts
+from ..._util.invocation import PROGRAM
+from ..._util.terminal import prepare_streams
+from ...errors import OperatorError
+from ..options import Operator
+from .acl import acl
+from .backup import backup, restore
+from .chaos import chaos
+from .completion import COMPLETION_VARIABLE, completion
+from .config import config
+from .create import create
+from .dashboard import dashboard
+from .functions import functions
+from .importing import diff, import_command
+from .inspect import check, events, status
+from .local import destroy, kill, list_command, logs, restart, start, stop
+from .nodes import add_node_command, del_node_command, failover
+from .scale import scale
+from .shell import call, open_command
+from .slots import fix, rebalance, reshard
+from .verify import verify
 
 _MAY_HOLD_PASSWORD = re.compile(r"pass|auth|secret|://.*@|^(--set=)?user=|^setuser$", re.IGNORECASE)
 
