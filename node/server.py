@@ -376,7 +376,7 @@ class Server:
         client.user, client.flags = self.users.superuser, CLIENT_PRIMARY
         return client
 
-    def create_connection(self, sock: socket.socket | TlsSocket) -> Connection:
+    def build_connection(self, sock: socket.socket | TlsSocket) -> Connection:
         kind = TlsConnection if isinstance(sock, TlsSocket) else Connection
         return kind(self.create_client(), sock, self.reactor, self.stats, self._connection_hooks)
 
@@ -391,7 +391,7 @@ class Server:
 
     def _serve(self, sock: socket.socket | TlsSocket, peer: bytes, gateway: Gateway | Relay | None = None) -> None:
         """Start serving a socket that has been accepted and, with TLS, has completed its handshake."""
-        connection = self.create_connection(sock)
+        connection = self.build_connection(sock)
         try:
             self.accept(connection, peer)
         except OSError as error:  # the poller is full

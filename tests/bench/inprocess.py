@@ -108,7 +108,7 @@ class InProcessNode:
         self.server = server
         self._server_socket, self.socket = socket.socketpair()
         self._server_socket.setblocking(False)
-        self.connection = server.create_connection(self._server_socket)
+        self.connection = server.build_connection(self._server_socket)
         server.accept(self.connection, b"in-process:0")
 
     def exchange(self, data: bytes) -> bytes:

@@ -220,7 +220,7 @@ class ScriptedSource:
         self.sock, theirs = socket.socketpair()
         theirs.setblocking(False)
         self.server = server
-        self.connection = server.create_connection(theirs)
+        self.connection = server.build_connection(theirs)
         server.accept(self.connection, b"test")
         self._reader = hiredis.Reader()
 

@@ -135,7 +135,7 @@ def migrate(source: Node, target: Node, extra_rounds: int, max_bytes_per_s: int 
         job = source.server.migrations.start(SLOTS, OTHER, max_bytes_per_s)
         sock, _ = listener.accept()
     sock.setblocking(False)
-    connection = target.server.create_connection(sock)
+    connection = target.server.build_connection(sock)
     target.server.accept(connection, b"source")
     deadline = time.monotonic() + 30
     while job.state is not JobState.CLEANUP:

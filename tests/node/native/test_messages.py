@@ -44,7 +44,7 @@ def subscribers(node: InProcessNode) -> Iterator[list[socket.socket]]:
     for version in (2, 3):
         near, far = socket.socketpair()
         near.setblocking(False)
-        connection = node.server.create_connection(near)
+        connection = node.server.build_connection(near)
         node.server.accept(connection, b"in-process:0")
         far.sendall(encode_commands([[b"HELLO", b"%d" % version], [b"PSUBSCRIBE", b"__key*"], [b"SUBSCRIBE", b"news"]]))
         node.run_once()

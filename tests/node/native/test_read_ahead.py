@@ -27,7 +27,7 @@ def clients(node: InProcessNode, count: int = CLIENTS) -> Iterator[list[tuple[Co
     for _ in range(count):
         near, far = socket.socketpair()
         near.setblocking(False)
-        connection = node.server.create_connection(near)
+        connection = node.server.build_connection(near)
         node.server.accept(connection, b"in-process:0")
         created.append((connection, far))
     yield created

@@ -20,7 +20,7 @@ class Watching:
         ours, self.socket = socket.socketpair()
         ours.setblocking(False)
         self.socket.setblocking(False)
-        connection = node.server.create_connection(ours)
+        connection = node.server.build_connection(ours)
         node.server.accept(connection, b"127.0.0.1:9")
         self.client: Client = connection.client
         self.node = node

@@ -22,7 +22,7 @@ class Caller:
         self.server = node.server
         self.sock, theirs = socket.socketpair()
         theirs.setblocking(False)
-        self.connection = self.server.create_connection(theirs)
+        self.connection = self.server.build_connection(theirs)
         self.server.accept(self.connection, b"127.0.0.1:5")
 
     def tell(self, *command: bytes) -> None:

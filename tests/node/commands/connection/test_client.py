@@ -26,7 +26,7 @@ class Peers:
         self.sockets.append(theirs)
         self.port += 1
         server = self.node.server
-        connection = server.create_connection(ours)
+        connection = server.build_connection(ours)
         server.accept(connection, b"127.0.0.1:%d" % self.port)
         return connection.client
 

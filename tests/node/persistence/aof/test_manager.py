@@ -532,7 +532,7 @@ def test_no_output_is_sent_before_the_fsync(start: Start, monkeypatch: pytest.Mo
         def connect(*commands: list[bytes]) -> tuple[Connection, socket.socket]:
             ours, theirs = map(stack.enter_context, socket.socketpair())
             ours.setblocking(False)
-            connection = server.create_connection(ours)
+            connection = server.build_connection(ours)
             server.accept(connection, b"127.0.0.1:1")
             stack.callback(connection.close, "end of test")
             theirs.sendall(b"".join(map(encode_command, commands)))
