@@ -80,9 +80,7 @@ def setbit(client: Client, args: list[bytes]) -> bytes:
         return ZERO
     was_set = value[at] & mask != 0
     if was_set is not is_set:
-        value = strings.mutable(value)
-        value[at] ^= mask
-        client.db.put(args[1], value)
+        strings.set_byte(client.db, args[1], value, at, value[at] ^ mask)
     return ONE if was_set else ZERO
 
 

@@ -143,12 +143,13 @@ def remove(db: Database, key: bytes, members: list[bytes], event: Event = None, 
 
 def pop(db: Database, key: bytes) -> bytes | None:
     """Remove and return a random member, or None."""
-    value = _readable(db, key, db.lookup_write(key))
+    value = db.lookup_write(key)
     if type(value) is Set:
         member = random_key(value.entries, db.keyspace.rng)
         del value.entries[member]
         db.mark_shrunk(key, value)
         return member
+    value = _readable(db, key, value)
     chosen = random_member(db, value)
     if chosen is not None:
         remove(db, key, [chosen], None, value)
@@ -184,9 +185,11 @@ def intersection(db: Database, keys: list[bytes], limit: int = 0) -> list[bytes]
     if limit and type(smallest) is Set:
         common = (member for member in smallest.entries if all(contains(other, member) for other in others))
         return [*islice(common, limit)]
-    members = members_of(smallest)
+    members = strings_of(smallest, 0, length_of(smallest)) if isinstance(smallest, Packed) else [*smallest]
     for other in others:
         members = _filter(members, other, True)
+    if isinstance(smallest, Packed) and smallest[0] == INTSET_FORMAT:
+        members.sort(key=int)
     return members[:limit] if limit else members
 
 

@@ -34,6 +34,17 @@ def mutable(value: bytes | bytearray | None, size: int = 0) -> bytearray:
     return value
 
 
+def set_byte(db: Database, key: bytes, value: bytes | bytearray, at: int, byte: int) -> None:
+    """Overwrite one byte of a looked-up string."""
+    if type(value) is bytearray:
+        value[at] = byte
+        db.mark_modified(key)
+    else:
+        value = bytearray(value)
+        value[at] = byte
+        db.put(key, value)
+
+
 def increment(db: Database, key: bytes, delta: int) -> int:
     """Add to a counter, which starts at 0, and return its new value."""
     value = db.lookup_write(key)

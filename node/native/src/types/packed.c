@@ -284,7 +284,11 @@ static PyObject *packed_strings(PyObject *module, PyObject *const *args, Py_ssiz
 
 /* Return the cell of an open-addressing table that holds a string, or the empty one where it belongs. */
 static Slice *cell_for(Slice *table, size_t mask, Slice string) {
-    for (size_t at = (size_t)native_hash(string);; at++) {
+    uint32_t hash = 0; /* FNV-1a suffices, because the listpack limits bound the cost of collisions */
+    for (Py_ssize_t i = 0; i < string.size; i++) {
+        hash = (hash ^ (unsigned char)string.data[i]) * 16777619;
+    }
+    for (size_t at = hash ^ hash >> 16;; at++) {
         Slice *cell = &table[at & mask];
         if (cell->data == NULL || (cell->size == string.size && !memcmp(cell->data, string.data, (size_t)cell->size))) {
             return cell;

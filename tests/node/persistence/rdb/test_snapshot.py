@@ -14,7 +14,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.datatypes import payload as encode
-from pyredis_cluster.node.datatypes.base import DefaultLimits
+from pyredis_cluster.node.datatypes.base import DefaultLimits, type_of
 from pyredis_cluster.node.encodings import intset, listpack, rdb
 from pyredis_cluster.node.encodings.crc64 import crc64
 from pyredis_cluster.node.encodings.errors import RdbFormatError
@@ -69,7 +69,7 @@ def plain(value: Any) -> Any:
     value = unpacked(value)
     if type(value) is Hash and value.expiries:
         expiries = {field: value.expiries.get(field) for field in value.expiries}
-        return "hash", value.encoding, value.fields, expiries
+        return "hash", type_of(value).encoding(value), value.fields, expiries
     if isinstance(value, Hash):
         return "hash", value.encoding, dict(value.fields.items())
     if isinstance(value, List):
