@@ -1,7 +1,6 @@
 """Decide whether a command runs on this node or gets a redirect or an error (Redis: getNodeByQuery).
 
-The dispatcher's fast path runs a single-key command directly if its slot is marked in the `served_in` table. All other
-cases go through `redirect`.
+A command with a permit runs directly if its slot is marked in the `served_in` table. All others go through `redirect`.
 """
 
 from __future__ import annotations
@@ -163,17 +162,19 @@ class ClusterRouter:
         return error or self._check_implicit_keys(client.db, command, args)
 
     def _redirect_transaction(self, client: Client, transaction: Transaction, asking: bool) -> RedirectError | None:
+        slots = {command.common_slot(args) for command, args in transaction.commands if command.key_specs}
+        is_sharded = client.db.pinned_slot is None and not transaction.selections
+        if is_sharded and len(slots) == 1 and (slot := slots.pop()) >= 0 and self._served[slot]:
+            return None
         keys: list[DatabaseKey] = []
         channel_slots: set[int] = set()
         implicit_keys_error = None
-        has_open_slots = self.core.slot_map.migrating or self.core.slot_map.importing
         database = transaction.first_database
         for position, (command, args) in enumerate(transaction.commands):
             database = transaction.selections.get(position, database)
             if "pubsub" not in command.flags:
                 keys += [(database, args[at]) for at in command.key_positions(args)]
-                if has_open_slots:  # This saves a call per queued command.
-                    implicit_keys_error = implicit_keys_error or self._check_implicit_keys(database, command, args)
+                implicit_keys_error = implicit_keys_error or self._check_implicit_keys(database, command, args)
                 continue
             names = [args[at] for at in command.key_positions(args)]
             if (error := self._redirect_channels(client, names)) is not None:
@@ -182,7 +183,9 @@ class ClusterRouter:
                 channel_slots.update(map(key_slot, names))
         if channel_slots and len(channel_slots | _slots_of(keys)) > 1:
             return CROSSSLOT
-        return self._route(client, keys, transaction.has_write, transaction.may_write, asking) or implicit_keys_error
+        queued = [command for command, _ in client.queued_commands()]
+        has_write, may_write = any(each.is_write for each in queued), any(each.may_write for each in queued)
+        return self._route(client, keys, has_write, may_write, asking) or implicit_keys_error
 
     def _check_implicit_keys(self, database: Database, command: Command, args: list[bytes]) -> RedirectError | None:
         """Reject a command in a half-migrated slot if it uses keys besides its arguments, which may have moved.

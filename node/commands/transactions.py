@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from ..dispatch.client import CLIENT_ASKING, Client, Transaction
+from ..dispatch.client import Client, Transaction
 from ..dispatch.command import command, keys
+from ..dispatch.permits import find_permit
 from ..errors import READONLY, CommandError
 from ..persistence.aof.manager import AppendOnlyFile
 from ..resp.reply import OK, array
@@ -40,34 +41,34 @@ def discard(client: Client, args: list[bytes]) -> bytes:
 def _run_queued(append_only: AppendOnlyFile, client: Client, transaction: Transaction) -> list[bytes]:
     """Run the queued commands, and journal them as one transaction in place of EXEC."""
     dispatcher, replies = client.dispatcher, []
-    before = dispatcher.keyspace.dirty
-    router, was_replica = None, dispatcher.journal.frozen
+    journal = dispatcher.journal
+    is_admitted, router, was_replica = True, None, journal.frozen
     if transaction.selections:
         client.db, transaction.selections = transaction.first_database, {}
-    dispatcher.journal.begin()
+    journal.begin()
     try:
         for queued, args in transaction.commands:
-            # Permissions may have changed since the command was queued.
+            if is_admitted and find_permit(client, args) is not None:
+                replies.append(dispatcher.call(client, queued, args))
+                continue
+            # The user's rules have changed, or this command may change the node's role or slots for all later ones.
+            is_admitted = False
             denial = dispatcher.check_permissions(client, queued, args, queued=True)
             if denial is not None and queued.name == "select":
                 router = dispatcher.router  # The next commands were routed for another database.
             elif denial is None and router is not None:
                 denial = router.redirect(client, queued, args)
-            if denial is None and dispatcher.journal.frozen and not was_replica:
-                denial = READONLY if queued.may_write else None  # After REPLICAOF, no write would be propagated.
-            elif was_replica and denial is None and queued.may_write and not dispatcher.journal.frozen:
-                denial = _NOT_DURABLE if append_only.is_failing_to_sync else None
+            if denial is None and queued.may_write and journal.frozen is not was_replica:
+                denial = READONLY if journal.frozen else _NOT_DURABLE if append_only.is_failing_to_sync else None
             if denial is None:
                 replies.append(dispatcher.call(client, queued, args))
                 if queued.group == "cluster" and "admin" in queued.flags:
-                    router = dispatcher.router  # The slot of the next commands may have been given away.
+                    router = dispatcher.router
             else:
                 dispatcher.count_error(denial.code)
                 replies.append(denial.encode())
     finally:
-        dispatcher.journal.commit()
-        if dispatcher.keyspace.dirty != before:
-            client.propagate_as()
+        journal.commit()
     return replies
 
 
@@ -81,17 +82,16 @@ def exec_(append_only: AppendOnlyFile, client: Client, args: list[bytes]) -> byt
     transaction = client.transaction
     if transaction is None:
         raise CommandError("EXEC without MULTI")
-    failed = client.watch is not None and client.watch.failed_or_expired()
-    client.drop_watches()
     try:
         if transaction.aborted:
             raise CommandError("Transaction discarded because of previous errors.", "EXECABORT")
-        if failed:
-            return client.resp.null_array
+        if client.watch is not None:
+            if client.watch.failed_or_expired():
+                return client.resp.null_array
+            client.drop_watches()
         return array(_run_queued(append_only, client, transaction))
     finally:
         client.end_transaction()
-        client.flags &= ~CLIENT_ASKING
 
 
 @command("watch", arity=-2, flags="noscript loading stale fast allow_busy", keys=keys("RO"), since="2.2.0",

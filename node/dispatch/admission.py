@@ -12,12 +12,10 @@ class Admission(IntEnum):
     Authentication, ACL rules and cluster redirects come before all of them.
     """
 
-    OBSERVERS = auto()  # Rejects nothing: MONITOR and other observers need the slow path.
     STATUS_REPLIES = auto()  # Rejects nothing: finds the replies that need not wait for a commit.
     MAXMEMORY = auto()  # OOM
     INJECTED_OOM = auto()  # OOM, from a test's fault
     INJECTED_ERROR = auto()  # The error that a test has chosen
-    INJECTED_DELAY = auto()  # Postpones the command.
     SNAPSHOT_ERROR = auto()  # MISCONF
     AOF_ERROR = auto()  # MISCONF
     AOF_REBUILD = auto()  # TRYAGAIN
@@ -32,4 +30,4 @@ class Admission(IntEnum):
     SYNC_HALTED = auto()  # CLUSTERDOWN
     FENCE = auto()  # CLUSTERDOWN
     BUSY_SCRIPT = auto()  # BUSY
-    PAUSE = auto()  # Postpones the command.
+    PAUSE = auto()  # Postpones the command, for a pause or an injected delay.

@@ -49,7 +49,6 @@ class Blocking:
         self._expiry_rule = expiry_rule
         self._timers: SortedList[tuple[int, int, Client]] = SortedList()
         self._sequence = count()
-        self._writers: list[Client] = []
         self._serving = False
         self._served: list[Client] = []
         """The clients to resume, in order, once all ready keys have been served."""
@@ -232,9 +231,16 @@ class Blocking:
         self._keyspace.ready[database.index, key] = None
         self._reactor.continue_later(self)
 
+    def serve_after(self, client: Client) -> None:
+        """Serve the keys that became ready during the client's command."""
+        if client.blocked is None:
+            self.serve_ready()
+        else:  # It must not be woken before its batch has ended.
+            self._reactor.continue_later(self)
+
     def serve_ready(self) -> None:
-        """Run the blocked commands whose keys have changed."""
-        if self._serving:
+        """Run the blocked commands whose keys have changed, unless a transaction or script is running."""
+        if self._serving or self._dispatcher.journal.held is not None:
             return
         self._serving = True
         ready = self._keyspace.ready
@@ -253,17 +259,6 @@ class Blocking:
                 client.resume()
             if ready:
                 self._reactor.continue_later(self)
-            writer = self._dispatcher.caller
-            if writer is not None and writer.pushed:
-                self._writers.append(writer)
-                self._reactor.schedule(self)
-
-    def flush(self) -> None:
-        """Deliver the pushes that serving blocked clients has caused for the clients whose writes woke them."""
-        writers, self._writers = self._writers, []
-        for writer in writers:
-            if not writer.running:
-                writer.answer(NO_REPLY)
 
     def on_time_slice(self) -> None:
         self.serve_ready()
@@ -318,6 +313,7 @@ class Blocking:
             if blocked.deadline_ms is None or blocked.deadline_ms > now_ms:
                 self._set_timer(client, blocked, blocked.deadline_ms)
                 self._rerun(client, blocked)
+                self.serve_ready()
                 continue
             if blocked.kind == "pause":  # an injected delay; pauses have no per-client deadline
                 self.release(client)
@@ -344,11 +340,11 @@ class Blocking:
     def delay(self, delay_ms: int) -> None:
         """Delay each data command by `delay_ms`, or stop doing so if it is 0."""
         self._delay_ms = delay_ms
-        self.may_postpone = self.pauses.active or delay_ms > 0
+        self._pauses_changed()
 
     def _pauses_changed(self) -> None:
         self.may_postpone = self.pauses.active or self._delay_ms > 0
-        if self.pauses.active:  # The check rejects nothing, but sends all commands through `postpone`.
+        if self.may_postpone:  # The check suspends all permits, so that every command reaches `postpone`.
             self._dispatcher.add_admission_check(Admission.PAUSE, CHECK_ANY, lambda client, command, args: None)
         else:
             self._dispatcher.remove_admission_check(Admission.PAUSE)
@@ -394,7 +390,7 @@ class Blocking:
     @staticmethod
     def _may_write(client: Client, command: Command) -> bool:
         if command.name == "exec":
-            return client.transaction is not None and client.transaction.may_write
+            return any(each.may_write for each, _ in client.queued_commands())
         return command.may_write
 
     def __iter__(self) -> Iterator[Client]:

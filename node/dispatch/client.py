@@ -36,14 +36,14 @@ CLIENT_PUBSUB = 4096
 CLIENT_TRACKING = 8192
 CLIENT_CACHING = 16384
 CLIENT_MONITOR = 32768
-CLIENT_USER_CHANGED = 65536
+CLIENT_NO_WRITES = 65536
 CLIENT_FORWARDING = 1 << 17
 CLIENT_SCOPED = 1 << 18
 CLIENT_JOINING = 1 << 19
 CLIENT_NO_LISTENERS = 1 << 20
 CLIENT_RECEIVES_PUSHES = CLIENT_PUBSUB | CLIENT_TRACKING
 CLIENT_TRUSTED = CLIENT_PRIMARY | CLIENT_IMPORT
-"""The bits of `Client.flags`. Any of them sends the client's commands through the slow path.
+"""The bits of `Client.flags`.
 
 CLIENT_AUTH: Has not authenticated yet.
 CLIENT_REPLY: CLIENT REPLY OFF or SKIP is in effect.
@@ -53,7 +53,7 @@ CLIENT_SCRIPT: Makes the calls of a running script or module, which must not blo
 CLIENT_REPLICA: Receives the replication stream, and therefore no replies.
 CLIENT_JOINING: A cluster replica in its handshake. Its replies must not wait for a commit, which may need it.
 CLIENT_MONITOR: Receives all commands. Like a replica, it may not use the keyspace.
-CLIENT_USER_CHANGED: Has switched users in the middle of a batch.
+CLIENT_NO_WRITES: Makes the calls of a read-only script.
 CLIENT_CACHING: CLIENT CACHING applies to its next command.
 CLIENT_NO_TOUCH: Its commands do not update LRU or LFU metadata.
 CLIENT_NO_LISTENERS: Its commands do not trigger the keyspace listeners of modules.
@@ -75,29 +75,25 @@ class Transaction:
         first_database: The database that was selected at MULTI, to which EXEC and DISCARD return.
         selections: The database that each valid SELECT switches to, by its position in `commands`.
         aborted: Whether a command was rejected, so that EXEC will fail.
-        has_write: Whether a queued command writes.
-        may_write: Whether one might, such as a script without flags.
     """
 
-    __slots__ = ("aborted", "commands", "first_database", "has_write", "may_write", "selections", "size_bytes")
+    __slots__ = ("_measured", "aborted", "commands", "first_database", "selections")
 
     def __init__(self, database: Database) -> None:
         self.first_database = database
         self.selections: dict[int, Database] = {}
         self.commands: list[tuple[Command, list[bytes]]] = []
         self.aborted = False
-        self.size_bytes = 0
-        """The total length of the queued arguments."""
-        self.has_write = self.may_write = False
+        self._measured = (0, 0)
 
-    def queue(self, command: Command, effective: Command, args: list[bytes]) -> bytes:
-        """Queue a command, unless the transaction is aborted. `effective` has the flags of this particular call."""
-        if not self.aborted:
-            self.commands.append((command, args))
-            self.size_bytes += sum(map(len, args))
-        self.has_write = self.has_write or effective.is_write
-        self.may_write = self.may_write or effective.may_write
-        return QUEUED
+    @property
+    def size_bytes(self) -> int:
+        """The total length of the queued arguments. Each is measured only once."""
+        count, size_bytes = self._measured
+        for _, args in self.commands[count:]:
+            size_bytes += sum(map(len, args))
+        self._measured = len(self.commands), size_bytes
+        return size_bytes
 
 
 @dataclass(slots=True, eq=False)
@@ -187,7 +183,7 @@ class GatewayBackend(Protocol):
 
 
 class Client:
-    """A client session. While `flags` is 0, its commands may take the fast path."""
+    """A client session."""
 
     __slots__ = (
         "authenticated",
@@ -213,6 +209,7 @@ class Client:
         "module_calls",
         "name",
         "no_evict",
+        "only_slot",
         "out",
         "peer",
         "propagated",
@@ -262,7 +259,7 @@ class Client:
         self.propagated: list[list[bytes]] | None = None
         """The commands to journal in place of the running one, or None to journal it unchanged."""
         self.silent = False
-        """Whether `Dispatcher.call` skips the journal (redis.set_repl)."""
+        """Whether `Dispatcher.call` skips the journal, as in a replay or after redis.set_repl."""
         self.reply_mode = b"on"
         self.replica: object | None = None
         """The replication package's state for a replica's link."""
@@ -282,6 +279,8 @@ class Client:
         self.script: RunningScript | None = None
         self.called_from: tuple[Client, list[bytes]] | None = None
         """For a call that a module makes: the client that is running the module's command, and its request."""
+        self.only_slot: int | None = None
+        """The slot to which a script is confined, or -1 until it uses a key. None if it may use any."""
         self.module_calls = 0
         """The number of module commands started, which identifies the running one."""
 
@@ -368,11 +367,23 @@ class Client:
         self.transaction = Transaction(self.db)
         self.flags |= CLIENT_MULTI
 
+    def queue(self, command: Command, args: list[bytes]) -> bytes:
+        """Add a command to the transaction, unless that is aborted, and return the reply."""
+        transaction = self.transaction
+        if transaction is not None and not transaction.aborted:
+            transaction.commands.append((command, args))
+        return QUEUED
+
+    def queued_commands(self) -> list[tuple[Command, list[bytes]]]:
+        """Return the commands of the transaction, if any, with their effective flags."""
+        commands = () if self.transaction is None else self.transaction.commands
+        return [(command.with_effective_flags(self, args), args) for command, args in commands]
+
     def switch_user(self, user: User) -> None:
         """Switch users, with effect from the next command of the current batch."""
         if user is not self.user:
             self.user = user
-            self.flags = self.flags & ~CLIENT_NO_LISTENERS | CLIENT_USER_CHANGED
+            self.flags &= ~CLIENT_NO_LISTENERS
 
     def end_transaction(self) -> None:
         """Discard the transaction and all watched keys."""
@@ -380,7 +391,8 @@ class Client:
             self.db = self.transaction.first_database
         self.transaction = None
         self.flags &= ~CLIENT_MULTI
-        self.drop_watches()
+        if self.watch is not None:
+            self.drop_watches()
 
     def set_watch(self, key: bytes) -> None:
         """Watch a key in the selected database."""

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..arguments.numbers import integer_or_none
 from ..errors import CommandError, SyntaxError_
+from ..keyspace.slots import key_slot
+from ..native.binding import overridden_in_c
 from .histogram import SCALE, SCALE_BITS, UNTRACKED, bucket_of, new_histogram
 from .syntax import Argument
 
@@ -196,14 +198,12 @@ class Command:
 
     check_mask: int = 0
     is_write: bool = False
+    may_write: bool = False
+    """Whether it writes or may replicate something, as scripts do."""
     writes_keys: bool = False
     """Whether it may need the ACL permission to write a key. Unlike `is_write`, this includes EVAL."""
     reads_keys: bool = False
     """Whether a client with tracking may cache its reply."""
-    scriptable: bool = False
-    """Whether scripts may call it without further checks."""
-    is_queueable: bool = False
-    """Whether MULTI queues it after the same checks with which it would run at once."""
     single_key: int = 0
     """The position of its key if it always has exactly one, otherwise 0."""
     key_first: int = 0
@@ -228,6 +228,7 @@ class Command:
         unknown = self.flags.difference(FLAGS)
         assert not unknown, f"{self.name}: unknown flags {unknown}"
         self.is_write = "write" in self.flags
+        self.may_write = self.is_write or "may_replicate" in self.flags
         self.check_mask = (
             CHECK_ANY
             | (CHECK_WRITE if self.may_write else 0)
@@ -243,9 +244,6 @@ class Command:
         key_flags = {word for spec in self.key_specs for word in spec.flags.split()}
         self.writes_keys = self.is_write or not key_flags.isdisjoint(WRITING_KEY_FLAGS)
         self.reads_keys = "readonly" in self.flags and self.group != "scripting"
-        self.scriptable = self.flags.isdisjoint(("noscript", "blocking"))
-        is_special = self.name in NO_MULTI or self.name == "select" or "no_multi" in self.flags
-        self.is_queueable = not is_special and self.effective_flags is None
         self.args_min = abs(self.arity)
         self.args_max = self.arity if self.arity > 0 else 1 << 62
         specs = self.key_specs
@@ -259,11 +257,6 @@ class Command:
                 self.key_count = spec.index
         elif self.find_keys is None and [(spec.is_range, spec.index, spec.last) for spec in specs] == _KEY_PAIR:
             self.key_first = self.key_last = self.key_step = 1
-
-    @property
-    def may_write(self) -> bool:
-        """Whether it writes or may replicate something, as scripts do."""
-        return self.is_write or "may_replicate" in self.flags
 
     @property
     def changes_data(self) -> bool:
@@ -309,16 +302,14 @@ class Command:
             self.latencies = new_histogram()
         return self.latencies
 
-    def count(self, calls: int, nanoseconds: int) -> None:
-        """Record `calls` completed calls that took `nanoseconds` in total."""
-        if not calls:
-            return
+    def count(self, nanoseconds: int) -> None:
+        """Record a completed call."""
         self.nanoseconds += nanoseconds
-        self.calls += calls
+        self.calls += 1
         try:
-            self.latencies[SCALE[nanoseconds // calls >> SCALE_BITS]] += calls  # type: ignore[index]
+            self.latencies[SCALE[nanoseconds >> SCALE_BITS]] += 1  # type: ignore[index]
         except (TypeError, IndexError):  # the first call, or a slow one
-            self.track()[bucket_of(nanoseconds // calls)] += calls
+            self.track()[bucket_of(nanoseconds)] += 1
 
     def key_positions(self, args: list[bytes]) -> list[int]:
         """Return the indexes of all keys in `args`, in the order of the specifications."""
@@ -327,6 +318,16 @@ class Command:
         if 0 < self.single_key < len(args):
             return [self.single_key]
         return [position for spec in self.key_specs for position in spec.positions(args)]
+
+    @overridden_in_c("command_common_slot")
+    def common_slot(self, args: list[bytes]) -> int:
+        """Return the hash slot of all keys, or -1 if there is none or more than one."""
+        slot = -1
+        for position in self.key_positions(args):
+            previous, slot = slot, key_slot(args[position])
+            if previous >= 0 and previous != slot:
+                return -1
+        return slot
 
     @property
     def has_keys(self) -> bool:

@@ -25,8 +25,11 @@ from .client import (
     CLIENT_BLOCKED,
     CLIENT_CLOSING,
     CLIENT_FORWARDING,
+    CLIENT_MULTI,
+    CLIENT_READONLY,
     CLIENT_RECEIVES_PUSHES,
     CLIENT_REPLICA,
+    CLIENT_TRACKING,
     CLIENT_TRUSTED,
     Client,
 )
@@ -62,6 +65,9 @@ MESSAGE_COPIED_MAX_BYTES = 4096
 
 _SUSPENDED = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_CLOSING
 """While a client has any of these flags, its queued commands do not run."""
+
+DIRECT_READ_FLAGS = CLIENT_MULTI | CLIENT_READONLY | CLIENT_TRACKING
+"""The C extension reads from a client that has no flags but these."""
 
 
 class CommandRunner(Protocol):

@@ -1,7 +1,7 @@
 """Command execution: from parsed requests to replies, journal entries and blocked clients.
 
-An ordinary command costs one dict lookup and a few precomputed tests. Anything that a special server or client state
-requires happens on the slow path, `_admit`. A command's changes are journaled before its reply is sent.
+`process` decides whether a request may run, and leaves a permit so that the same command can skip it next time. `call`
+runs every command, whether it comes from a client, a transaction, a script or the journal.
 """
 
 from __future__ import annotations
@@ -10,8 +10,6 @@ import logging
 from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Protocol
-
-from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.numbers import integer_or_none
 from ..config.config import Config
@@ -42,14 +40,13 @@ from .client import (
     CLIENT_REPLICA,
     CLIENT_REPLY,
     CLIENT_TRACKING,
-    CLIENT_USER_CHANGED,
     BlockedState,
     Client,
-    Transaction,
 )
-from .command import CHECK_CHANNELS, CHECK_KEYS, CHECK_WRITE, NO_MULTI, Command, CommandTable
+from .command import NO_MULTI, Command, CommandTable
 from .cross_protocol import HTTP_WORDS, HttpRequests
 from .partial_writes import journal_written_keys
+from .permits import find_permit, grant_permit
 
 log = logging.getLogger("pyredis")
 
@@ -95,6 +92,8 @@ UNLIMITED = 1 << 62
 ERROR_CODES_MAX = 128
 ERROR_CODE_LENGTH_MAX = 31
 _KEYSPACE_FLAGS = frozenset({"readonly", "may_replicate"})
+FINISH_FLAGS = CLIENT_ASKING | CLIENT_CACHING | CLIENT_RECEIVES_PUSHES | CLIENT_REPLICA | CLIENT_REPLY
+"""The client flags that need attention after each request."""
 
 SUBSCRIPTION_COMMANDS = frozenset(
     ("subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ssubscribe", "sunsubscribe")
@@ -124,7 +123,6 @@ class Dispatcher:
         "_http_requests",
         "admit_growth",
         "blocking",
-        "by_name",
         "caller",
         "check_mask",
         "clock",
@@ -165,7 +163,6 @@ class Dispatcher:
         self._check_acl = check_acl
         self._http_requests = HttpRequests(self.clock)
         self.table = table
-        self.by_name = table.by_name
         self.check_mask = 0
         self.router: Router | None = None
         self.caller: Client | None = None
@@ -178,7 +175,6 @@ class Dispatcher:
         self.slow_ns = self.reply_max_bytes = UNLIMITED
         """Latency and reply-size thresholds for the command logs."""
         self.observers: tuple[Observer, ...] = ()
-        """Observers of all commands. Setting them also requires an admission check, to force the slow path."""
 
         # The layers above provide these.
         self.admit_growth: Callable[[Client, int, int], None] = lambda client, size_bytes, more_bytes: None
@@ -214,151 +210,78 @@ class Dispatcher:
         for bits, _ in self._checks.values():
             self.check_mask |= bits
 
-    # The fast path
+    # The loop. It makes no decisions of its own, so its C version can follow it line by line.
 
     @overridden_in_c("dispatcher_run")
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
-        """Run commands until the client blocks or closes, and return how many ran.
-
-        Replies are appended to `client.out`. Consecutive calls of one command are added to its statistics together.
-        """
-        keyspace, journal, clock = self.keyspace, self.journal, self.keyspace.clock
-        table = client.user.commands_in(client.db.index)
-        all_commands = self.by_name
-        out = client.out
-        slow_ns, reply_max_bytes = self.slow_ns, self.reply_max_bytes
-        before = keyspace.dirty
-        # The calls from index `counted` on are all of the command `timed`, and are not in its statistics yet.
-        timed: Command | None = None
-        done = counted = 0
-        started_ns = began_ns = perf_counter_ns()
+        """Append the replies to `client.out` until the client blocks or closes, and return how many commands ran."""
+        done = 0
         client.running = True
         outer, self.caller = self.caller, client
-        for args in commands:
-            if began_ns >= clock.stale_at_ns:
-                clock.update_if_stale()
-            command = table.get(args[0])
-            if (
-                command is None
-                or client.flags
-                or command.check_mask & self.check_mask
-                or command.subcommands
-                or not command.args_min <= len(args) <= command.args_max
-                or (
-                    (served := client.db.served) is not None
-                    and command.check_mask & CHECK_KEYS
-                    and (
-                        not (command.single_key and served[key_slot(args[command.single_key])])
-                        or (command.check_mask & CHECK_CHANNELS and client.db.pinned_slot is not None)
-                    )
-                )
-                or (table is not all_commands and not client.user.may_use_keys(command, args))
-            ):
-                if timed is not None:
-                    timed.count(done - counted, began_ns - started_ns)
-                counted, started_ns = done, began_ns
-                reply = self._admit(client, args)
-                timed = client.command
-                slow_ns, reply_max_bytes = self.slow_ns, self.reply_max_bytes
-                table = client.user.commands_in(client.db.index)
-            else:
-                if command is not timed:
-                    if timed is not None:
-                        timed.count(done - counted, began_ns - started_ns)
-                    counted, started_ns = done, began_ns
-                    client.command = timed = command
-                try:
-                    reply = command.function(client, args)
-                except Exception as error:
-                    reply = self._reply_to_exception(client, command, args, error)
-            done += 1
-            if keyspace.dirty != before:
-                if timed is not None and (journal.active or keyspace.ready or client.propagated is not None):
-                    self._changed(client, args)
-                before = keyspace.dirty
-            elif keyspace.ready:
-                self._serve_ready(client)
-                before = keyspace.dirty
-            ended_ns = perf_counter_ns()
-            if ended_ns - began_ns >= slow_ns or len(reply) >= reply_max_bytes:
-                self.log_slow_command(client, timed, args, ended_ns - began_ns, reply)
-            began_ns = ended_ns
-            if reply:
-                out += reply
-            elif client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
-                break
-        if timed is not None:
-            # A blocked command is counted when it ends.
-            timed.count(done - counted - (client.blocked is not None), began_ns - started_ns)
-        client.running = False
-        self.caller = outer
+        try:
+            for args in commands:
+                self.clock.update_if_stale()
+                client.command = None
+                if (permit := find_permit(client, args)) is None:
+                    reply = self.process(client, args)
+                elif permit.action is not None:
+                    reply = permit.action(client, permit.command, args)
+                else:
+                    client.command = permit.command
+                    reply = self.call(client, permit.command, args)
+                done += 1
+                if self.keyspace.ready:
+                    self.blocking.serve_after(client)
+                if client.pushed or client.flags & FINISH_FLAGS:
+                    reply = self._finish(client, args, reply)
+                if reply:
+                    client.out += reply
+                elif client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
+                    break
+        finally:
+            client.running, self.caller = False, outer
         client.last_command = client.command or client.last_command
         return done
 
-    def log_slow_command(
-        self, client: Client, command: Command | None, args: list[bytes], took_ns: int, reply: bytes
-    ) -> None:
-        """Log a command that was slow or had a large reply, unless it was rejected or is still blocked."""
-        if command is not None and (reply or client.blocked is None):
-            self.on_slow_command(client, command, args, took_ns, len(reply))
-
-    @overridden_in_c("dispatcher__changed")
-    def _changed(self, client: Client, args: list[bytes]) -> None:
-        """Journal a command that changed data, and serve the clients that are blocked on its keys."""
-        journal = self.journal
-        propagated = client.propagated
-        if journal.active:
-            if propagated is None:
-                # Data can also change as a side effect of a command like CLUSTER RESET, which must not be replayed.
-                if client.command is not None and client.command.check_mask & CHECK_WRITE:
-                    journal.append(client.db.index, args)
-            elif len(propagated) == 1:
-                journal.append(client.db.index, propagated[0])
-            else:
-                journal.begin()
-                for entry in propagated:
-                    journal.append(client.db.index, entry)
-                journal.commit()
+    @overridden_in_c("dispatcher_call")
+    def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        """Run, journal and count an admitted command, and return its reply (Redis: call)."""
+        keyspace, journal = self.keyspace, self.journal
+        dirty, began_ns = keyspace.dirty, perf_counter_ns()
+        outer_command, outer_caller = client.command, self.caller
+        client.command, self.caller = command, client
+        try:
+            is_observed = self.observers or client.tracking is not None
+            reply = self.execute(client, command, args) if is_observed else command.function(client, args)
+        except Exception as error:
+            reply = self._reply_to_exception(client, command, args, error)
+        entries, client.propagated = client.propagated, None
+        if keyspace.dirty != dirty and journal.active and not client.silent:
+            if entries is not None:
+                journal.append_all(client.db.index, entries)
+            elif command.may_write:  # CLUSTER RESET, for example, deletes keys but must not be replayed.
+                journal.append(client.db.index, args)
             client.waiting_offset = journal.offset
-        client.propagated = None
-        if self.keyspace.ready and journal.held is None:
-            self.blocking.serve_ready()
+        if reply or client.blocked is None:  # A blocked command is counted when it ends.
+            command.count(took_ns := perf_counter_ns() - began_ns)
+            if took_ns >= self.slow_ns or len(reply) >= self.reply_max_bytes:
+                self.on_slow_command(client, command, args, took_ns, len(reply))
+        client.command, self.caller = outer_command, outer_caller
+        return reply
 
-    def _serve_ready(self, client: Client) -> None:
-        """Serve the keys that expired or were evicted during a command that itself changed nothing."""
-        if client.blocked is None and self.journal.held is None:
-            self.blocking.serve_ready()
+    # Admission
 
-    # The slow path
-
-    def _admit(self, client: Client, args: list[bytes]) -> bytes:
-        """Process a command, and reset the client flags that apply to one command only."""
-        client.command = None
-        client.flags &= ~CLIENT_USER_CHANGED
+    def process(self, client: Client, args: list[bytes]) -> bytes:
+        """Handle a request that has no permit."""
         if client.flags & CLIENT_CLOSING:
             return NO_REPLY
-        asking = client.flags & CLIENT_ASKING
         if client.flags & CLIENT_NO_TOUCH and args[0].lower() != b"touch":
             with self.keyspace.without_touching():
-                reply = self._process(client, args)
-        else:
-            reply = self._process(client, args)
-        continues = client.transaction is not None or client.blocked is not None
-        if asking and not continues and (client.command is None or client.command.name != "asking"):
-            client.flags &= ~CLIENT_ASKING  # ASKING covers one command or one transaction (Redis: resetClient)
-        reply = self.filter_reply(client, args, reply)
-        if not client.flags & CLIENT_RECEIVES_PUSHES and not client.pushed:
-            return reply
-        if (
-            client.flags & CLIENT_CACHING
-            and not continues
-            and (client.command is None or client.command.parent is None)
-        ):
-            client.flags &= ~CLIENT_CACHING
-        return client.answer(reply)
+                return self._admit(client, args)
+        return self._admit(client, args)
 
-    def _process(self, client: Client, args: list[bytes]) -> bytes:
-        """Check, then queue, postpone or execute a command (Redis: processCommand)."""
+    def _admit(self, client: Client, args: list[bytes]) -> bytes:
+        """Check, then reject, postpone, queue or call a command (Redis: processCommand)."""
         try:
             command = self.table.resolve(args, for_replay=bool(client.flags & CLIENT_IMPORT))
         except CommandError as unknown:
@@ -370,15 +293,26 @@ class Dispatcher:
         if rejection is not None:
             return self.reject(client, command, rejection)
         if client.transaction is not None and command.name not in NO_MULTI:
-            return self._queue(client, client.transaction, command, args)
+            queue = self._queue_select if command.name == "select" else Client.queue
+            grant_permit(client, command, args[0], queue)
+            return queue(client, command, args)
+        grant_permit(client, command, args[0], self._route_exec if command.name == "exec" and self.router else None)
         client.command = command
-        return self.execute(client, command, args)
+        return self.call(client, command, args)
 
-    def _queue(self, client: Client, transaction: Transaction, command: Command, args: list[bytes]) -> bytes:
-        index = integer_or_none(args[1]) if command.name == "select" else None
-        if index is not None and 0 <= index < len(self.keyspace.databases):
+    def _queue_select(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        index, transaction = integer_or_none(args[1]), client.transaction
+        if transaction is not None and index is not None and 0 <= index < len(self.keyspace.databases):
             client.db = transaction.selections[len(transaction.commands)] = self.keyspace.databases[index]
-        return transaction.queue(command, command.with_effective_flags(client, args), args)
+        return client.queue(command, args)
+
+    def _route_exec(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        """Call EXEC if the keys of its queued commands, which no permit describes, are served here."""
+        assert self.router is not None
+        if (redirect := self.router.redirect(client, command, args)) is not None:
+            return self.reject(client, command, redirect)
+        client.command = command
+        return self.call(client, command, args)
 
     def check_admission(
         self, client: Client, command: Command, args: list[bytes], *, runs_here: bool = True
@@ -403,12 +337,9 @@ class Dispatcher:
             if redirect is not None:
                 return redirect
         if self.check_mask and runs_here:
-            queued = client.transaction if command.name == "exec" else None
             wanted = [(command, args)]
-            if queued is not None and not queued.aborted:
-                wanted += [
-                    (each.with_effective_flags(client, each_args), each_args) for each, each_args in queued.commands
-                ]
+            if command.name == "exec" and client.transaction is not None and not client.transaction.aborted:
+                wanted += client.queued_commands()
             for bits, check in self._checks.values():
                 for each, each_args in wanted:
                     error = check(client, each, each_args) if each.check_mask & bits else None
@@ -425,10 +356,7 @@ class Dispatcher:
         self, client: Client, command: Command, args: list[bytes], *, queued: bool = False
     ) -> CommandError | None:
         """Return the NOPERM error if the client's user may not run the command. `queued` is true during EXEC."""
-        user = client.user
-        if user.commands is self.by_name:
-            return None
-        if user.commands_in(client.db.index).get(args[0]) is command and user.may_use_keys(command, args):
+        if client.user.is_unrestricted:
             return None
         return self._check_acl(client, command, args, queued)
 
@@ -458,6 +386,15 @@ class Dispatcher:
         self.count_error(error.code)
         return error.encode()
 
+    def _finish(self, client: Client, args: list[bytes], reply: bytes) -> bytes:
+        """Reset the flags that cover one command or transaction (Redis: resetClient), and return what to send now."""
+        if client.flags & (CLIENT_ASKING | CLIENT_CACHING) and client.transaction is None and client.blocked is None:
+            if client.command is None or client.command.name != "asking":
+                client.flags &= ~CLIENT_ASKING
+            if client.command is None or client.command.parent is None:
+                client.flags &= ~CLIENT_CACHING
+        return client.answer(self.filter_reply(client, args, reply))
+
     def filter_reply(self, client: Client, args: list[bytes], reply: bytes) -> bytes:
         """Return what to send of a reply, given CLIENT REPLY. Replicas get no replies."""
         if client.flags & CLIENT_REPLICA and reply:
@@ -479,7 +416,7 @@ class Dispatcher:
         return sum(command.calls for command in self.table.original.values())
 
     def execute(self, client: Client, command: Command, args: list[bytes]) -> bytes:
-        """Run an admitted command and return its reply, with errors encoded as replies."""
+        """Run a handler, notify the observers and track the keys that it reads. Errors are encoded as replies."""
         observers = self.observers
         if observers:
             for observer in observers:
@@ -505,29 +442,9 @@ class Dispatcher:
         rejection = self.check_admission(client, command, args)
         return self.call(client, command, args) if rejection is None else self.reject(client, command, rejection)
 
-    @overridden_in_c("dispatcher_call")
-    def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
-        """Run, count and journal an admitted command from EXEC's queue, a script or a blocked client."""
-        before = self.keyspace.dirty
-        started_ns = perf_counter_ns()
-        outer, outer_caller = client.command, self.caller
-        client.command, self.caller = command, client
-        reply = self.execute(client, command, args)
-        if self.keyspace.dirty != before:
-            if client.silent:
-                client.propagated = []
-            self._changed(client, args)
-        took_ns = perf_counter_ns() - started_ns
-        # A blocked command is counted when it ends.
-        command.count(1 if reply or client.blocked is None else 0, took_ns)
-        if took_ns >= self.slow_ns or len(reply) >= self.reply_max_bytes:
-            self.log_slow_command(client, command, args, took_ns, reply)
-        client.command, self.caller = outer, outer_caller
-        return reply
-
     def count_unblocked(self, client: Client, blocked: BlockedState) -> None:
         """Count a blocked command that ends without being retried."""
-        blocked.command.count(1, 0)
+        blocked.command.count(0)
         if self.slow_ns <= 0:
             self.on_slow_command(client, blocked.command, blocked.args, 0, 0)
 
@@ -552,7 +469,7 @@ class Dispatcher:
         if not isinstance(error, CommandError):
             log.error("Command %s with %d arguments raised", command.name, len(args) - 1, exc_info=error)
             error = InternalError()
-            if command.is_write:
+            if command.changes_data:
                 journal_written_keys(client, command, args)
         error.__traceback__ = None  # a shared error object would otherwise accumulate frames
         return self.fail(command, error)

@@ -57,13 +57,6 @@ class Faults:
     def delay(self, delay_ms: int) -> None:
         """Delay each data command by `delay_ms` without blocking other clients. 0 removes the delay."""
         self._blocking.delay(delay_ms)
-        if delay_ms:
-            # This rejects nothing, but takes commands off the fast path so that `Blocking` can delay them.
-            self._dispatcher.add_admission_check(
-                Admission.INJECTED_DELAY, CHECK_ANY, lambda client, command, args: None
-            )
-        else:
-            self._dispatcher.remove_admission_check(Admission.INJECTED_DELAY)
 
     def cut_off(self, ports: Iterable[int], *, inbound: bool = True, outbound: bool = True) -> None:
         """Silently drop all traffic to and from the nodes on `ports`, and restore it for all others.

@@ -1,7 +1,4 @@
-"""Command latency histograms, on a logarithmic scale of nanoseconds.
-
-The C extension records each call. Pure Python records consecutive calls of one command with their mean latency.
-"""
+"""Command latency histograms, on a logarithmic scale of nanoseconds."""
 
 from __future__ import annotations
 

@@ -9,7 +9,6 @@ Any replica stops at an internal error, or if a custom module's command fails: i
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import perf_counter_ns
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
@@ -20,10 +19,10 @@ from ..errors import CommandError
 from ..journal.epoch import EPOCH
 from ..journal.open_slots import is_setslot
 from ..journal.optional import unwrap_optional
+from ..keyspace.database import Database
 from ..native.binding import overridden_in_c
 from ..process.logging import user_data
 from .client import Client
-from .command import Command
 
 TRANSACTION_MAX_BYTES = 1 << 32
 """The size limit of a transaction, which is buffered until its EXEC arrives."""
@@ -38,6 +37,13 @@ _CHECKED = (b"RESTORE", b"RESTORE-ASKING", b"SELECT", b"MOVE", b"COPY", b"SWAPDB
 """Commands that may need a value type or a database that this node lacks."""
 
 _MODULE_PAYLOAD = bytes([rdb.TYPE_MODULE_2])
+_ERROR = ord("-")
+PREFETCHED_KEYS = 16
+
+
+@overridden_in_c("prefetch")
+def _prefetch(database: Database, commands: list[list[bytes]]) -> None:
+    """Load the keys of a few commands into the CPU cache. Only the C version has an effect."""
 
 
 class ReplayError(Exception):
@@ -55,21 +61,11 @@ class Replayer:
         on_error: Called with the reply and the name of a failed command, or UNKNOWN. It may raise ReplayError.
     """
 
-    __slots__ = (
-        "_client",
-        "_dispatcher",
-        "_on_error",
-        "_open",
-        "_special",
-        "ack_wanted",
-        "held_bytes",
-        "records",
-    )
-
     def __init__(self, client: Client, on_error: Callable[[bytes, str], None]) -> None:
         self._on_error = on_error
         self._dispatcher = client.dispatcher
         self._client = client
+        client.silent = True
         self._open: list[list[bytes]] | None = None
         """The commands since MULTI."""
         self.held_bytes = 0
@@ -97,30 +93,23 @@ class Replayer:
             self._dispatcher.blocking.serve_ready()
 
     def _apply_in_order(self, commands: list[list[bytes]]) -> None:
-        with self._dispatcher.expiry_rule.applying():
-            done, count = 0, len(commands)
-            while (done := self._run_ordinary(commands, done)) < count:
-                self._apply_special(commands[done])
-                done += 1
-
-    @overridden_in_c("replayer__run_ordinary")
-    def _run_ordinary(self, commands: list[list[bytes]], done: int) -> int:
-        """Run commands from index `done`, and return the index of the first that needs `_apply_special`."""
-        by_name = self._dispatcher.by_name
-        special = self._special
-        while self._open is None and done < len(commands):
-            args = commands[done]
-            command = by_name.get(args[0])
-            if (
-                command is None
-                or command in special
-                or command.subcommands
-                or not command.args_min <= len(args) <= command.args_max
-            ):
-                break
-            self._run(command, args)
-            done += 1
-        return done
+        client, dispatcher, special = self._client, self._dispatcher, self._special
+        by_name = dispatcher.table.by_name
+        with dispatcher.expiry_rule.applying():
+            for first in range(0, len(commands), PREFETCHED_KEYS):
+                batch = commands[first : first + PREFETCHED_KEYS]
+                _prefetch(client.db, batch)
+                for args in batch:
+                    command = by_name.get(args[0]) if self._open is None else None
+                    if (
+                        command is None
+                        or command in special
+                        or command.subcommands
+                        or not command.args_min <= len(args) <= command.args_max
+                    ):
+                        self._apply_special(args)
+                    elif (reply := dispatcher.call(client, command, args)) and reply[0] == _ERROR:
+                        self._on_error_reply(reply, command.name)
 
     def _apply_special(self, args: list[bytes]) -> None:
         """Handle a command that is part of a transaction, controls the stream or needs a full lookup."""
@@ -196,7 +185,8 @@ class Replayer:
         except CommandError as error:
             self._on_error_reply(error.encode(), UNKNOWN)
             return
-        self._run(command, args)
+        if (reply := self._dispatcher.call(self._client, command, args)).startswith(b"-"):
+            self._on_error_reply(reply, command.name)
 
     def _on_getack(self, args: list[bytes]) -> None:
         """Handle REPLCONF GETACK, whose extra arguments carry an epoch or a member record."""
@@ -206,19 +196,6 @@ class Replayer:
                 self._dispatcher.journal.epoch.apply(value)
             case [_, kind, value] if kind == RECORD and not self._dispatcher.state.is_loading:
                 self.records.append(value)
-
-    def _run(self, command: Command, args: list[bytes]) -> None:
-        client = self._client
-        client.command = command
-        began_ns = perf_counter_ns()
-        reply = self._dispatcher.execute(client, command, args)
-        client.propagated = None
-        command.calls += 1
-        took_ns = perf_counter_ns() - began_ns
-        if took_ns >= self._dispatcher.slow_ns:
-            self._dispatcher.log_slow_command(client, command, args, took_ns, reply)
-        if reply.startswith(b"-"):
-            self._on_error_reply(reply, command.name)
 
     def _on_error_reply(self, reply: bytes, name: str) -> None:
         if name == "select":  # Keys would end up in another database.

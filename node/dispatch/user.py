@@ -1,17 +1,12 @@
-"""An ACL user: a name, password hashes and selectors (Redis: acl.c).
-
-`commands`, `databases`, `reads` and `writes` cache the rules for the dispatch fast path; call `update` after a change.
-The cache can only allow a command. Anything that it does not cover is decided by `denial`.
-"""
+"""An ACL user: a name, password hashes and selectors (Redis: acl.c)."""
 
 from __future__ import annotations
 
 import hmac
 import re
 from hashlib import sha256
+from typing import TYPE_CHECKING
 
-from ..arguments.glob import matches
-from ..native.binding import overridden_in_c
 from .acl_rules import (
     CHANNEL_COMMANDS,
     Denial,
@@ -23,13 +18,14 @@ from .acl_rules import (
 from .command import Command, CommandTable
 from .database_rules import names_databases
 
+if TYPE_CHECKING:
+    from .permits import Permit
+
 _HASH = re.compile(rb"[0-9a-f]{64}")
 _FULL = Permission.READ | Permission.WRITE
 
 Patterns = tuple[bytes, ...] | None
 """Key patterns of which one must match, or None to allow any key. Only `*` and `?` are special."""
-
-_NO_COMMANDS: dict[bytes, Command] = {}
 
 
 def hash_password(password: bytes) -> bytes:
@@ -41,8 +37,15 @@ class User:
     """An ACL user. A new user is disabled and has no permissions."""
 
     __slots__ = (
-        *("_table", "commands", "databases", "enabled", "name", "nopass", "passwords", "reads", "sanitizes"),
-        *("selectors", "writes"),
+        "_table",
+        "enabled",
+        "is_unrestricted",
+        "name",
+        "nopass",
+        "passwords",
+        "permits",
+        "sanitizes",
+        "selectors",
     )
 
     def __init__(self, name: bytes, table: CommandTable, *, all_channels: bool = False) -> None:
@@ -54,14 +57,9 @@ class User:
         """The sanitize-payload flag. It is stored only to be reported."""
         self.passwords: dict[bytes, None] = {}
         self.selectors = [Selector(table, all_channels=all_channels)]
-        self.commands: dict[bytes, Command] = {}
-        """The commands, by name, that need only a database check and a key check."""
-        self.databases: frozenset[int] | None = None
-        """The databases in which `commands` applies, or None for all."""
-        self.reads: Patterns = ()
-        """The key patterns for the commands in `commands` that only read their keys."""
-        self.writes: Patterns = ()
-        """The key patterns for the other commands."""
+        self.is_unrestricted = False
+        self.permits: dict[int, dict[bytes, Permit]] = {}
+        """The commands that have been admitted under these rules. See `permits`."""
 
     def adopt_rules(self, other: User) -> None:
         """Adopt the rules of `other`, which must not be used afterwards."""
@@ -159,32 +157,17 @@ class User:
         """Return whether any selector allows the channel or pattern."""
         return any(selector.allows_channel(name, is_pattern=is_pattern) for selector in self.selectors)
 
-    # -- Dispatch fast path
-
-    def commands_in(self, database: int) -> dict[bytes, Command]:
-        """Return `commands`, or an empty table if `database` is not allowed."""
-        return self.commands if self.databases is None or database in self.databases else _NO_COMMANDS
-
-    @overridden_in_c("user_may_use_keys")
-    def may_use_keys(self, command: Command, args: list[bytes]) -> bool:
-        """Return whether the keys of a command in `commands` are certainly allowed. Otherwise, `denial` decides."""
-        patterns = self.writes if command.writes_keys else self.reads
-        return patterns is None or all(
-            any(matches(pattern, args[position]) for pattern in patterns) for position in command.key_positions(args)
-        )
+    def sufficient_patterns(self, command: Command, database: int) -> Patterns:
+        """Return key patterns under which `denial` allows the command with any arguments, or () if there are none."""
+        selector = next((each for each in self.selectors if _needs_only_key_check(each, command, database)), None)
+        if selector is None:
+            return ()
+        return _patterns(selector, _FULL if command.writes_keys else Permission.READ) if command.has_keys else None
 
     def update(self) -> None:
-        """Rebuild the fast-path cache from the rules. O(commands)."""
-        selector = next((each for each in self.selectors if each.allowed), self.selectors[0])
-        if selector.allows_all:
-            self.commands, self.databases, self.reads, self.writes = self._table.by_name, None, None, None
-            return
-        self.databases = selector.databases
-        self.reads = _patterns(selector, Permission.READ)
-        self.writes = _patterns(selector, _FULL)
-        self.commands = {
-            name: command for name, command in self._table.by_name.items() if _can_use_fast_path(selector, command)
-        }
+        """Put changed rules into effect."""
+        self.is_unrestricted = next((each for each in self.selectors if each.allowed), self.selectors[0]).allows_all
+        self.permits = {}
 
 
 def _parse_hash(rule: bytes) -> bytes:
@@ -207,12 +190,9 @@ def _patterns(selector: Selector, wanted: Permission) -> Patterns:
     )
 
 
-def _can_use_fast_path(selector: Selector, command: Command) -> bool:
-    """Return whether checking the database and the keys is enough to allow the command."""
-    if not selector.allows_command(command):
-        return False
-    if not selector.all_channels and command.name in CHANNEL_COMMANDS:
-        return False
-    if selector.databases is not None and (names_databases(command) or command.name == "reset"):
-        return False  # Commands that can switch databases need the full check.
-    return selector.all_keys or not command.has_keys or bool(command.key_first or command.key_count)
+def _needs_only_key_check(selector: Selector, command: Command, database: int) -> bool:
+    return (
+        selector.allows_command(command)
+        and (selector.all_channels or command.name not in CHANNEL_COMMANDS)
+        and (selector.databases is None or (database in selector.databases and not names_databases(command)))
+    )

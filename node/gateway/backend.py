@@ -208,7 +208,7 @@ class Backend:
             return
         if "no_multi" in command.flags or command.name in NO_MULTI:
             raise SyntaxError_
-        transaction.queue(command, command.with_effective_flags(self._client, args), args)
+        self._client.queue(command, args)
 
     def _resolve(self, args: Args) -> Command:
         command = self._dispatcher.table.resolve(args)

@@ -26,7 +26,6 @@ from ..dispatch.client import (
     CLIENT_NO_TOUCH,
     CLIENT_PUBSUB,
     CLIENT_REPLY,
-    CLIENT_USER_CHANGED,
     Client,
     Transaction,
 )
@@ -100,7 +99,7 @@ class Session:
         """Send the queue's leading data commands for one node as a batch. Return False if there are none."""
         client, queue, owner = self._client, self.queue, self._topology.owner
         pipelined, pinned_slot, user = self._routes.pipelined, client.db.pinned_slot, client.user
-        is_restricted = user.commands is not self._dispatcher.by_name
+        is_restricted = not user.is_unrestricted
         commands: list[Command] = []
         slots: list[int] = []
         for args in islice(queue, self._batch_size):
@@ -153,7 +152,7 @@ class Session:
     def _rules_for(self, commands: Iterable[Command]) -> list[Args]:
         """Return the control command that keeps a more permissive node from running a restricted user's scripts."""
         user = self._client.user
-        if user.commands is self._dispatcher.by_name or not any(map(can_use_undeclared_keys, commands)):
+        if user.is_unrestricted or not any(map(can_use_undeclared_keys, commands)):
             return []
         return [control(b"RULES", rules_digest(user))]
 
@@ -180,7 +179,6 @@ class Session:
             else:
                 reply = dispatcher.reject(client, command, error)
         self._forwarder.is_caching = False
-        client.flags &= ~CLIENT_USER_CHANGED
         if client.transaction is None:
             if was_in_transaction or (command is not None and command.name == "exec" and client.command is None):
                 self._end_transaction()
@@ -280,7 +278,7 @@ class Session:
             raise CommandError(f"'{command.name}' is not supported in a transaction through the gateway")
         self._only_slot(slots)
         self._queued_slots = slots
-        return transaction.queue(command, command, args)
+        return self._client.queue(command, args)
 
     def _exec(self, transaction: Transaction, args: Args) -> Operation[bytes]:
         slots = self._queued_slots | self._watched_slots
@@ -321,6 +319,7 @@ class Session:
         client.running = True
         try:
             reply = self._dispatcher.call(client, command, args)
+            client.blocking.serve_after(client)
         finally:
             client.running = False
         if client.blocked is not None:

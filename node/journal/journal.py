@@ -18,8 +18,6 @@ from ..resp.reply import bulk_array
 from .epoch import DataEpoch
 from .open_slots import OpenSlots
 
-_MULTI = bulk_array([b"MULTI"])
-_EXEC = bulk_array([b"EXEC"])
 _FAILURE = "a write cannot be journaled"
 _PARTIAL_AUX = b"pyredis-partial-transaction"
 _LOCAL_WRITES_AUX = b"pyredis-local-writes"
@@ -37,10 +35,10 @@ class Journal:
 
     __slots__ = (
         "_depth",
-        "_frozen",
         "active",
         "database",
         "epoch",
+        "frozen",
         "has_local_writes",
         "has_partial_transaction",
         "held",
@@ -55,7 +53,8 @@ class Journal:
         """The database that the stream has selected. -1 forces a SELECT before the next entry."""
         self.subscribers: list[Subscriber] = []
         self.active = False
-        self._frozen = False
+        self.frozen = False
+        """Whether local writes are ignored. A replica's stream comes only from its primary, by `append_raw`."""
         self.held: list[tuple[int, list[bytes]]] | None = None
         """The entries of the open transaction, or None outside of one."""
         self._depth = 0
@@ -82,18 +81,13 @@ class Journal:
         self.has_partial_transaction = _PARTIAL_AUX in aux
         self.has_local_writes = _LOCAL_WRITES_AUX in aux
 
-    @property
-    def frozen(self) -> bool:
-        """Whether local writes are ignored. A replica's stream comes only from its primary, by `append_raw`."""
-        return self._frozen
-
-    @frozen.setter
-    def frozen(self, frozen: bool) -> None:
+    def set_frozen(self, frozen: bool) -> None:
         if frozen and self.held:
             # REPLICAOF inside a transaction: the earlier writes still belong to this node's history.
-            self._emit_all(self.held)
+            entries, self.held = self.held, None
+            self._emit_all(entries)
             self.held = []
-        self._frozen = frozen
+        self.frozen = frozen
         self.active = bool(self.subscribers) and not frozen
 
     def subscribe(self, subscriber: Subscriber) -> None:
@@ -118,14 +112,18 @@ class Journal:
                 self.held.append((database, args))
                 return
             if database != self.database:
-                self._select(database)
-            # `_emit` is inlined here, because this runs for every write.
-            data = bulk_array(args)
-            self.offset = offset = self.offset + len(data)
-            for subscriber in self.subscribers:
-                subscriber.journal_entry(data, offset, database, args)
+                self.database = database
+                self._emit(database, [b"SELECT", b"%d" % database])
+            self._emit(database, args)
         except Exception:
             panic(_FAILURE)
+
+    def append_all(self, database: int, commands: list[list[bytes]]) -> None:
+        """Append commands as one transaction."""
+        self.begin()
+        for args in commands:
+            self.append(database, args)
+        self.commit()
 
     def _panic(self, error: BaseException) -> None:
         """Exit because the C version of `append` has failed."""
@@ -157,12 +155,11 @@ class Journal:
     def _emit_all(self, entries: list[tuple[int, list[bytes]]]) -> None:
         try:
             if len(entries) > 1:
-                self._emit(self.database, [b"MULTI"], _MULTI)
+                self.append(self.database, [b"MULTI"])
             for database, args in entries:
-                self._select(database)
-                self._emit(database, args)
+                self.append(database, args)
             if len(entries) > 1:
-                self._emit(self.database, [b"EXEC"], _EXEC)
+                self.append(self.database, [b"EXEC"])
         except Exception:  # An allocation can also fail between two entries.
             panic(_FAILURE)
 
@@ -175,11 +172,6 @@ class Journal:
         """Pass on a part of the primary's stream unchanged."""
         self.database = -1
         self._emit(-1, [], data)
-
-    def _select(self, database: int) -> None:
-        if database != self.database:
-            self.database = database
-            self._emit(database, [b"SELECT", b"%d" % database])
 
     def _emit(self, database: int, args: list[bytes], data: bytes | None = None) -> None:
         try:

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from ..dispatch.admission import Admission
 from ..dispatch.client import CLIENT_SCRIPT, Client
-from ..dispatch.command import CHECK_ANY, Command
+from ..dispatch.command import Command
 from ..dispatch.dispatcher import UNLIMITED, Dispatcher, Observer
 from ..dispatch.histogram import UNTRACKED
 from ..errors import CommandError
@@ -202,16 +201,8 @@ class Observation:
 
     def watch(self, observer: Observer) -> None:
         """Notify `observer` of every command."""
-        self._observe((*self._dispatcher.observers, observer))
+        self._dispatcher.observers += (observer,)
 
     def unwatch(self, observer: Observer) -> None:
         """Stop notifying `observer`, if it is registered."""
-        self._observe(tuple(each for each in self._dispatcher.observers if each is not observer))
-
-    def _observe(self, observers: tuple[Observer, ...]) -> None:
-        dispatcher = self._dispatcher
-        dispatcher.observers = observers
-        if observers:
-            dispatcher.add_admission_check(Admission.OBSERVERS, CHECK_ANY, lambda client, command, args: None)
-        else:
-            dispatcher.remove_admission_check(Admission.OBSERVERS)
+        self._dispatcher.observers = tuple(each for each in self._dispatcher.observers if each is not observer)

@@ -183,7 +183,7 @@ class Replication:
             # The router hands a gateway's blocked commands back, so that they continue on the new primary.
             self.dispatcher.blocking.abort_all(_DEMOTED, keep=lambda client: client.backend is not None)
             database = self.dispatcher.keyspace.databases[max(0, self._journal.database)]
-        self._journal.frozen = True
+        self._journal.set_frozen(True)
         self.link = PrimaryLink(self, host, port, node_id)
         self._state.is_replica = True
         self.link.down_since_ms = down_since_ms
@@ -214,7 +214,7 @@ class Replication:
         set_role(PRIMARY)
         self.persistence.oom_score.set_role(oom_score.PRIMARY)
         self.identity.shift(self.offset)
-        self._journal.frozen = False
+        self._journal.set_frozen(False)
         self._journal.database = -1
         self.primary.disconnect_all("this node became a primary")
         self.update_admission_checks()

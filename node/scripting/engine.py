@@ -256,35 +256,24 @@ class Engine:
         self._require_memory(0 if is_library else self._memory_max_bytes - self.code_max_bytes)
         return compiled  # type: ignore[no-any-return]
 
+    @overridden_in_c("engine_run")
     def run(
-        self, function: LuaFunction, keys_and_arguments: list[bytes], keys: int, resp: int, *, is_eval: bool
-    ) -> bytes:
-        """Run a function and return its reply, encoded for RESP version `resp`.
+        self, function: LuaFunction, is_eval: bool, resp: int, keys: int, keys_and_arguments: list[bytes]
+    ) -> Outcome:
+        """Run a function and return its reply, encoded for RESP version `resp`, or its error.
 
         The first `keys` items of `keys_and_arguments` are keys. With `is_eval`, they are also set as the globals KEYS
         and ARGV.
-
-        Raises:
-            ScriptError: If the script fails.
         """
-        self._require_memory(sum(map(len, keys_and_arguments)))
-        result = self._start(function, is_eval, resp, keys, keys_and_arguments)
-        if isinstance(result, bytes):
-            return result
-        raise ScriptError(*result)
-
-    @overridden_in_c("engine__start")
-    def _start(
-        self, function: LuaFunction, is_eval: bool, resp: int, keys: int, keys_and_arguments: list[bytes]
-    ) -> Outcome:
         try:
+            self._require_memory(sum(map(len, keys_and_arguments)))
             if len(keys_and_arguments) <= DIRECT_ARGUMENTS_MAX:
                 result = self._run(function[0], is_eval, resp, keys, *keys_and_arguments)
             else:
                 request = b"*%d\r\n%b" % (len(keys_and_arguments), b"".join(map(bulk, keys_and_arguments)))
                 self._require_memory(len(request))
                 result = self._run_packed(function[0], is_eval, resp, keys, request)
-        except LuaMemoryError:
+        except (LuaMemoryError, ScriptError):
             return NO_MEMORY, False, b"", 0
         except LuaError as error:
             return b"ERR " + str(error).encode("latin-1", "replace"), False, b"", 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import Flag, auto
+from functools import cached_property
 
 
 class ScriptFlags(Flag):
@@ -15,7 +16,7 @@ class ScriptFlags(Flag):
     NO_CLUSTER = auto()
     ALLOW_CROSS_SLOT_KEYS = auto()
 
-    @property
+    @cached_property
     def names(self) -> list[bytes]:
         """The names of the flags, such as b"no-writes", in Redis's order."""
         return [name for name, flag in BY_NAME.items() if flag in self]

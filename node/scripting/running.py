@@ -15,24 +15,25 @@ from time import perf_counter_ns
 from typing import Any
 
 import hiredis
-from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..arguments.numbers import parse_integer
 from ..dispatch.admission import Admission
 from ..dispatch.client import (
     CLIENT_ASKING,
+    CLIENT_NO_WRITES,
     CLIENT_READONLY,
     CLIENT_SCRIPT,
     CLIENT_TRACKING,
     CLIENT_TRUSTED,
     Client,
 )
-from ..dispatch.command import CHECK_ANY, CHECK_CHANNELS, CHECK_DENYOOM, CHECK_KEYS, Command
+from ..dispatch.command import CHECK_ANY, CHECK_DENYOOM, CHECK_KEYS, Command
 from ..dispatch.dispatcher import Dispatcher
+from ..dispatch.permits import find_permit, grant_permit
 from ..dispatch.user import User
 from ..errors import CommandError, InternalError, RedirectError
+from ..keyspace.slots import key_slot
 from ..memory.eviction import LARGE_BYTES
-from ..native.binding import overridden_in_c
 from ..networking.outgoing import Outgoing
 from ..networking.reactor import Handler, Reactor
 from ..process.internal_errors import report
@@ -46,7 +47,6 @@ from .engine import (
     UNCHECKED_STRING_BYTES,
     CallResult,
     Engine,
-    ScriptError,
     format_number,
 )
 from .flags import ScriptFlags
@@ -84,16 +84,11 @@ class ScriptRunner:
         "_client",
         "_dispatcher",
         "_engine",
-        "_is_single_slot",
         "_killed",
         "_load_ends_ns",
-        "_may_write",
         "_must_replicate",
-        "_no_flags",
         "_on_busy",
         "_reactor",
-        "_read_only",
-        "_slot",
         "_started_ns",
         "_started_us",
         "_wrote",
@@ -130,18 +125,10 @@ class ScriptRunner:
         self.args: list[bytes] = []
         self.allows_oom = False
         """Whether the running script has the `allow-oom` flag."""
-        self._read_only = False
-        self._may_write = False
-        """Whether the script may write, so that its commands can take the fast path."""
         self._wrote = False
         self._started_ns = self._started_us = 0
         self.is_busy = False
         self._killed = False
-        self._no_flags = ScriptFlags(0)
-        """Kept for the C extension, which compares flags by identity."""
-        self._is_single_slot = False
-        self._slot: int | None = None
-        """The hash slot that a single-slot script is bound to, once it has used a key."""
         self._load_ends_ns: int | None = None
 
     @property
@@ -162,7 +149,6 @@ class ScriptRunner:
 
     # -- Running
 
-    @overridden_in_c("runner_run")
     def run(
         self,
         caller: Client,
@@ -181,41 +167,38 @@ class ScriptRunner:
             CommandError: If the script cannot start.
         """
         keys = number_of_keys(args, is_eval)
-        if flags is not None:
-            self._check_flags(flags, read_only)
-        client, journal, keyspace = self._client, self._dispatcher.journal, self._dispatcher.keyspace
+        client, journal = self._client, self._dispatcher.journal
         client.db, client.user, client.silent = caller.db, caller.user, False
-        client.flags = CLIENT_SCRIPT | caller.flags & _INHERITED_FLAGS
+        client.flags = CLIENT_SCRIPT | caller.flags & _INHERITED_FLAGS | (CLIENT_NO_WRITES if read_only else 0)
+        client.only_slot, self.allows_oom = None, False
+        if flags is not None:
+            self._apply_flags(flags, args[3] if keys else None)
         client.tracking = caller.tracking
         self.caller, self.name, self.args = caller, name, args
-        self._read_only = read_only or (flags is not None and ScriptFlags.NO_WRITES in flags)
-        self._may_write = not self._read_only
-        self.allows_oom = flags is not None and ScriptFlags.ALLOW_OOM in flags
         self._wrote = self.is_busy = self._killed = False
         self._started_ns, self._started_us = perf_counter_ns(), 0
-        may_cross = flags is None or ScriptFlags.ALLOW_CROSS_SLOT_KEYS in flags or client.db.pinned_slot is not None
-        self._is_single_slot = not may_cross
-        self._slot = key_slot(args[3]) if keys and self._is_single_slot else None
-        dirty = keyspace.dirty
         journal.begin()
         try:
-            return self.engine.run(function, args[3:], keys, caller.resp.version, is_eval=is_eval)
-        except ScriptError as error:
-            return self._error_reply(caller, error.text, error.counted, error.source, error.line)
+            reply = (self._engine or self.engine).run(function, is_eval, caller.resp.version, keys, args[3:])
+            return reply if isinstance(reply, bytes) else self._error_reply(caller, *reply)
         finally:
             journal.commit()
             self.caller, client.resp, client.tracking = None, RESP2, None
-            self.allows_oom, self.args = False, []
+            self.args, caller.propagated = [], []
             if self.is_busy:
-                self._leave_busy_state()
-            if keyspace.dirty != dirty:
-                caller.propagated = []
+                self._dispatcher.remove_admission_check(Admission.BUSY_SCRIPT)
 
-    def _check_flags(self, flags: ScriptFlags, read_only: bool) -> None:
-        if ScriptFlags.NO_CLUSTER in flags and self._dispatcher.config.cluster_enabled:
+    def _apply_flags(self, flags: ScriptFlags, first_key: bytes | None) -> None:
+        client, names = self._client, flags.names
+        if b"no-cluster" in names and client.config.cluster_enabled:
             raise CommandError("Can not run script on cluster, 'no-cluster' flag is set.")
-        if read_only and ScriptFlags.NO_WRITES not in flags:
+        if b"no-writes" in names:
+            client.flags |= CLIENT_NO_WRITES
+        elif client.flags & CLIENT_NO_WRITES:
             raise CommandError("Can not execute a script with write flag using *_ro command.")
+        if b"allow-cross-slot-keys" not in names and client.db.pinned_slot is None:
+            client.only_slot = -1 if first_key is None else key_slot(first_key)
+        self.allows_oom = b"allow-oom" in names
 
     def _error_reply(self, caller: Client, message: bytes, counted: bool, source: bytes, line: int) -> bytes:
         """Build and count the error reply for a ScriptError."""
@@ -251,24 +234,11 @@ class ScriptRunner:
         return self._run_command(_parse_request(request))
 
     def _run_command(self, args: list[bytes]) -> CallResult:
+        """Run a script's command. With a permit and short arguments, lua_call.c calls the dispatcher itself."""
         dispatcher = self._dispatcher
-        commands = self._client.user.commands_in(self._client.db.index)
-        command = commands.get(args[0])
-        served = self._client.db.served
-        if (
-            command is None
-            or command.subcommands
-            or not command.args_min <= len(args) <= command.args_max
-            or command.check_mask & (dispatcher.check_mask | CHECK_CHANNELS)
-            or not (command.scriptable and self._may_write)
-            or (command.check_mask & CHECK_DENYOOM and sum(map(len, args)) >= LARGE_BYTES)
-            or (
-                served is not None
-                and command.check_mask & CHECK_KEYS
-                and not (command.single_key and self._is_served(key_slot(args[command.single_key]), served))
-            )
-            or (commands is not dispatcher.by_name and not self._client.user.may_use_keys(command, args))
-        ):
+        if (permit := find_permit(self._client, args)) is not None and sum(map(len, args)) < LARGE_BYTES:
+            command = permit.command
+        else:
             try:
                 command = self._admit(args)
             except _Rejected as rejection:
@@ -287,10 +257,6 @@ class ScriptRunner:
             if command.nanoseconds - spent_ns <= LONG_CALL_NS
             else self._after_slow_command(reply)
         )
-
-    def _is_served(self, slot: int, served: bytearray) -> bool:
-        """Return whether this node serves the slot and the script may use it."""
-        return bool(served[slot]) and (slot == self._slot or not self._is_single_slot)
 
     def _after_slow_command(self, reply: bytes) -> CallResult:
         """Let other clients run, and possibly kill the script, before returning a reply."""
@@ -320,6 +286,8 @@ class ScriptRunner:
         except (_Rejected, CommandError):
             command.rejected += 1
             raise
+        if "noscript" not in command.flags:  # DEBUG can allow these for a while.
+            grant_permit(self._client, command, args[0])
         return command
 
     def _check_admission(self, command: Command, args: list[bytes]) -> None:
@@ -328,7 +296,7 @@ class ScriptRunner:
             raise _Rejected("Wrong number of args calling Redis command from script")
         if "noscript" in command.flags and not self._dispatcher.state.allows_noscript:
             raise _Rejected("This Redis command is not allowed from script")
-        if self._read_only and (command.may_write):
+        if self._client.flags & CLIENT_NO_WRITES and command.may_write:
             raise _Rejected("Write commands are not allowed from read-only scripts.")
         rejection: CommandError | None
         if not self._wrote or not command.is_write:
@@ -352,13 +320,14 @@ class ScriptRunner:
 
     def _check_slots(self, command: Command, args: list[bytes]) -> None:
         """Restrict a script that declares flags to one slot, unless it has `allow-cross-slot-keys`."""
-        if not self._is_single_slot:
+        client = self._client
+        if client.only_slot is None:
             return
         for position in command.key_positions(args):
             slot = key_slot(args[position])
-            if self._slot is None:
-                self._slot = slot
-            elif self._slot != slot:
+            if client.only_slot < 0:
+                client.only_slot = slot
+            elif client.only_slot != slot:
                 raise _Rejected("Script attempted to access keys that do not hash to the same slot")
 
     def setresp(self, version: int) -> None:
@@ -451,9 +420,6 @@ class ScriptRunner:
             self._reactor.serve_others(lambda handler: True)
         finally:
             self.is_busy = True  # Otherwise the admission check would outlive the script.
-
-    def _leave_busy_state(self) -> None:
-        self._dispatcher.remove_admission_check(Admission.BUSY_SCRIPT)
 
     @property
     def busy_error(self) -> CommandError:

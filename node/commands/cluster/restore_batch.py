@@ -76,7 +76,7 @@ def restore_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
 
 def _require_permission(client: Client, keys: Collection[bytes]) -> None:
     dispatcher = client.dispatcher
-    if client.user.commands is dispatcher.by_name:
+    if client.user.is_unrestricted:
         return
     restore = dispatcher.table.original[b"restore"]
     for key in keys:

@@ -160,7 +160,7 @@ def _check_permission(client: Client, args: list[bytes], options: _Options) -> N
     """Require read access to all keys if BY or GET is used, because a pattern can name any key."""
     reads = {"BY": options.reads_by, "GET": {*options.get} - {_ELEMENT_PATTERN}}
     words = [word for word, found in reads.items() if found]
-    if not words or client.user.commands is client.dispatcher.by_name:
+    if not words or client.user.is_unrestricted:
         return
     command = client.command
     assert command is not None

@@ -22,7 +22,7 @@ def _effective_flags(scripting: Scripting, client: Client, command: Command, arg
     return scripting.with_effective_flags(command, scripting.scripts.flags_of(args[1]))
 
 
-def _eval(scripting: Scripting, client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
+def _eval(scripting: Scripting, client: Client, args: list[bytes], read_only: bool = False) -> bytes:
     try:
         script = scripting.scripts.by_source(args[1])
     except CommandError:
@@ -31,7 +31,7 @@ def _eval(scripting: Scripting, client: Client, args: list[bytes], *, read_only:
     return scripting.evals.run(client, args, script.function, script.sha1, script.flags, read_only, True)
 
 
-def _evalsha(scripting: Scripting, client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
+def _evalsha(scripting: Scripting, client: Client, args: list[bytes], read_only: bool = False) -> bytes:
     try:
         script = scripting.scripts.by_sha1(args[1])
     except CommandError:

@@ -27,7 +27,7 @@ def _effective_flags(scripting: Scripting, client: Client, command: Command, arg
         return command  # the handler reports the error
 
 
-def _fcall(scripting: Scripting, client: Client, args: list[bytes], *, read_only: bool = False) -> bytes:
+def _fcall(scripting: Scripting, client: Client, args: list[bytes], read_only: bool = False) -> bytes:
     function = scripting.functions.get(args[1])
     return scripting.calls.run(client, args, function.callback, function.name, function.flags, read_only, False)
 

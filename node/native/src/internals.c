@@ -40,8 +40,8 @@ static bool check_array(void) {
 /* native_append and native_clear change the size of a bytearray in place. */
 static bool check_bytearray(void) {
     PyObject *array = PyByteArray_FromStringAndSize("before", 6), *expected = PyBytes_FromString("new");
-    bool ok = array != NULL && expected != NULL && native_clear(array) == 0 && native_append(array, "new", 3) == 0
-        && PyObject_RichCompareBool(array, expected, Py_EQ) == 1;
+    bool ok = array != NULL && expected != NULL && native_clear(array) == 0
+        && native_append(array, (Slice){"new", 3}, 0) == 0 && PyObject_RichCompareBool(array, expected, Py_EQ) == 1;
     Py_XDECREF(array);
     Py_XDECREF(expected);
     return ok;
@@ -55,10 +55,10 @@ static bool check_hash(void) {
     return ok;
 }
 
-/* is_zero compares by identity. */
-static bool check_zero(void) {
+/* is_zero compares by identity, and int_of and native_add access digits. */
+static bool check_int(void) {
     PyObject *large = PyLong_FromLongLong(LLONG_MAX), *zero = large == NULL ? NULL : PyNumber_Subtract(large, large);
-    bool ok = is_zero(zero);
+    bool ok = is_zero(zero) && native_add(&large, -5) == 0 && PyLong_AsLongLong(large) == LLONG_MAX - 5;
     Py_XDECREF(large);
     Py_XDECREF(zero);
     return ok;
@@ -75,7 +75,7 @@ bool native_check_internals(void) {
     static const struct {
         const char *name;
         bool (*passes)(void);
-    } checks[] = {{"array", check_array}, {"bytearray", check_bytearray}, {"hash", check_hash}, {"int", check_zero}};
+    } checks[] = {{"array", check_array}, {"bytearray", check_bytearray}, {"hash", check_hash}, {"int", check_int}};
     for (size_t i = 0; i < Py_ARRAY_LENGTH(checks); i++) {
         if (!checks[i].passes()) {
             PyErr_Format(PyExc_ImportError, "this Python's %s implementation failed the self-check", checks[i].name);

@@ -17,21 +17,21 @@ EACH_TUPLE(DEFINE_TUPLE)
 
 PyObject *native_originals[ORIGINALS];
 
+#define CACHED_INT_MAX 1024 /* CPython has a single instance of each small int */
+
 int native_add(PyObject **slot, long long change) {
     if (*slot == NULL) {
         PyErr_SetString(PyExc_AttributeError, "the counter is not set");
         return -1;
     }
-    long long value = PyLong_AsLongLong(*slot);
-    if (value == -1 && PyErr_Occurred()) {
-        return -1;
+    long long value = int_of(*slot), sum = value + change;
+    /* Reuse an int that nothing else can see, if only its lowest digit changes. */
+    if (Py_REFCNT(*slot) == 1 && PyLong_CheckExact(*slot) && Py_MIN(value, sum) > CACHED_INT_MAX
+        && value >> PyLong_SHIFT == sum >> PyLong_SHIFT) {
+        DIGITS(*slot)[0] = (digit)(sum & PyLong_MASK);
+        return 0;
     }
-    PyObject *sum = PyLong_FromLongLong(value + change);
-    if (sum == NULL) {
-        return -1;
-    }
-    store(slot, sum);
-    return 0;
+    return native_store_number(slot, sum);
 }
 
 int native_store_number(PyObject **slot, Py_ssize_t value) {
@@ -258,11 +258,12 @@ static struct PyModuleDef definition = {
 };
 
 static PyMethodDef *const function_tables[] = {
-    native_bits_functions,     native_compact_functions,  native_crash_functions,       native_defrag_functions,
-    native_reply_functions,    native_geo_functions,      native_hyperloglog_functions, native_rdb_read_functions,
-    native_rdb_save_functions, native_keyspace_functions, native_lua_functions,         native_lzf_functions,
-    native_slab_functions,     native_packed_functions,   native_parse_functions,       native_slot_functions,
-    native_sort_functions,     native_stream_functions,   native_heartbeat_functions,   native_double_functions};
+    native_permit_functions,      native_prefetch_functions, native_bits_functions,     native_compact_functions,
+    native_crash_functions,       native_defrag_functions,   native_reply_functions,    native_geo_functions,
+    native_hyperloglog_functions, native_rdb_read_functions, native_rdb_save_functions, native_keyspace_functions,
+    native_lua_functions,         native_lzf_functions,      native_slab_functions,     native_packed_functions,
+    native_parse_functions,       native_slot_functions,     native_sort_functions,     native_stream_functions,
+    native_heartbeat_functions,   native_double_functions};
 
 PyMODINIT_FUNC PyInit__native(void) {
     PyObject *module = make_constants() == 0 && native_check_internals() ? PyModule_Create(&definition) : NULL;

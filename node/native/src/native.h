@@ -64,10 +64,38 @@ static inline bool is_zero(PyObject *number) {
     return number == native_zero;
 }
 
-/* Whether the client flags allow the fast path. Only the tracking flag may be set. */
-static inline bool has_no_special_flags(PyObject *flags) {
-    return is_zero(flags)
-        || (flags != NULL && PyLong_CheckExact(flags) && PyLong_AsLong(flags) == constants.CLIENT_TRACKING);
+#if PY_VERSION_HEX >= 0x030C0000
+#define DIGITS(number) ((PyLongObject *)(number))->long_value.ob_digit
+#define IS_ONE_DIGIT(number) PyUnstable_Long_IsCompact((PyLongObject *)(number))
+#define ONE_DIGIT_VALUE(number) PyUnstable_Long_CompactValue((PyLongObject *)(number))
+#else
+#define DIGITS(number) ((PyLongObject *)(number))->ob_digit
+#define IS_ONE_DIGIT(number) ((size_t)Py_SIZE(number) + 1 <= 2)
+#define ONE_DIGIT_VALUE(number) (Py_SIZE(number) * (long long)DIGITS(number)[0])
+#endif
+
+/* Return the value of an int, clamped to 64 bits. */
+static inline long long int_of(PyObject *number) {
+    if (PyLong_CheckExact(number) && IS_ONE_DIGIT(number)) {
+        return ONE_DIGIT_VALUE(number);
+    }
+    int overflow;
+    long long value = PyLong_AsLongLongAndOverflow(number, &overflow);
+    return overflow == 0 ? value : overflow * LLONG_MAX;
+}
+
+static inline bool has_flag(PyObject *client, Py_ssize_t mask) {
+    return int_of(FIELD(client, client, flags)) & mask;
+}
+
+static inline bool is_request(PyObject *args) {
+    return PyList_CheckExact(args) && PyList_GET_SIZE(args) > 0;
+}
+
+/* Release the result of a call. */
+static inline int status_of(PyObject *result) {
+    Py_XDECREF(result);
+    return result == NULL ? -1 : 0;
 }
 
 static inline bool has_encoding(PyObject *encoding, const char *name) {
@@ -79,6 +107,11 @@ static inline void store(PyObject **slot, PyObject *value) {
     PyObject *before = *slot;
     *slot = value;
     Py_XDECREF(before);
+}
+
+/* The same with a borrowed reference. */
+static inline void store_ref(PyObject **slot, PyObject *value) {
+    store(slot, Py_NewRef(value));
 }
 
 /* Append to a list. Steals `item`, even on failure. */
@@ -94,8 +127,8 @@ bool native_check_internals(void);
 /* Same clock as time.perf_counter_ns(). */
 long long native_now_ns(void);
 
-/* Add one call to a command's latency histogram. */
-int native_record_latency(PyObject *command, long long took_ns);
+/* Command.count. */
+int native_count_call(PyObject *command, long long took_ns);
 
 /* Add `change` to the int in a slot. */
 int native_add(PyObject **slot, long long change);
@@ -465,19 +498,6 @@ typedef struct {
 /* The current iteration of this thread, or NULL. */
 extern _Thread_local Iteration *native_iteration;
 
-/* Whether a command has no subcommands and accepts `count` arguments. Never raises. */
-bool native_accepts_arity(PyObject *command, Py_ssize_t count);
-
-/* Report a slow command or a large reply to the command logs. */
-int native_log_slow_command(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args,
-                            long long took_ns, PyObject *reply);
-
-/* Whether an observer such as MONITOR must see every command. Only Python notifies observers. */
-bool native_is_observed(PyObject *dispatcher);
-
-/* Convert the exception that a command raised to an error reply. Returns NULL if it is not an Exception subclass. */
-PyObject *native_error_reply(PyObject *dispatcher, PyObject *client, PyObject *command, PyObject *args);
-
 /* Return the connection's file descriptor, or -1. Never raises. */
 int native_file_descriptor(PyObject *connection);
 
@@ -505,8 +525,9 @@ PyObject *native_parse_input(const ReadResult *input, Py_ssize_t *end);
 /* Step 3: run the commands and return None. Steals `commands`, which is NULL if step 2 was skipped. */
 PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize_t end);
 
-/* Append to, or empty, a client's output bytearray. A small buffer keeps its memory for the next reply. */
-int native_append(PyObject *out, const char *data, Py_ssize_t size);
+/* Append to, or empty, a client's output bytearray. A small buffer keeps its memory for the next reply, and one that must
+   grow gets `spare_bytes` more. */
+int native_append(PyObject *out, Slice string, Py_ssize_t spare_bytes);
 int native_clear(PyObject *out);
 
 /* Encode bytes objects as a RESP array of bulk strings. */
@@ -516,31 +537,14 @@ PyObject *native_encode_array(PyObject *const *words, Py_ssize_t count);
    would reach `limit` bytes. */
 Py_ssize_t native_append_command(PyObject *to, PyObject *args, Py_ssize_t limit);
 
-/* Compare two values of a counter such as Keyspace.dirty. Identity is not enough: `dirty += 0` creates a new object. */
-static inline bool native_is_changed(PyObject *dirty, PyObject *before) {
-    return dirty != before && (dirty == NULL || before == NULL || PyObject_RichCompareBool(dirty, before, Py_NE) != 0);
-}
+/* Return the permit that matches a request, or NULL. Never raises. */
+PyObject *native_find_permit(PyObject *client, PyObject *args);
 
-/* Propagate a write command to the journal and to blocked clients. */
-PyObject *native_propagate(PyObject *dispatcher, PyObject *client, PyObject *args);
+/* Dispatcher.call. `*now_ns` is the time at which the command begins, and is set to the time at which it ends. */
+PyObject *native_call_command(PyObject *client, PyObject *command, PyObject *args, long long *now_ns);
 
 /* Run a batch of commands, and return how many were run. */
 Py_ssize_t native_run(PyObject *dispatcher, PyObject *client, PyObject *commands);
-
-/* Run a command for a script. Returns a `CallResult` (node/scripting/engine.py), or sets `*is_encoded` and returns the
-   RESP reply. A command's error is a result too; NULL means out of memory. */
-PyObject *native_script_call(PyObject *runner, PyObject *args, bool *is_encoded);
-
-/* Run a Lua function with the keys and arguments in `args`, from index `first`. Returns the RESP reply, or a tuple that
-   describes an error. */
-PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys,
-                              PyObject *args, Py_ssize_t first);
-
-/* Whether native_start_script can be used, and the arguments fit within Lua's memory limit. */
-bool native_can_start_script(PyObject *engine, PyObject *args, Py_ssize_t first);
-
-/* Convert a RESP reply to a `CallResult` in Python. */
-PyObject *native_decode_reply(PyObject *runner, PyObject *reply);
 
 /* Write a RESP line such as `:-12\r\n` or `$5\r\n`, and return its length. */
 #define NUMBER_MAX_BYTES 24 /* type byte, signed 64-bit integer, CRLF */
@@ -581,7 +585,7 @@ extern PyMethodDef native_keyspace_functions[];
 extern PyMethodDef native_lua_functions[];
 extern PyMethodDef native_slab_functions[];
 extern PyMethodDef native_packed_functions[];
-extern PyMethodDef native_parse_functions[];
+extern PyMethodDef native_parse_functions[], native_permit_functions[], native_prefetch_functions[];
 extern PyMethodDef native_slot_functions[];
 extern PyMethodDef native_sort_functions[];
 extern PyMethodDef native_stream_functions[];

@@ -37,22 +37,22 @@
     X("values.sorted_set", SortedSet, sorted_set, SORTED_SET_SLOTS) \
     X("persistence.rdb.reader", SnapshotReader, snapshot_reader, SNAPSHOT_READER_SLOTS) \
     X("networking.traffic", Stats, stats, STATS_SLOTS) \
-    X("dispatch.replay", Replayer, replayer, REPLAYER_SLOTS) \
     X("values.table", Table, table, TABLE_SLOTS) \
     X("dispatch.user", User, user, USER_SLOTS) \
-    X("dispatch.client", Transaction, transaction, NO_SLOTS) \
     X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
-    X("pubsub.tracking", Tracking, tracking, NO_SLOTS)
+    X("dispatch.blocking", Blocking, blocking, NO_SLOTS) \
+    X("dispatch.permits", Permit, permit, PERMIT_SLOTS)
 
 #define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
 #define CLIENT_SLOTS(X) \
     X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) \
-    X(pushed) X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(transaction) X(user) X(waiting_offset)
+    X(pushed) X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(dispatcher) X(only_slot) \
+    X(user) X(waiting_offset)
 #define CLOCK_SLOTS(X) X(monotonic_ms) X(stale_at_ns) X(unix_ms)
 #define COMMAND_SLOTS(X) \
-    X(args_max) X(args_min) X(calls) X(check_mask) X(event) X(function) X(is_queueable) X(is_write) X(key_count) X(key_first) \
-    X(key_last) X(key_step) X(latencies) X(name) X(nanoseconds) X(scriptable) X(single_key) X(subcommands) X(writes_keys)
+    X(args_max) X(args_min) X(calls) X(event) X(function) X(is_write) X(key_count) X(key_first) X(key_last) \
+    X(key_step) X(latencies) X(may_write) X(nanoseconds)
 #define CONNECTION_SLOTS(X) \
     X(client) X(clock) X(close_after_reply) X(closed) X(dispatcher) X(fd) X(messages) X(parser) X(queued) X(reactor) \
     X(batch_commands) X(sock) X(stats) X(writing)
@@ -60,11 +60,12 @@
     X(accesses) X(blocked) X(expires) X(pinned_slot) X(index) X(keyspace) X(listener) X(served) X(size) X(slots) \
     X(subexpires) X(watched)
 #define DISPATCHER_SLOTS(X) \
-    X(by_name) X(caller) X(check_mask) X(journal) X(keyspace) X(observers) X(reply_max_bytes) X(slow_ns) X(tracking)
+    X(blocking) X(caller) X(check_mask) X(clock) X(journal) X(keyspace) X(observers) X(on_slow_command) \
+    X(reply_max_bytes) X(slow_ns)
 #define ENGINE_SLOTS(X) X(_host) X(_interpreter) X(_memory_max_bytes)
 #define ENTRY_WRITER_SLOTS(X) X(expires) X(mappings) X(progress)
 #define EXPIRY_SLOTS(X) X(_buckets) X(_when) X(count)
-#define JOURNAL_SLOTS(X) X(_depth) X(active) X(database) X(held) X(offset) X(subscribers)
+#define JOURNAL_SLOTS(X) X(active) X(database) X(held) X(offset) X(subscribers)
 #define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(observers) X(on_miss) X(ready)
 #define KEYSPACE_EVENTS_SLOTS(X) X(_by_event) X(_by_key) X(_dispatcher) X(_pubsub) X(_wanted)
 #define LIST_SLOTS(X) X(encoding) X(length) X(nodes) X(size_bytes)
@@ -81,16 +82,14 @@
 #define REPLICA_LINK_SLOTS(X) X(client) X(next_offset) X(streaming)
 #define OPEN_BLOCK_SLOTS(X) X(bytes_max) X(deleted) X(entries) X(id) X(ids)
 #define STREAM_VALUE_SLOTS(X) X(_blocks) X(entries_added) X(last_id) X(length)
-#define REPLAYER_SLOTS(X) X(_client) X(_dispatcher) X(_open) X(_special)
-#define RUNNER_SLOTS(X) \
-    X(is_busy) X(_client) X(_dispatcher) X(_engine) X(_is_single_slot) X(_killed) X(_may_write) X(_no_flags) \
-    X(_read_only) X(_slot) X(_started_ns) X(_started_us) X(_wrote) X(args) X(caller) X(name)
+#define RUNNER_SLOTS(X) X(_client) X(_wrote)
 #define HASH_SLOTS(X) X(encoding) X(expiries) X(fields)
 #define SCORE_INDEX_SLOTS(X) X(_max_members) X(_max_scores) X(_members) X(_scores) X(_size) X(_tree)
 #define SET_SLOTS(X) X(encoding) X(entries)
 #define SORTED_SET_SLOTS(X) X(_index) X(encoding) X(scores)
 #define TABLE_SLOTS(X) X(_depths) X(_mask) X(_partitions) X(_size)
-#define USER_SLOTS(X) X(commands) X(databases) X(reads) X(writes)
+#define USER_SLOTS(X) X(permits)
+#define PERMIT_SLOTS(X) X(action) X(check_mask) X(command) X(is_routed) X(patterns)
 #define TOPIC_SLOTS(X) X(subscribers)
 #define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
 #define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
@@ -113,10 +112,9 @@
     X(database, database_lookup_read, O) \
     X(database, database_set, FASTCALL) \
     X(database, database_mark_shrunk, FASTCALL) \
-    X(dispatcher, dispatcher__changed, FASTCALL) \
     X(dispatcher, dispatcher_call, FASTCALL) \
     X(dispatcher, dispatcher_run, FASTCALL) \
-    X(engine, engine__start, FASTCALL) \
+    X(engine, engine_run, FASTCALL) \
     X(entry_writer, entry_writer_chunks, NOARGS) \
     X(expiry, expiry_discard, O) \
     X(expiry, expiry_get, O) \
@@ -134,7 +132,6 @@
     X(reactor, reactor__flush, NOARGS) \
     X(reactor, reactor__iterate_until, O) \
     X(replica_link, replica_link_push, O) \
-    X(runner, runner_run, FASTCALL) \
     X(score_index, score_index__descend, FASTCALL) \
     X(score_index, score_index_insert, FASTCALL) \
     X(score_index, score_index_pop_first, NOARGS) \
@@ -145,7 +142,6 @@
     X(sorted_set, sorted_set_pop_lowest, NOARGS) \
     X(sorted_set, sorted_set_put, FASTCALL) \
     X(sorted_set, sorted_set_remove, O) \
-    X(replayer, replayer__run_ordinary, FASTCALL) \
     X(stream_value, stream_value_append, FASTCALL) \
     X(table, table___contains__, O) \
     X(table, table___delitem__, O) \
@@ -155,15 +151,15 @@
     X(table, table_get, FASTCALL) \
     X(table, table_pop, FASTCALL) \
     X(table, table_random_key, O) \
-    X(user, user_may_use_keys, FASTCALL)
+    X(command, command_common_slot, O)
 
 /* X(class alias, method): methods that C calls by name. */
 #define EACH_CALLED(X) \
     X(backlog, journal_entry) \
-    X(client, answer) \
+    X(dispatcher, _finish) \
     X(client, push) \
     X(clock, update_if_stale) \
-    X(command, name) \
+    X(command, key_positions) \
     X(command, track) \
     X(connection, _on_large_request) \
     X(connection, _queue_unrun) \
@@ -176,15 +172,14 @@
     X(connection, flush) \
     X(connection, on_readable) \
     X(connection, on_writable) \
-    X(dispatcher, _admit) \
+    X(dispatcher, process) \
     X(dispatcher, _reply_to_exception) \
-    X(dispatcher, _serve_ready) \
+    X(dispatcher, execute) \
     X(dispatcher, run) \
-    X(dispatcher, log_slow_command) \
     X(entry_writer, encode_in_python) \
     X(expiry, _leave) \
     X(journal, _panic) \
-    X(journal, commit) \
+    X(journal, append_all) \
     X(keyspace_events, on_key_changed) \
     X(parser, _feed_strict) \
     X(reactor, _before_send) \
@@ -193,13 +188,9 @@
     X(runner, _run_command) \
     X(runner, _internal_error) \
     X(runner, _decode_reply) \
-    X(runner, _error_reply) \
-    X(runner, _leave_busy_state) \
     X(runner, _after_slow_command) \
     X(sorted_set, count_before) \
-    X(replayer, _on_error_reply) \
-    X(tracking, remember) \
-    X(transaction, queue)
+    X(blocking, serve_after)
 
 /* X(name): attributes of built-in types, which `bind` does not check. */
 #define EACH_NAME(X) X(errno) X(getrandbits) X(insert) \
@@ -207,8 +198,10 @@
 
 /* X(module, name): integers, available as `constants.NAME`. */
 #define EACH_CONSTANT(X) \
+    X("dispatch.dispatcher", FINISH_FLAGS) \
+    X("dispatch.permits", DATABASE_SHIFT) \
+    X("dispatch.connection", DIRECT_READ_FLAGS) \
     X("dispatch.command", CHECK_CHANNELS) \
-    X("dispatch.command", CHECK_KEYS) \
     X("keyspace.accesses", AHEAD_SHARE) \
     X("keyspace.accesses", FREQUENCY_BITS) \
     X("keyspace.accesses", FREQUENCY_INITIAL) \
@@ -226,11 +219,8 @@
     X("values.expiry_index", SHARDS) \
     X("dispatch.client", CLIENT_CLOSING) \
     X("dispatch.client", CLIENT_BLOCKED) \
-    X("dispatch.client", CLIENT_IMPORT) \
     X("dispatch.client", CLIENT_MULTI) \
     X("dispatch.client", CLIENT_RECEIVES_PUSHES) \
-    X("dispatch.client", CLIENT_SCRIPT) \
-    X("dispatch.client", CLIENT_TRACKING) \
     X("dispatch.connection", MESSAGE_COPIED_MAX_BYTES) \
     X("dispatch.connection", READ_CHUNK_BYTES) \
     X("dispatch.connection", READ_CHUNK_LARGE_BYTES) \

@@ -116,7 +116,7 @@ def test_writes_before_demotion_in_transaction_are_journalled(node: Node) -> Non
     journal = node.server.journal
     journal.begin()
     journal.append(0, [b"SET", b"k", b"v"])
-    journal.frozen = True
+    journal.set_frozen(True)
     journal.append(0, [b"SET", b"k", b"w"])
     journal.commit()
     assert node.recorder.commands == [[b"SET", b"k", b"v"]]

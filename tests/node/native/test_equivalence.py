@@ -654,7 +654,7 @@ def test_handler_exception_becomes_an_error_reply(monkeypatch: pytest.MonkeyPatc
 
     for with_c in (True, False):
         with in_process_node() as node:
-            monkeypatch.setattr(node.server.dispatcher.by_name[b"PING"], "function", broken)
+            monkeypatch.setattr(node.server.dispatcher.table.by_name[b"PING"], "function", broken)
             if with_c:
                 reply = node.exchange(encode_commands([[b"PING"], [b"ECHO", b"a"]]))
             else:
@@ -666,7 +666,7 @@ def test_handler_exception_becomes_an_error_reply(monkeypatch: pytest.MonkeyPatc
 
 def test_non_bytes_reply_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     with in_process_node() as node:
-        monkeypatch.setattr(node.server.dispatcher.by_name[b"PING"], "function", lambda client, args: 5)
+        monkeypatch.setattr(node.server.dispatcher.table.by_name[b"PING"], "function", lambda client, args: 5)
         node.socket.sendall(encode_command([b"PING"]))
         node.run_once()
         monkeypatch.undo()

@@ -117,8 +117,8 @@ def test_a_call_is_allowed_if_one_selector_allows_all_of_it(
     assert denial == reason if denial is None else denial[0] is reason
 
 
-def test_only_unrestricted_users_share_the_global_command_table(table: CommandTable) -> None:
-    assert made(table, "+@all ~* &*").commands is table.by_name
-    assert made(table, "+@all ~* &* -get +get").commands is table.by_name
+def test_only_a_user_with_every_permission_is_unrestricted(table: CommandTable) -> None:
+    assert made(table, "+@all ~* &*").is_unrestricted
+    assert made(table, "+@all ~* &* -get +get").is_unrestricted
     for rules in ("+@all ~*", "+@all &*", "+@all ~* &* db=0", "+@all ~* &* -get"):
-        assert made(table, rules).commands is not table.by_name
+        assert not made(table, rules).is_unrestricted

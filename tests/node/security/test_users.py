@@ -42,7 +42,7 @@ def test_auth_in_a_pipeline_applies_to_the_following_commands(node: Any) -> None
     assert bytes(node.client.out) == b"+RESET\r\n+OK\r\n"
 
 
-def test_fast_path_matches_key_patterns_like_the_rules(node: Any) -> None:
+def test_permit_matches_key_patterns_like_the_rules(node: Any) -> None:
     random = Random(3)
     for _ in range(60):
         pattern = "".join(random.choices("ab*?", k=random.randint(1, 5)))
@@ -52,22 +52,6 @@ def test_fast_path_matches_key_patterns_like_the_rules(node: Any) -> None:
             allowed = client.user.denial(node.server.dispatcher.table.get(b"get"), [b"get", key], 0) is None
             assert (node.run(b"GET", key, client=client) == b"$-1\r\n") == allowed, (pattern, key)
             assert (node.run(b"MGET", key, key, client=client)[:1] == b"*") == allowed, (pattern, key)
-
-
-@pytest.mark.parametrize(
-    "rules", ["~a", "%R~a", "%W~a", "%R~a %W~b", "%R~* ~a", "%W~* %R~a", "~a ~1", "%R~a (~b +@all)"]
-)
-def test_fast_path_allows_nothing_that_the_rules_deny(node: Any, rules: str) -> None:
-    random, allowed = Random(5), set()
-    restricted = user(node, "+@all", *rules.split()).user
-    for name, command in restricted.commands.items():
-        for _ in range(20 if command.has_keys else 0):
-            count = min(command.args_min + random.randrange(4), command.args_max)
-            args = [name, *random.choices([b"a", b"b", b"1", b"2", b"GET", b"STORE"], [6, 2, 2, 1, 1, 1], k=count - 1)]
-            if restricted.may_use_keys(command, args):
-                assert restricted.denial(command, args, 0) is None, args
-                allowed.add(command.name)
-    assert rules != "~a" or {"get", "lmove", "evalsha", "mset"} <= allowed
 
 
 def test_user_is_restricted_to_its_databases(node: Any) -> None:

@@ -1,7 +1,5 @@
-/* Propagation of a write to the journal (node/dispatch/dispatcher.py, node/journal/).
-
-   Fast path: a single command in the database that the journal has selected, with no blocked client to wake. If the
-   backlog is the only subscriber, the command is encoded directly into its last block. */
+/* Journal.append (node/journal/journal.py). If the backlog is the only subscriber, a command is encoded directly into its
+   last block. */
 
 #include "../native.h"
 
@@ -19,32 +17,6 @@ static PyObject *sole_backlog(PyObject *journal) {
     PyObject *backlog = PyList_GET_ITEM(subscribers, 0);
     PyObject *tail = IS(backlog, backlog) ? FIELD(backlog, backlog, _tail) : NULL;
     return tail != NULL && PyByteArray_CheckExact(tail) && FIELD(backlog, backlog, _on_data) != NULL ? backlog : NULL;
-}
-
-static bool is_selected(PyObject *journal, PyObject *index) {
-    PyObject *selected = FIELD(journal, journal, database);
-    if (index == selected) {
-        return index != NULL;
-    }
-    int same = index == NULL || selected == NULL ? 0 : PyObject_RichCompareBool(index, selected, Py_EQ);
-    if (same < 0) {
-        PyErr_Clear();
-    }
-    return same > 0;
-}
-
-/* Return the command to propagate (borrowed): `args` or its rewritten form. NULL unless there certainly is
-   exactly one. */
-static PyObject *command_to_propagate(PyObject *client, PyObject *args) {
-    PyObject *entry = FIELD(client, client, propagated);
-    if (entry == Py_None) {
-        PyObject *command = FIELD(client, client, command);
-        entry = IS(command, command) && FIELD(command, command, is_write) == Py_True ? args : NULL;
-    } else {
-        entry =
-            entry != NULL && PyList_CheckExact(entry) && PyList_GET_SIZE(entry) == 1 ? PyList_GET_ITEM(entry, 0) : NULL;
-    }
-    return entry != NULL && PyList_CheckExact(entry) ? entry : NULL;
 }
 
 /* Append a command to the backlog and return its size, or 0 if it does not fit in the last block. */
@@ -98,7 +70,7 @@ PyObject *journal_append(PyObject *self, PyObject *const *args, Py_ssize_t count
     }
     PyObject *held = is_active(self) && PyList_CheckExact(args[1]) ? FIELD(self, journal, held) : NULL;
     int result;
-    if (held == Py_None && is_selected(self, args[0])) {
+    if (held == Py_None && int_of(args[0]) == int_of(FIELD(self, journal, database))) {
         result = emit(self, args[0], args[1]);
     } else if (held != NULL && PyList_CheckExact(held)) {
         result = native_append_item(held, PyTuple_Pack(2, args[0], args[1]));
@@ -111,29 +83,4 @@ PyObject *journal_append(PyObject *self, PyObject *const *args, Py_ssize_t count
     PyObject *error = native_take_error(), *returned = native_call(self, name__panic, error, NULL);
     Py_DECREF(error);
     return returned;
-}
-
-PyObject *native_propagate(PyObject *self, PyObject *client, PyObject *args) {
-    PyObject *journal = FIELD(self, dispatcher, journal), *keyspace = FIELD(self, dispatcher, keyspace);
-    PyObject *ready = IS(keyspace, keyspace) ? FIELD(keyspace, keyspace, ready) : NULL;
-    PyObject *database = FIELD(client, client, db), *entry = command_to_propagate(client, args);
-    bool may_wake = ready == NULL || !PyDict_CheckExact(ready) || PyDict_GET_SIZE(ready) != 0;
-    if (!is_active(journal) || entry == NULL || !IS(database, database)
-        || (may_wake && FIELD(journal, journal, held) == Py_None)) {
-        return native_fallback(ORIGINAL(dispatcher__changed), self, client, args);
-    }
-    PyObject *stack[] = {FIELD(database, database, index), Py_NewRef(entry)};
-    PyObject *returned = journal_append(journal, stack, 2);
-    Py_DECREF(entry);
-    store(&FIELD(client, client, waiting_offset), Py_NewRef(FIELD(journal, journal, offset)));
-    store(&FIELD(client, client, propagated), Py_NewRef(Py_None));
-    return returned;
-}
-
-PyObject *dispatcher__changed(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 2 || !IS(args[0], client)) {
-        PyErr_SetString(PyExc_TypeError, "expected _changed(client, args)");
-        return NULL;
-    }
-    return native_propagate(self, args[0], args[1]);
 }

@@ -9,7 +9,7 @@ long long native_now_ns(void) {
     return (long long)now.tv_sec * 1000000000 + now.tv_nsec;
 }
 
-int native_record_latency(PyObject *command, long long took_ns) {
+int native_count_call(PyObject *command, long long took_ns) {
     PyObject *view = FIELD(command, command, latencies);
     PyObject *created = NULL;
     if (view == Py_None) {
@@ -29,5 +29,7 @@ int native_record_latency(PyObject *command, long long took_ns) {
     int shift = width > constants.STEP_BITS + 1 ? width - (int)constants.STEP_BITS - 1 : 0;
     counts[((long long)shift << constants.STEP_BITS) + (took_ns >> shift)]++;
     Py_XDECREF(created);
-    return 0;
+    return native_add(&FIELD(command, command, calls), 1) < 0
+        ? -1
+        : native_add(&FIELD(command, command, nanoseconds), took_ns);
 }

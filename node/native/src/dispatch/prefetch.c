@@ -105,3 +105,13 @@ void native_prefetch_ahead(PyObject *database) {
     prefetch(database, &PyList_GET_ITEM(native_ahead.args, native_ahead.next), count);
     native_ahead.next += count;
 }
+
+static PyObject *prefetch_commands(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2 || !PyList_CheckExact(args[1])) {
+        return PyErr_Format(PyExc_TypeError, "expected prefetch(database, commands)");
+    }
+    native_prefetch(args[0], args[1], 0);
+    Py_RETURN_NONE;
+}
+
+PyMethodDef native_prefetch_functions[] = {{"prefetch", (PyCFunction)prefetch_commands, METH_FASTCALL}, {NULL}};

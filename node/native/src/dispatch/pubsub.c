@@ -37,7 +37,6 @@ static PyObject *as_push(PyObject *message, PyObject **pushed) {
 }
 
 static int push(PyObject *client, PyObject *message, PyObject **for_resp3) {
-    const char *string = PyBytes_AS_STRING(message);
     Py_ssize_t size = PyBytes_GET_SIZE(message);
     bool has_resp3 = IS(FIELD(client, client, resp), resp3);
     if (!can_append_directly(client, size)) {
@@ -48,7 +47,7 @@ static int push(PyObject *client, PyObject *message, PyObject **for_resp3) {
     }
     PyObject *out = FIELD(client, client, out), *connection = FIELD(client, client, connection);
     Py_ssize_t before = PyByteArray_GET_SIZE(out);
-    if (native_append(out, string, size) < 0) {
+    if (native_append(out, slice_of(message), 0) < 0) {
         return -1;
     }
     if (has_resp3) {

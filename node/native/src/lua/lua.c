@@ -64,8 +64,8 @@ typedef struct {
     int number;
     bool is_eval;
     long resp;
-    Py_ssize_t keys, first;
-    PyObject *args; /* list of bytes; the keys start at `first` and are followed by the arguments */
+    Py_ssize_t keys;
+    PyObject *args; /* list of bytes; the keys, followed by the arguments */
     PyObject *result;
 } Start;
 
@@ -84,7 +84,7 @@ static PyObject *bytes_at(lua_State *L, int index) {
     return PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
 }
 
-/* Convert the values that `finish` in sandbox.lua returned to the result of native_start_script. */
+/* Convert the values that `finish` in sandbox.lua returned to an `Outcome`. */
 static PyObject *result_of(lua_State *L) {
     size_t size = 0;
     const char *text;
@@ -112,21 +112,22 @@ static int enter(lua_State *L) {
     lua.settop(L, -2); /* drop `functions` */
     lua.pushboolean(L, start->is_eval);
     lua.pushnumber(L, (double)start->resp);
-    push_strings(L, start->args, start->first, start->first + start->keys);
-    push_strings(L, start->args, start->first + start->keys, PyList_GET_SIZE(start->args));
+    push_strings(L, start->args, 0, start->keys);
+    push_strings(L, start->args, start->keys, PyList_GET_SIZE(start->args));
     lua.call(L, 5, ALL_RESULTS);
     start->result = result_of(L);
     return 0;
 }
 
-bool native_can_start_script(PyObject *engine, PyObject *args, Py_ssize_t first) {
+/* Whether the interpreter is accessible, and the arguments fit within its memory limit. */
+static bool can_start(PyObject *engine, PyObject *args) {
     PyObject *interpreter = FIELD(engine, engine, _interpreter);
     if (interpreter == NULL || interpreter == Py_None || !IS(FIELD(engine, engine, _host), runner)
         || !PyList_CheckExact(args) || PyList_GET_SIZE(args) > ARGUMENTS_MAX) {
         return false;
     }
     Py_ssize_t size = 0;
-    for (Py_ssize_t i = first; i < PyList_GET_SIZE(args); i++) {
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(args); i++) {
         if (!PyBytes_CheckExact(PyList_GET_ITEM(args, i))) {
             return false;
         }
@@ -136,8 +137,8 @@ bool native_can_start_script(PyObject *engine, PyObject *args, Py_ssize_t first)
     return used + size <= PyLong_AsSsize_t(FIELD(engine, engine, _memory_max_bytes));
 }
 
-PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys,
-                              PyObject *args, Py_ssize_t first) {
+static PyObject *start_script(PyObject *engine, PyObject *function, bool is_eval, long resp, Py_ssize_t keys,
+                              PyObject *args) {
     Start start = {
         .script = {.runner = FIELD(engine, engine, _host), .outer = native_script},
         .interpreter = interpreter_of(engine),
@@ -145,7 +146,6 @@ PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval
         .is_eval = is_eval,
         .resp = resp,
         .keys = keys,
-        .first = first,
         .args = args,
     };
     lua_State *L = start.interpreter.state;
@@ -166,16 +166,15 @@ PyObject *native_start_script(PyObject *engine, PyObject *function, bool is_eval
     return start.result;
 }
 
-PyObject *engine__start(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 5 || !native_can_start_script(self, args[4], 0)) {
+PyObject *engine_run(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    if (count != 5 || !can_start(self, args[4])) {
         Script *outer = native_script;
         native_script = NULL;
-        PyObject *result = native_fallback_args(ORIGINAL(engine__start), self, args, count);
+        PyObject *result = native_fallback_args(ORIGINAL(engine_run), self, args, count);
         native_script = outer;
         return result;
     }
-    return native_start_script(self, args[0], args[1] == Py_True, PyLong_AsLong(args[2]), PyLong_AsSsize_t(args[3]),
-                               args[4], 0);
+    return start_script(self, args[0], args[1] == Py_True, PyLong_AsLong(args[2]), PyLong_AsSsize_t(args[3]), args[4]);
 }
 
 Document *native_begin_document(lua_State *L) {

@@ -16,7 +16,7 @@ static bool is_within_limits(lua_State *L, int count) {
             size += length;
         }
     }
-    return size <= (size_t)constants.UNCHECKED_STRING_BYTES
+    return size < (size_t)Py_MIN(constants.UNCHECKED_STRING_BYTES, constants.LARGE_BYTES)
         && lua.gc(L, COUNT_KB, 0) <= lua.tonumber(L, UPVALUE(MEMORY_MAX_KB));
 }
 
@@ -90,6 +90,36 @@ static int push_call_result(lua_State *L, PyObject *call_result) {
     return 2;
 }
 
+/* Call a method of the runner that returns a `CallResult`, or report the pending exception if `argument` is NULL. */
+static PyObject *call_runner(PyObject *runner, PyObject *name, PyObject *argument) {
+    PyObject *call_result = argument == NULL ? NULL : native_call(runner, name, argument, NULL);
+    if (call_result == NULL) {
+        PyObject *error = native_take_error();
+        call_result = native_call(runner, name__internal_error, error, NULL);
+        Py_DECREF(error);
+    }
+    return call_result;
+}
+
+/* ScriptRunner._run_command. Returns a `CallResult`, or sets `*is_encoded` and returns the RESP reply. */
+static PyObject *run_command(PyObject *runner, PyObject *args, bool *is_encoded) {
+    PyObject *client = FIELD(runner, runner, _client), *permit = native_find_permit(client, args);
+    if (permit == NULL) {
+        return call_runner(runner, name__run_command, args);
+    }
+    PyObject *command = FIELD(permit, permit, command);
+    if (FIELD(command, command, is_write) == Py_True) {
+        store_ref(&FIELD(runner, runner, _wrote), Py_True);
+    }
+    long long began_ns = native_now_ns(), now_ns = began_ns;
+    PyObject *reply = native_call_command(client, command, args, &now_ns);
+    Py_DECREF(permit);
+    if (!(*is_encoded = reply != NULL && now_ns - began_ns <= constants.LONG_CALL_NS)) {
+        Py_XSETREF(reply, call_runner(runner, name__after_slow_command, reply));
+    }
+    return reply;
+}
+
 int native_lua_call(lua_State *L) {
     Script *script = native_script;
     int count = lua.gettop(L);
@@ -102,7 +132,7 @@ int native_lua_call(lua_State *L) {
     }
     lua.settop(L, 0);
     bool is_encoded = false;
-    store(&script->call_result, native_script_call(script->runner, args, &is_encoded));
+    store(&script->call_result, run_command(script->runner, args, &is_encoded));
     Py_DECREF(args);
     if (is_encoded && native_lua_push(L, script->call_result)) {
         Py_CLEAR(script->call_result);
@@ -111,7 +141,7 @@ int native_lua_call(lua_State *L) {
     lua.settop(L, 0);
     if (is_encoded) {
         PyObject *reply = script->call_result;
-        script->call_result = native_decode_reply(script->runner, reply);
+        script->call_result = call_runner(script->runner, name__decode_reply, reply);
         Py_DECREF(reply);
     }
     int pushed = push_call_result(L, script->call_result);

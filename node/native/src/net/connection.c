@@ -28,8 +28,8 @@ static bool can_read_fast(PyObject *self) {
     PyObject *client = FIELD(self, connection, client);
     PyObject *parser = FIELD(self, connection, parser);
     PyObject *queued = FIELD(self, connection, queued);
-    if (!IS(client, client) || !has_no_special_flags(FIELD(client, client, flags)) || !IS(parser, parser)
-        || queued == NULL || PyObject_Size(queued) != 0) {
+    if (!IS(client, client) || has_flag(client, ~constants.DIRECT_READ_FLAGS) || !IS(parser, parser) || queued == NULL
+        || PyObject_Size(queued) != 0) {
         PyErr_Clear();
         return false;
     }
@@ -209,7 +209,8 @@ static PyObject *process_input(PyObject *self, PyObject *commands, const char *r
         Py_XDECREF(returned);
     }
     if (needs_python > 0
-        || (needs_python == 0 && !has_no_special_flags(FIELD(FIELD(self, connection, client), client, flags)))) {
+        || (needs_python == 0
+            && has_flag(FIELD(self, connection, client), ~constants.DIRECT_READ_FLAGS | constants.CLIENT_MULTI))) {
         result = hand_to_python(self, commands, size);
     } else if (needs_python == 0) {
         Py_INCREF(self);

@@ -406,10 +406,6 @@ static int store_totals(PyObject *self, const Totals *totals) {
         : 0;
 }
 
-static int int_of(PyObject *number) {
-    return number == NULL ? -1 : (int)PyLong_AsLong(number);
-}
-
 PyObject *reactor__iterate_until(PyObject *self, PyObject *until_ns) {
     int epoll_fd = int_of(FIELD(self, reactor, _poller_fd));
     long long until = PyLong_AsLongLong(until_ns);

@@ -81,7 +81,7 @@ static int join_argument(ParserState *state, const char **at, const char *end) {
     Py_ssize_t held = PyByteArray_GET_SIZE(state->buffer);
     Py_ssize_t missing = state->bulk_bytes + CRLF_BYTES - held;
     if (missing > end - *at) {
-        int failed = native_append(state->buffer, *at, end - *at);
+        int failed = native_append(state->buffer, (Slice){*at, end - *at}, 0);
         *at = end;
         return failed < 0 ? -1 : 0;
     }
@@ -190,7 +190,7 @@ Py_ssize_t native_feed(PyObject *parser, const char *data, Py_ssize_t size, PyOb
         if (receives && native_is_large(state.bulk_bytes)) {
             return save_state(&state, tail_bytes) < 0 || native_begin_large(parser, at, end - at) < 0 ? -1 : size;
         }
-        if (native_append(state.buffer, at, end - at) < 0) {
+        if (native_append(state.buffer, (Slice){at, end - at}, 0) < 0) {
             return -1;
         }
         tail_bytes += end - at;

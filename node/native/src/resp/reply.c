@@ -79,18 +79,15 @@ static inline bool is_simple(const PyByteArrayObject *bytes) {
     return bytes->ob_exports == 0 && bytes->ob_alloc > 0 && bytes->ob_start == bytes->ob_bytes;
 }
 
-int native_append(PyObject *out, const char *data, Py_ssize_t size) {
+int native_append(PyObject *out, Slice string, Py_ssize_t spare_bytes) {
     PyByteArrayObject *bytes = (PyByteArrayObject *)out;
-    Py_ssize_t before = PyByteArray_GET_SIZE(out);
-    if (!is_simple(bytes) || before + size >= bytes->ob_alloc) {
-        if (PyByteArray_Resize(out, before + size) < 0) {
-            return -1;
-        }
-    } else {
-        Py_SET_SIZE(bytes, before + size);
-        bytes->ob_start[before + size] = '\0';
+    Py_ssize_t before = PyByteArray_GET_SIZE(out), size = before + string.size;
+    if ((!is_simple(bytes) || size >= bytes->ob_alloc) && PyByteArray_Resize(out, size + spare_bytes) < 0) {
+        return -1;
     }
-    memcpy(PyByteArray_AS_STRING(out) + before, data, (size_t)size);
+    Py_SET_SIZE(bytes, size);
+    memcpy(PyByteArray_AS_STRING(out) + before, string.data, (size_t)string.size);
+    PyByteArray_AS_STRING(out)[size] = '\0';
     return 0;
 }
 
