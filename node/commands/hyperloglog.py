@@ -10,7 +10,7 @@ from collections.abc import Callable
 from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import command, key, keys
 from ..errors import CommandError, as_text
-from ..operations import hyperloglogs, strings
+from ..operations import hyperloglogs
 from ..resp.reply import OK, ONE, ZERO, array, bulk, integer, simple
 from ..values import hyperloglog as hll
 
@@ -56,7 +56,7 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
         count = hll.cardinality(value)
         # The cache is part of the string, so a replica that filled it by itself would differ from its primary.
         if client.flags & CLIENT_PRIMARY or not client.dispatcher.state.is_replica:
-            updated = strings.mutable(value)
+            updated = bytearray(value)  # a copy, because a read that fails halfway is not journaled
             hll.cache_count(updated, count)
             client.db.put(args[1], updated, b"")
     return integer(count)

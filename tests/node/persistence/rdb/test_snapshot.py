@@ -14,11 +14,12 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.datatypes import payload as encode
-from pyredis_cluster.node.datatypes.base import DefaultLimits, type_of
+from pyredis_cluster.node.datatypes.base import DefaultLimits, encode_value, type_of
 from pyredis_cluster.node.encodings import intset, listpack, rdb
 from pyredis_cluster.node.encodings.crc64 import crc64
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.persistence.rdb.batch import batch_command, decode_batch
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
 from pyredis_cluster.node.values.hash import Hash
@@ -393,3 +394,10 @@ def test_read_strings_with_a_huge_count_stops_at_the_end_of_input(count: int) ->
     found: list[bytes] = []
     assert rdb.read_strings(b"\x01a\x01b", 0, count, found) == 4
     assert found == [b"a", b"b"]
+
+
+def test_batch_rejects_a_hash_with_field_ttls() -> None:
+    rdb_type, pieces = encode_value(expiring_hash({b"a": (b"b", 7)}))
+    batch = batch_command(b"%c\x01k%b" % (rdb_type, b"".join(pieces)))[-1]
+    with pytest.raises(RdbFormatError, match="more than strings"):
+        decode_batch(batch, 0, Config())
