@@ -76,7 +76,7 @@ def expiring_hash(rng: Random) -> Any:
 def stream(rng: Random) -> Stream:
     created = Stream()
     for number in range(1, rng.choice(SIZES) + 1):
-        created.append(number << 64, (b"field", text(rng)), 9, 100, 4096)
+        created.append(number << 64, (b"field", text(rng)), 100, 4096)
     return created
 
 
@@ -173,7 +173,7 @@ def list_of_elements(target: Keyspace) -> None:
 def stream_of_entries(target: Keyspace) -> None:
     created = Stream()
     for number in range(1, 60_000):
-        created.append(number << 64, (b"field", b"value:%d" % number * 20), 0, 100, 4096)
+        created.append(number << 64, (b"field", b"value:%d" % number * 20), 100, 4096)
     target.databases[0].store(b"key", created)
 
 
