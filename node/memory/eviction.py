@@ -95,6 +95,7 @@ class Eviction:
         """A request that was rejected in this iteration. The rest of its pipeline must not evict keys for it."""
         self._next_measurement_ns = 0
         self._is_checking = False
+        self._dirty = 0
         self._input_bytes = 0
         """The total input from clients at the last measurement."""
         self._measured_marker = (0, False)
@@ -249,7 +250,8 @@ class Eviction:
         )
 
     def evict_if_needed(self) -> None:
-        """Evict for at most one step if memory may be over the limit."""
+        """If memory may be over the limit, evict for up to one step per write of this iteration."""
+        writes, self._dirty = self._keyspace.dirty - self._dirty, self._keyspace.dirty
         allocated, self._oversized_request = self.allocated, ()
         if self._excess_bytes <= 0:
             estimate_bytes = allocated.latest()
@@ -262,7 +264,7 @@ class Eviction:
             self.client_eviction.check_limit()  # clients over their limit are evicted before any key
             self._measure()
         self._set_admission_check(
-            self._excess_bytes > 0 and self._may_evict() and not self._free_memory(self._step_ns())
+            self._excess_bytes > 0 and self._may_evict() and not self._free_memory(self._step_ns(max(1, writes)))
         )
 
     def step(self, duration_ns: int) -> bool:
@@ -273,11 +275,11 @@ class Eviction:
         self._free_memory(duration_ns)
         return self._excess_bytes > 0 and self._has_candidates()
 
-    def _step_ns(self) -> int:
+    def _step_ns(self, steps: int = 1) -> int:
         tenacity = self._config.maxmemory_eviction_tenacity
         if tenacity >= UNLIMITED_TENACITY:
             return 1 << 62
-        growth = TENACITY_GROWTH ** max(0, tenacity - LINEAR_TENACITY)
+        growth = steps * TENACITY_GROWTH ** max(0, tenacity - LINEAR_TENACITY)
         growth *= URGENT_FACTOR if self.is_behind else 1
         return min(STEP_MAX_NS, int(STEP_NS_PER_TENACITY * min(tenacity, LINEAR_TENACITY) * growth))
 
@@ -295,7 +297,7 @@ class Eviction:
             if lazy_free.is_busy:
                 lazy_free.step(lambda: perf_counter_ns() < ends_ns)
                 self._measure()
-            elif not self._evict():
+            elif not self._evict(ends_ns):
                 self.on_exhausted()
                 break
             if perf_counter_ns() >= ends_ns:
@@ -307,25 +309,26 @@ class Eviction:
                 self.dispatcher.blocking.serve_ready()
         return self._excess_bytes <= 0
 
-    def _evict(self) -> bool:
-        """Evict one key. Return False if there is no candidate."""
+    def _evict(self, ends_ns: int) -> bool:
+        """Evict until enough is freed, time is up or a value awaits lazy freeing. Return False if keys run out."""
         if self._candidates is None or self.dispatcher.expiry_rule.is_importing:
             return False
-        found = self._candidates.next()
-        if found is None:
-            return False
-        database, key = found
-        is_lazy = self._config.lazyfree_lazy_eviction
+        keyspace, journal, used_bytes = self._keyspace, self.dispatcher.journal, self.allocated.latest
+        name, counted = (b"UNLINK", 1) if self._config.lazyfree_lazy_eviction else (b"DEL", 0)
         # Allocations by observers, such as invalidation messages, would distort the measurement.
-        is_measured = self.allocated.is_current and not self._keyspace.observers
-        before_bytes = self.allocated.latest() if is_measured else key_bytes(database, key, SAMPLES)
-        database.reclaim(key, int(is_lazy), b"evicted")
-        database.release_empty_slot(key)
-        self._excess_bytes -= before_bytes - (self.allocated.latest() if is_measured else 0)
-        self._keyspace.dirty -= 1  # the deletion is propagated separately from the current command
-        self.dispatcher.journal.append(database.index, [b"UNLINK" if is_lazy else b"DEL", key])
-        self.evicted_keys += 1
-        return True
+        is_measured = self.allocated.is_current and not keyspace.observers
+        for database, key in self._candidates:
+            before_bytes = used_bytes() if is_measured else key_bytes(database, key, SAMPLES)
+            database.reclaim(key, counted, b"evicted")
+            database.release_empty_slot(key)
+            self._excess_bytes -= before_bytes - (used_bytes() if is_measured else 0)
+            keyspace.dirty -= 1  # the deletion is propagated separately from the current command
+            if journal.active:
+                journal.append(database.index, [name, key])
+            self.evicted_keys += 1
+            if self._excess_bytes <= 0 or self.lazy_free.is_busy or perf_counter_ns() >= ends_ns:
+                return True
+        return False
 
     # The admission check
 

@@ -1,32 +1,30 @@
 """The choice of keys to evict under each maxmemory-policy.
 
-As in Redis (evict.c), a pool keeps the best candidates from random samples, so the cost per key is constant.
+Victims are chosen in batches: the lowest-ranked of a random sample that is maxmemory-samples times as large. That is
+as selective as the pool of Redis (evict.c), and the cost per key is constant.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
+from collections import Counter
+from collections.abc import Callable, Iterator
 from itertools import repeat
-from operator import itemgetter
 from random import Random
+from types import MethodType
 from typing import Any, NamedTuple
 
 from ..keyspace.accesses import Accesses, AccessMetric
 from ..keyspace.database import Database
 from ..keyspace.keyspace import Keyspace
-from ..keyspace.slots import sample_slots
+from ..keyspace.slots import key_slot, sample_slots
 
-POOL_KEYS = 64
-"""The size of the pool, which is refilled when it is half empty."""
+BATCH_KEYS = 48
 
 SAMPLES_MAX = 64
 """The highest effective maxmemory-samples, as in Redis 8."""
 
 DRAWS_MAX = 16
 """After this many samples that contain only keys of importing slots, the search for a key to evict gives up."""
-
-_RANK = itemgetter(0)
 
 
 class Policy(NamedTuple):
@@ -59,20 +57,20 @@ def _ranking(policy: Policy, accesses: Accesses | None, database: Database) -> C
     """Return the function that ranks keys, lowest first, or None if eviction is random."""
     if policy.by_ttl:
         return database.expiry_ms
-    return partial(accesses.rank, database) if accesses is not None and policy.metric is not None else None
+    return MethodType(accesses.rank, database) if accesses is not None and policy.metric is not None else None
 
 
 class Candidates:
-    """The eviction pool."""
+    """The keys to evict next."""
 
     def __init__(self, keyspace: Keyspace, policy: Policy, accesses: Accesses | None, samples: int) -> None:
         self._keyspace = keyspace
         self._rng: Random = keyspace.rng
         self._policy = policy
-        self._samples = min(samples, SAMPLES_MAX)
+        self._samples = min(samples, SAMPLES_MAX) if policy.by_ttl or policy.metric else 1
         self._ranks = [_ranking(policy, accesses, database) for database in keyspace.databases]
-        self._pool: list[tuple[int, int, bytes]] = []
-        """Entries of (rank, database index, key), with the best candidate last."""
+        self._batch: list[tuple[int, Database, bytes]] = []
+        """The chosen keys with their ranks and databases. The best candidate is last."""
 
     def has_any(self) -> bool:
         """Return whether any key may be evicted."""
@@ -83,36 +81,36 @@ class Candidates:
         is_volatile = self._policy.is_volatile
         return [each.expires.count if is_volatile else each.size for each in self._keyspace.databases]
 
-    def next(self) -> tuple[Database, bytes] | None:
-        """Return an existing key for the caller to delete, or None if no key may be evicted."""
-        databases = self._keyspace.databases
-        draws = DRAWS_MAX if self._keyspace.importing_slots else 1
-        while len(self._pool) > POOL_KEYS // 2 or any(self._refill() for _ in range(draws)):
-            rank, index, key = self._pool.pop()
-            database, rank_of = databases[index], self._ranks[index]
+    def __iter__(self) -> Iterator[tuple[Database, bytes]]:
+        """Yield existing keys for the caller to delete, until no key may be evicted."""
+        is_volatile, importing_slots = self._policy.is_volatile, self._keyspace.importing_slots
+        while self._batch or any(self._choose() for _ in range(DRAWS_MAX if importing_slots else 1)):
+            rank, database, key = self._batch.pop()
+            rank_of = self._ranks[database.index]
+            # The key may have changed since it was chosen.
             if (
-                database.get_raw(key) is not None
-                and not database.is_importing(key)
-                and (not self._policy.is_volatile or database.expires.get(key) is not None)
+                (database.expires.get(key) is not None if is_volatile else key in database.slots[key_slot(key)])
                 and (rank_of is None or rank_of(key) == rank)
+                and not (importing_slots and database.is_importing(key))
             ):
-                return database, key
-        return None
+                yield database, key
 
-    def _refill(self) -> bool:
-        """Add a sample from one database, chosen in proportion to its size. Return whether the pool has any keys."""
+    def _choose(self) -> bool:
+        """Choose a batch from samples of the databases, in proportion to their sizes. Return whether it has keys."""
         sizes = self._sizes()
         if not any(sizes):
             return False
-        (database,) = self._rng.choices(self._keyspace.databases, sizes)
-        rank_of = self._ranks[database.index]
-        if rank_of is None:
-            self._pool += zip(repeat(0), repeat(database.index), self._sample(database, POOL_KEYS // 2))
-        else:
-            sample = self._sample(database, self._samples * POOL_KEYS // 2)
-            seen = sorted([*self._pool[::-1], *zip(map(rank_of, sample), repeat(database.index), sample)], key=_RANK)
-            self._pool = [*dict.fromkeys(seen[:POOL_KEYS])][::-1]
-        return bool(self._pool)
+        ranks: list[int] = []
+        owners: list[Database] = []
+        keys: list[bytes] = []
+        for database, draws in Counter(self._rng.choices(self._keyspace.databases, sizes, k=self._samples)).items():
+            sample, rank_of = self._sample(database, draws * BATCH_KEYS), self._ranks[database.index]
+            ranks += repeat(0, len(sample)) if rank_of is None else map(rank_of, sample)
+            owners += repeat(database, len(sample))
+            keys += sample
+        best = sorted(range(len(keys)), key=ranks.__getitem__)[: max(1, len(keys) // self._samples)]
+        self._batch = [(ranks[at], owners[at], keys[at]) for at in reversed(best)]
+        return bool(best)
 
     def _sample(self, database: Database, count: int) -> list[bytes]:
         """Sample about `count` keys that are not being imported, rotated at random because ranks often tie."""

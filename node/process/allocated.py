@@ -103,6 +103,8 @@ class Allocated:
         self._baseline_bytes = 0
         """The usage at startup."""
         self._last_bytes = 0
+        self.latest: Callable[[], int] = lambda: self._last_bytes
+        """Returns the bytes in use: now if `is_current`, otherwise at the last `measure`."""
 
     def enable(self, excluded_bytes: Callable[[], int]) -> None:
         """Start counting from the current usage. Only for a dedicated server process.
@@ -110,7 +112,8 @@ class Allocated:
         `excluded_bytes` returns how much of malloc's memory does not count, such as Lua's.
         """
         if native is not None and not _has_debug_allocator() and native.install_allocator():
-            self._read, self.is_current = native.allocated, True
+            self._read = self.latest = native.allocated
+            self.is_current = True
             return
         with suppress(AttributeError):
             self._baseline_bytes = _allocated_bytes() - excluded_bytes()
@@ -124,7 +127,3 @@ class Allocated:
     def expect(self, more_bytes: int) -> None:
         """Include an imminent allocation in `latest` until the next `measure`."""
         self._last_bytes += more_bytes
-
-    def latest(self) -> int:
-        """Return the bytes in use: now if `is_current`, otherwise at the last `measure`."""
-        return self._read() if self.is_current else self._last_bytes
