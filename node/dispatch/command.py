@@ -245,7 +245,7 @@ class Command:
         self.writes_keys = self.is_write or not key_flags.isdisjoint(WRITING_KEY_FLAGS)
         self.reads_keys = "readonly" in self.flags and self.group != "scripting"
         self.args_min = abs(self.arity)
-        self.args_max = self.arity if self.arity > 0 else 1 << 62
+        self.args_max = self.arity if self.arity > 0 else 1 << 32
         specs = self.key_specs
         if len(specs) == 1 and self.find_keys is None:
             spec = specs[0]

@@ -88,7 +88,7 @@ class Observer(Protocol):
         """Handle the end of a command. The reply is empty if the command blocked."""
 
 
-UNLIMITED = 1 << 62
+UNLIMITED = 1 << 59
 ERROR_CODES_MAX = 128
 ERROR_CODE_LENGTH_MAX = 31
 _KEYSPACE_FLAGS = frozenset({"readonly", "may_replicate"})

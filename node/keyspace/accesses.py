@@ -142,4 +142,6 @@ class Accesses:
     @overridden_in_c("accesses_rank")
     def rank(self, database: Database, key: bytes) -> int:
         """Return the key's eviction rank. Lower ranks are evicted first."""
-        return self.frequency(database, key) if self.metric is AccessMetric.FREQUENCY else self.last_ms(database, key)
+        if self.metric is AccessMetric.FREQUENCY:
+            return self.frequency(database, key)
+        return (self.last_ms(database, key) >> TICK_SHIFT) - (self._since_ms >> TICK_SHIFT)  # Small ints sort faster.

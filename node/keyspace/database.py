@@ -313,8 +313,8 @@ class Database:
 
     def release_empty_slot(self, key: bytes) -> None:
         """Free the table of the key's slot if the slot is now empty."""
-        slot = key_slot(key)
-        self.slots[slot] = self.slots[slot] or _NO_KEYS
+        if not self.slots[slot := key_slot(key)]:
+            self.slots[slot] = _NO_KEYS
 
     @overridden_in_c("database_mark_shrunk")
     def mark_shrunk(self, key: bytes, value: Any, event: Event = None) -> None:

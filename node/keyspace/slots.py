@@ -123,12 +123,12 @@ def sample_slots(
     weights = [len(slots[slot]) for slot in large] if len(large) <= LARGE_SLOTS_MAX else []
     if rng.random() * size < sum(weights):
         return sample_keys(slots[rng.choices([*large], weights)[0]], count, rng)
-    found: list[bytes] = []
+    parts, missing = [], count
     for keys in filter(None, map(slots.__getitem__, map(rng.getrandbits, repeat(_SLOT_BITS, DRAWS_MAX)))):
-        found += keys if len(keys) <= count else sample_keys(keys, count, rng)
-        if len(found) >= count:
-            return found
-    return found or sample_keys(_all_keys(slots), count, rng)
+        parts.append(iter(keys if len(keys) <= count else sample_keys(keys, count, rng)))  # `iter` starts prefetching.
+        if (missing := missing - len(keys)) <= 0:
+            break
+    return [*chain.from_iterable(parts)] or sample_keys(_all_keys(slots), count, rng)
 
 
 def _all_keys(slots: Sequence[Mapping[Value]]) -> dict[bytes, None]:

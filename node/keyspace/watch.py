@@ -56,9 +56,7 @@ class Watch:
 
     def failed_or_expired(self) -> bool:
         """Return whether a watched key has changed or expired since it was watched."""
-        return self.failed or any(
-            database.is_expired(key)
-            and database.get_raw(key) is not None
-            and (database, key) not in self._expired_before
-            for database, key in self.keys
-        )
+        for database, key in self.keys:
+            if database.is_expired(key) and (database, key) not in self._expired_before:
+                return True
+        return self.failed

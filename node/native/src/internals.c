@@ -59,6 +59,9 @@ static bool check_hash(void) {
 static bool check_int(void) {
     PyObject *large = PyLong_FromLongLong(LLONG_MAX), *zero = large == NULL ? NULL : PyNumber_Subtract(large, large);
     bool ok = is_zero(zero) && native_add(&large, -5) == 0 && PyLong_AsLongLong(large) == LLONG_MAX - 5;
+    for (long long value = 1; ok && value < LLONG_MAX / 9; value *= -3) {
+        ok = native_store_number(&large, value) == 0 && int_of(large) == value;
+    }
     Py_XDECREF(large);
     Py_XDECREF(zero);
     return ok;

@@ -66,18 +66,20 @@ static inline bool is_zero(PyObject *number) {
 
 #if PY_VERSION_HEX >= 0x030C0000
 #define DIGITS(number) ((PyLongObject *)(number))->long_value.ob_digit
-#define IS_ONE_DIGIT(number) PyUnstable_Long_IsCompact((PyLongObject *)(number))
-#define ONE_DIGIT_VALUE(number) PyUnstable_Long_CompactValue((PyLongObject *)(number))
+#define IS_POSITIVE(number, digits) ((((PyLongObject *)(number))->long_value.lv_tag & ~(uintptr_t)4) == (digits) << 3)
 #else
 #define DIGITS(number) ((PyLongObject *)(number))->ob_digit
-#define IS_ONE_DIGIT(number) ((size_t)Py_SIZE(number) + 1 <= 2)
-#define ONE_DIGIT_VALUE(number) (Py_SIZE(number) * (long long)DIGITS(number)[0])
+#define IS_POSITIVE(number, digits) (Py_SIZE(number) == (digits))
 #endif
 
 /* Return the value of an int, clamped to 64 bits. */
 static inline long long int_of(PyObject *number) {
-    if (PyLong_CheckExact(number) && IS_ONE_DIGIT(number)) {
-        return ONE_DIGIT_VALUE(number);
+    if (is_zero(number)) {
+        return 0;
+    }
+    if (PyLong_CheckExact(number) && (IS_POSITIVE(number, 1) || IS_POSITIVE(number, 2))) {
+        const digit *digits = DIGITS(number);
+        return IS_POSITIVE(number, 1) ? digits[0] : digits[0] | (long long)digits[1] << PyLong_SHIFT;
     }
     int overflow;
     long long value = PyLong_AsLongLongAndOverflow(number, &overflow);

@@ -43,7 +43,7 @@
     X("dispatch.blocking", Blocking, blocking, NO_SLOTS) \
     X("dispatch.permits", Permit, permit, PERMIT_SLOTS)
 
-#define ACCESSES_SLOTS(X) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
+#define ACCESSES_SLOTS(X) X(_since_ms) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
 #define CLIENT_SLOTS(X) \
     X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) \

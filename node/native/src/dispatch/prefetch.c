@@ -24,11 +24,17 @@ static Py_ssize_t add(Lookup *lookups, Py_ssize_t count, PyObject *key, PyObject
     }
     lookups[count] = (Lookup){key, mapping};
     fetch(mapping);
+    PyObject_Hash(key); /* cached for the next step, while the mapping loads */
     return count + 1;
 }
 
 /* Start a lookup for each key in its hash slot. */
 static Py_ssize_t begin(PyObject *database, PyObject *const *keys, Py_ssize_t given, Lookup *lookups) {
+    for (Py_ssize_t i = 0; i < given; i++) {
+        if (PyBytes_CheckExact(keys[i])) {
+            fetch(PySequence_Fast_ITEMS(FIELD(database, database, slots)) + native_key_slot(keys[i]));
+        }
+    }
     Py_ssize_t count = 0;
     for (Py_ssize_t i = 0; i < given; i++) {
         if (PyBytes_CheckExact(keys[i])) {

@@ -696,10 +696,19 @@ static void free_iterator(Iterator *self) {
     PyObject_Free(self);
 }
 
+#define ITERATOR_AHEAD 8
+
+static inline void prefetch_entry(const CompactDict *dict, size_t at) {
+    if (at < dict->size) {
+        __builtin_prefetch(block_of(dict->cells[at]));
+    }
+}
+
 static PyObject *iterator_next(Iterator *self) {
     if (self->at >= self->dict->size) {
         return NULL;
     }
+    prefetch_entry(self->dict, self->at + ITERATOR_AHEAD);
     Entry entry = native_compact_at(self->dict, self->at++);
     return self->result(&entry);
 }
@@ -720,6 +729,9 @@ static PyObject *iterate(PyObject *self, PyObject *(*result)(const Entry *entry)
         iterator->dict = (CompactDict *)Py_NewRef(self);
         iterator->at = 0;
         iterator->result = result;
+        for (size_t at = 0; at < ITERATOR_AHEAD; at++) {
+            prefetch_entry(iterator->dict, at);
+        }
     }
     return (PyObject *)iterator;
 }

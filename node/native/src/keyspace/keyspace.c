@@ -105,7 +105,7 @@ static bool is_unexpired(PyObject *database, const Entry *entry) {
     PyObject *keyspace = FIELD(database, database, keyspace);
     PyObject *clock = IS(keyspace, keyspace) ? FIELD(keyspace, keyspace, clock) : NULL;
     PyObject *now = IS(clock, clock) ? FIELD(clock, clock, unix_ms) : NULL;
-    return now != NULL && PyLong_CheckExact(now) && entry->expiry_ms > PyLong_AsLongLong(now);
+    return now != NULL && PyLong_CheckExact(now) && entry->expiry_ms > int_of(now);
 }
 
 bool native_lookup(PyObject *database, PyObject *key, Entry *entry, bool *fast_path) {

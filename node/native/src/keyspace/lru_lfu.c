@@ -22,7 +22,7 @@ static long elapsed(long long now, uint32_t then, Py_ssize_t wrap) {
 
 /* Return the LFU counter after decay (Redis: LFUDecrAndReturn). */
 static long frequency_of(PyObject *accesses, uint32_t lru, uint32_t minute) {
-    long decay_minutes = PyLong_AsLong(FIELD(accesses, accesses, decay_minutes));
+    long decay_minutes = int_of(FIELD(accesses, accesses, decay_minutes));
     long age = elapsed(minute, lru >> constants.FREQUENCY_BITS, constants.MINUTE_MAX);
     long frequency = (long)(lru & (uint32_t)constants.FREQUENCY_MAX) - (decay_minutes > 0 ? age / decay_minutes : 0);
     return frequency > 0 ? frequency : 0;
@@ -31,7 +31,7 @@ static long frequency_of(PyObject *accesses, uint32_t lru, uint32_t minute) {
 /* Return the LFU metadata after one more access (Redis: LFULogIncr). */
 static uint32_t increment_lfu(PyObject *accesses, long frequency, uint32_t minute) {
     long above = frequency > constants.FREQUENCY_INITIAL ? frequency - constants.FREQUENCY_INITIAL : 0;
-    long log_factor = PyLong_AsLong(FIELD(accesses, accesses, log_factor));
+    long log_factor = int_of(FIELD(accesses, accesses, log_factor));
     if (frequency < constants.FREQUENCY_MAX && one_in((uint32_t)(above * log_factor + 1))) {
         frequency++;
     }
@@ -55,8 +55,8 @@ static bool locate(PyObject *accesses, PyObject *database, PyObject *key, KeyInf
     if (info->keys == NULL || !native_compact_locate(info->keys, key, &info->at, &entry)) {
         return false;
     }
-    long long now_ms = PyLong_AsLongLong(FIELD(FIELD(accesses, accesses, clock), clock, unix_ms));
-    info->kind = (uint32_t)PyLong_AsLong(FIELD(accesses, accesses, kind));
+    long long now_ms = int_of(FIELD(FIELD(accesses, accesses, clock), clock, unix_ms));
+    info->kind = (uint32_t)int_of(FIELD(accesses, accesses, kind));
     info->tick = now_ms >> constants.TICK_SHIFT;
     info->minute = info->kind == FREQUENCY ? (uint32_t)(now_ms / constants.MINUTE_MS) : 0;
     info->is_known = entry.lru >> constants.METADATA_BITS == info->kind;
@@ -116,6 +116,6 @@ PyObject *accesses_rank(PyObject *self, PyObject *const *args, Py_ssize_t count)
     if (info.kind == FREQUENCY) {
         return PyLong_FromLong(frequency_of(self, info.lru, info.minute));
     }
-    return PyLong_FromLongLong((info.tick - elapsed(info.tick, info.lru, constants.METADATA_MAX))
-                               * (1 << constants.TICK_SHIFT));
+    return PyLong_FromLongLong(info.tick - elapsed(info.tick, info.lru, constants.METADATA_MAX)
+                               - (int_of(FIELD(self, accesses, _since_ms)) >> constants.TICK_SHIFT));
 }

@@ -16,7 +16,22 @@
 /* A short argument that equals the previous command's argument at the same index reuses that object. */
 #define SHARED_MAX_BYTES 64
 
+#define CACHED_NAMES 256
+
+/* Return a command name. Recent names are reused, with the hash that they have cached. */
+static PyObject *make_name(const char *data, Py_ssize_t size) {
+    static PyObject *names[CACHED_NAMES];
+    PyObject **name = &names[(size_t)(data[0] * 31 + data[size / 2] * 7 + data[size - 1] + size * 67) % CACHED_NAMES];
+    if (*name == NULL || compare_slices(slice_of(*name), (Slice){data, size}) != 0) {
+        store(name, PyBytes_FromStringAndSize(data, size));
+    }
+    return Py_XNewRef(*name);
+}
+
 static inline PyObject *make_argument(const char *data, Py_ssize_t size, PyObject *previous, Py_ssize_t place) {
+    if (place == 0 && 0 < size && size <= SHARED_MAX_BYTES) {
+        return make_name(data, size);
+    }
     if (previous != NULL && size <= SHARED_MAX_BYTES && place < PyList_GET_SIZE(previous)) {
         PyObject *same = PyList_GET_ITEM(previous, place);
         if (PyBytes_GET_SIZE(same) == size && memcmp(PyBytes_AS_STRING(same), data, (size_t)size) == 0) {
