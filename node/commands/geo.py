@@ -15,6 +15,7 @@ from ..dispatch.client import Client
 from ..dispatch.command import KeySpec, command, key
 from ..errors import CommandError, SyntaxError_, as_text
 from ..operations import sorted_sets
+from ..resp.doubles import format_double
 from ..resp.reply import array, bulk, bulk_array, integer
 from ..values.geohash import (
     CIRCLE,
@@ -75,19 +76,19 @@ def geoadd(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)) for each item added, where N is the number of elements in the sorted set.
     """
-    options, first = AddOptions.leading(args, 2)
-    if (len(args) - first) % 3 or len(args) == first or (options.nx and options.xx):
+    options, first = AddOptions.leading(args, 2) if args[2].isalpha() else (None, 2)
+    if (len(args) - first) % 3 or len(args) == first or (options and options.nx and options.xx):
         raise SyntaxError_
-    pairs, as_zadd = [], [b"ZADD", *args[1:first]]
+    db, name, pairs = client.db, args[1], []
     for at in range(first, len(args), 3):
-        score = encode(*parse_coordinates(args[at], args[at + 1]))
-        pairs.append((float(score), args[at + 2]))
-        as_zadd += b"%d" % score, args[at + 2]
-    zset = sorted_sets.lookup_write(client.db, args[1])
-    added, changed = sorted_sets.add(client.db, args[1], zset, pairs, options.admits if first > 2 else None)
-    if changed:
-        client.propagated = [as_zadd]
-    return integer(changed if options.changed else added)
+        pairs.append((float(encode(*parse_coordinates(args[at], args[at + 1]))), args[at + 2]))
+    added, changed = (
+        sorted_sets.add_if(db, name, pairs, options.admits) if options else sorted_sets.add(db, name, pairs)
+    )
+    if changed and client.dispatcher.journal.active:
+        words = [word for score, member in pairs for word in (format_double(score), member)]
+        client.propagated = [[b"ZADD", *args[1:first], *words]]
+    return integer(changed if options and options.changed else added)
 
 
 @command("geopos", arity=-2, flags="readonly", keys=key("RO access"), since="3.2.0", group="geo")

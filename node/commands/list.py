@@ -157,11 +157,8 @@ def lindex(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of elements between it and the nearer end
     """
     value = lists.lookup_read(client.db, args[1])
-    if value is None:
-        return client.resp.null
-    index = parse_integer(args[2])
-    found = lists.between(value, index, index)
-    return bulk(found[0]) if found else client.resp.null
+    element = None if value is None else lists.get(value, parse_integer(args[2]))
+    return client.resp.null if element is None else bulk(element)
 
 
 @command("lrange", arity=4, flags="readonly", keys=key("RO access"), since="1.0.0", group="list")

@@ -54,17 +54,26 @@ def _unpacked(db: Database, key: bytes, value: Value) -> List:
 
 def length(value: Found | None) -> int:
     """Return the number of elements."""
-    return length_of(value) if isinstance(value, Packed) else 0 if value is None else value.length
+    return 0 if value is None else value.length if type(value) is List else length_of(value)
+
+
+def get(value: Found, index: int) -> bytes | None:
+    """Return the element at an index, or None. A negative one counts from the end."""
+    size = value.length if type(value) is List else length_of(value)
+    if not -size <= index < size:
+        return None
+    index %= size
+    return value.get(index) if type(value) is List else strings_of(value, index, index + 1)[0]
 
 
 def between(value: Found, first: int, last: int) -> list[bytes]:
     """Return the elements in an inclusive range. Negative indexes count from the end."""
     start, stop = _bounds(value, first, last)
-    return strings_of(value, start, stop) if isinstance(value, Packed) else value.slice(start, stop)
+    return value.slice(start, stop) if type(value) is List else strings_of(value, start, stop)
 
 
 def _bounds(value: Found, first: int, last: int) -> tuple[int, int]:
-    size = length_of(value) if isinstance(value, Packed) else value.length
+    size = value.length if type(value) is List else length_of(value)
     start = first if first >= 0 else first + size if first > -size else 0
     stop = last + size + 1 if last < 0 else last + 1 if last < size else size
     return (start, stop) if start < stop else (0, 0)
@@ -72,7 +81,7 @@ def _bounds(value: Found, first: int, last: int) -> tuple[int, int]:
 
 def find(value: Found, element: bytes, backward: bool, limit: int) -> Iterable[int]:
     """Return the indexes of an element in search order, comparing at most `limit` elements unless that is 0."""
-    if isinstance(value, List):
+    if type(value) is List:
         return value.find(element, backward, limit or value.length)
     found = indexes_in(value, element)
     if limit:
@@ -115,9 +124,12 @@ def push(
 def pop(db: Database, key: bytes, left: bool) -> bytes | None:
     """Remove and return the element at one end, or None if the key is missing."""
     value = db.lookup_write(key)
-    if value is None:
+    if type(value) is List:
+        element = value.pop(left, db.config.list_max_listpack_size)
+    elif value is None:
         return None
-    value, element = _detach(db, key, value, left)
+    else:
+        value, element = _detach(db, key, value, left)
     db.mark_shrunk(key, value)
     return element
 

@@ -20,15 +20,14 @@ from ..values.packed import (
     find_in,
     length_of,
     ranked_in,
-    unpack,
     unpacked,
-    with_score,
+    with_scores,
     without_entries,
     without_ranks,
 )
 from ..values.score_index import Bound
 from ..values.set import Set
-from ..values.sorted_set import LISTPACK, SKIPLIST, SortedSet
+from ..values.sorted_set import LISTPACK, Pairs, SortedSet
 from ..values.table import Mapping, random_keys, random_positions, scan_entries
 
 Found = SortedSet | Packed
@@ -79,12 +78,12 @@ def lookup_operand(db: Database, key: bytes) -> tuple[Mapping[Value], bool]:
 
 def length(value: Found) -> int:
     """Return the number of members."""
-    return length_of(value) if isinstance(value, Packed) else len(value.scores)
+    return len(value.scores) if type(value) is SortedSet else length_of(value)
 
 
 def score_of(value: Found, member: bytes) -> float | None:
     """Return a member's score, or None."""
-    return find_in(value, member) if isinstance(value, Packed) else value.scores.get(member)
+    return value.scores.get(member) if type(value) is SortedSet else find_in(value, member)
 
 
 def rank_of(value: Found, member: bytes, score: float, reverse: bool) -> int:
@@ -102,8 +101,10 @@ def ranks(
         reverse: Count indexes and `limit` from the highest member.
         limit: The offset and the count. A negative offset selects nothing, and a negative count everything.
     """
-    if isinstance(selection, slice):
-        size = length_of(value) if isinstance(value, Packed) else len(value.scores)
+    if value is EMPTY_SORTED_SET:
+        return 0, 0
+    if type(selection) is slice:
+        size = len(value.scores) if type(value) is SortedSet else length_of(value)
         start, stop, _ = selection.indices(size)
         if reverse:
             start, stop = size - stop, size - start
@@ -119,12 +120,12 @@ def ranks(
 
 def members_at(value: Found, start: int, stop: int) -> list[bytes]:
     """Return the members with ranks in [start, stop)."""
-    return ranked_in(value, start, stop)[0] if isinstance(value, Packed) else value.members(start, stop)
+    return value.members(start, stop) if type(value) is SortedSet else ranked_in(value, start, stop)[0]
 
 
 def scored_at(value: Found, start: int, stop: int, reverse: bool = False) -> Scored:
     """Like `members_at`, with the scores, and highest first if `reverse` is set."""
-    found = ranked_in(value, start, stop) if isinstance(value, Packed) else value.ranked(start, stop)
+    found = value.ranked(start, stop) if type(value) is SortedSet else ranked_in(value, start, stop)
     if reverse:
         found[0].reverse()
         found[1].reverse()
@@ -136,7 +137,7 @@ def sample(db: Database, value: Found, count: int) -> list[bytes]:
     size = length(value)
     if count >= size or not size:
         return members_at(value, 0, size)
-    if isinstance(value, SortedSet):
+    if type(value) is SortedSet:
         return random_keys(value.scores, count, db.keyspace.rng)
     return [ranked_in(value, at, at + 1)[0][0] for at in random_positions(size, count, db.keyspace.rng)]
 
@@ -155,7 +156,7 @@ def scan(value: Found, cursor: int, count: int) -> tuple[int, list[bytes], list[
 
 def inside(value: Found, area: geohash.Area, limit: int) -> list[geohash.Match]:
     """Return the members whose scores are geohashes in an area, at most `limit` unless that is 0."""
-    if isinstance(value, SortedSet):
+    if type(value) is SortedSet:
         return geohash.inside(value.index.blocks, area, limit)
     members, scores = ranked_in(value, 0, length_of(value))
     return geohash.inside((scores[-1:], [array("d", scores)], [members]), area, limit) if members else []
@@ -165,54 +166,54 @@ def inside(value: Found, area: geohash.Area, limit: int) -> list[geohash.Match]:
 
 
 def add(
-    db: Database,
-    key: bytes,
-    value: Found,
-    pairs: list[tuple[float, bytes]],
-    condition: Condition | None = None,
-    event: Event = None,
+    db: Database, key: bytes, pairs: Pairs, event: Event = None, found: Found | None = None, size_hint: int = 0
 ) -> tuple[int, int]:
-    """Set the scores of members, in order. Return how many were added, and how many were added or changed."""
-    config = db.config
-    entries_max = config.zset_max_listpack_entries
-    is_new = value is EMPTY_SORTED_SET
-    if len(pairs) > entries_max:
-        if isinstance(value, Packed):
-            value = SortedSet() if is_new else db.unpack_for_write(key, value, SortedSet)
-        value.encoding = SKIPLIST
-    added = changed = 0
-    for score, member in pairs:
-        if condition is not None and not condition(score, score_of(value, member)):
-            continue
-        if type(value) is not SortedSet:
-            if edit := with_score(value, member, score, entries_max, config.zset_max_listpack_value):
-                value, before = edit
-            else:
-                value = unpack(value) if is_new else db.unpack_for_write(key, value, SortedSet)
-        if type(value) is SortedSet:
-            if value.encoding is LISTPACK and member not in value.scores:
-                value.convert_to_fit(member, entries_max, config.zset_max_listpack_value)
-            before = value.put(member, score)
-        if before is None:
-            added += 1
-        elif before != score:
-            changed += 1
-    if changed := changed + added:
-        if is_new or type(value) is Packed:
-            db.put(key, value, event)
-        else:
+    """Set the scores of members, in order. Return how many were added, and how many were added or changed.
+
+    As in Redis, a `size_hint` or a number of pairs above the listpack limit always converts the encoding.
+    """
+    value = db.lookup_write(key) if found is None else found
+    if value is None:
+        value = EMPTY_SORTED_SET
+    entries_max, value_max = db.config.zset_max_listpack_entries, db.config.zset_max_listpack_value
+    if size_hint > entries_max:
+        entries_max = -1
+    if type(value) is SortedSet:
+        counts = value.update(pairs, entries_max, value_max)
+        if counts[1]:
             db.mark_modified(key, event)
-        if changed > 1:
-            db.keyspace.dirty += changed - 1
-    return added, changed
+    else:
+        if edit := with_scores(value, pairs, entries_max, value_max):
+            value, counts = edit
+        else:
+            value = SortedSet() if value is EMPTY_SORTED_SET else db.unpack_for_write(key, value, SortedSet)
+            counts = value.update(pairs, entries_max, value_max)
+        if counts[1]:
+            db.put(key, value, event)
+    if counts[1] > 1:
+        db.keyspace.dirty += counts[1] - 1
+    return counts
+
+
+def add_if(db: Database, key: bytes, pairs: Pairs, condition: Condition) -> tuple[int, int]:
+    """Like `add`, for the pairs that meet a condition when their turn comes."""
+    value = lookup_write(db, key)
+    admitted: Pairs = []
+    latest: dict[bytes, float] = {}
+    for score, member in pairs:
+        if condition(score, latest[member] if member in latest else score_of(value, member)):
+            latest[member] = score
+            admitted.append((score, member))
+    has_effect = admitted or len(pairs) > db.config.zset_max_listpack_entries
+    return add(db, key, admitted, None, value, len(pairs)) if has_effect else (0, 0)
 
 
 def remove(db: Database, key: bytes, members: list[bytes]) -> int:
     """Remove members and return how many existed."""
-    value = lookup_write(db, key)
-    if value is EMPTY_SORTED_SET:
+    value = db.lookup_write(key)
+    if value is None:
         return 0
-    if isinstance(value, Packed) and (edit := without_entries(value, members)):
+    if type(value) is Packed and value[0] == SORTED_SET_FORMAT and (edit := without_entries(value, members)):
         value, removed = edit
     else:
         value = value if type(value) is SortedSet else db.unpack_for_write(key, value, SortedSet)
@@ -225,7 +226,7 @@ def remove(db: Database, key: bytes, members: list[bytes]) -> int:
 
 def remove_ranks(db: Database, key: bytes, value: Found, start: int, stop: int, event: Event = None) -> None:
     """Remove the members in a non-empty range of ranks."""
-    if isinstance(value, Packed) and (rest := without_ranks(value, start, stop)) is not None:
+    if type(value) is Packed and (rest := without_ranks(value, start, stop)) is not None:
         value = rest
     else:
         value = value if type(value) is SortedSet else db.unpack_for_write(key, value, SortedSet)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import Final
+from typing import Final, final
 
 from msgpack import Packer, unpackb
 
@@ -55,7 +55,7 @@ def size_class_bytes(fill: int) -> int:
 
 
 def _elements(node: Node) -> list[bytes]:
-    return unpackb(node[1:].encode("latin-1"), raw=True) if isinstance(node, Block) else node
+    return node if isinstance(node, list) else unpackb(node[1:].encode("latin-1"), raw=True)
 
 
 def _may_contain(node: Node, element: bytes) -> bool:
@@ -65,6 +65,7 @@ def _may_contain(node: Node, element: bytes) -> bool:
     return element in node
 
 
+@final
 class List:
     """A list. Pushes and pops are O(1), and access by index is linear in the number of nodes to the nearer end.
 
@@ -128,9 +129,16 @@ class List:
     def _open(self, position: int) -> list[bytes]:
         """Unpack a node in place. Unless it is at an end, call `_close` afterwards."""
         node = self.nodes[position]
-        if isinstance(node, Block):
+        if not isinstance(node, list):
             node = self.nodes[position] = _elements(node)
         return node
+
+    def _read(self, position: int) -> list[bytes]:
+        """Return a node's elements. One near an end stays unpacked, because it is likely to be read again."""
+        node = self.nodes[position]
+        if isinstance(node, list):
+            return node
+        return _elements(node) if END_NODES <= position < len(self.nodes) - END_NODES else self._open(position)
 
     def _close(self, position: int) -> None:
         """Remove a node if it is empty, or pack it if it is far from both ends."""
@@ -206,14 +214,17 @@ class List:
 
     # Access by index and by value
 
+    def get(self, index: int) -> bytes:
+        """Return the element at a non-negative index."""
+        position, offset = self._locate(index)
+        return self._read(position)[offset]
+
     def slice(self, start: int, stop: int) -> list[bytes]:
         """Return the elements in [start, stop), which must be within bounds."""
         position, offset = self._locate(start) if 0 < start < stop else (0, 0)
         found: list[bytes] = []
         while (wanted := stop - start - len(found)) > 0:
-            is_near_end = not END_NODES <= position < len(self.nodes) - END_NODES  # so it is likely to be read again
-            elements = self._open(position) if is_near_end else _elements(self.nodes[position])
-            found += elements[offset : offset + wanted]
+            found += self._read(position)[offset : offset + wanted]
             position, offset = position + 1, 0
         return found
 

@@ -27,7 +27,7 @@ from .hash import LISTPACK_EX, NO_TTL, Hash
 from .list import List
 from .score_index import Bound
 from .set import Set
-from .sorted_set import SortedSet
+from .sorted_set import Pairs, SortedSet
 from .stream.stream import Stream
 
 Packed = str
@@ -292,11 +292,9 @@ def with_expiry(value: Packed, fields: list[bytes], when_ms: int) -> Packed | No
     return None
 
 
-@overridden_in_c("packed_with_score")
-def with_score(
-    value: Packed, member: bytes, score: float, entries_max: int, member_max_bytes: int
-) -> tuple[Packed, float | None] | None:
-    """Set a member's score, if it fits the limits. Return the copy and the previous score."""
+@overridden_in_c("packed_with_scores")
+def with_scores(value: object, pairs: Pairs, entries_max: int, value_max: int) -> tuple[Packed, tuple[int, int]] | None:
+    """Like `SortedSet.update`, for a packed sorted set that stays within the limits. Return the copy and the counts."""
     return None
 
 

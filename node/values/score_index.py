@@ -257,10 +257,7 @@ class ScoreIndex:
         from_last = rank - self._size + len(members[-1])
         if from_last >= 0:
             return len(members) - 1, from_last
-        return self._descend(self._tree or self._fenwick_tree(), rank)
-
-    @overridden_in_c("score_index__descend")
-    def _descend(self, tree: list[int], rank: int) -> Position:
+        tree = self._fenwick_tree()
         at = 0
         step = 1 << (len(tree) - 1).bit_length() - 1
         while step:
@@ -309,17 +306,6 @@ class ScoreIndex:
     def blocks(self) -> Blocks:
         """A read-only view."""
         return self._max_scores, self._scores, self._members
-
-    def members(self, start: int, stop: int) -> list[bytes]:
-        """Return the members with ranks in [start, stop). O(log n + m)."""
-        if start >= stop:
-            return []
-        at, offset = self._locate(start)
-        found = self._members[at][offset : offset + stop - start]
-        while len(found) < stop - start:
-            at += 1
-            found += self._members[at][: stop - start - len(found)]
-        return found
 
     def ranked(self, start: int, stop: int) -> tuple[list[bytes], list[float]]:
         """Return the members with ranks in [start, stop), and their scores. O(log n + m)."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from itertools import takewhile
 from math import isnan
+from typing import final
 
 from ..native.binding import overridden_in_c
 from .score_index import Bound, ScoreIndex
@@ -26,12 +27,16 @@ SORTED_AT_ONCE_MAX = 16
 LISTPACK = b"listpack"
 SKIPLIST = b"skiplist"
 
+Pairs = list[tuple[float, bytes]]
+"""Scores with their members."""
 
+
+@final
 class SortedSet:
     """A sorted set. Scores are never NaN.
 
     Callers may read `scores` directly, but modify it only through methods. The encoding changes from listpack to
-    skiplist in `convert_to_fit`, and never back. As in Redis (zzlInsertAt), a listpack stores -0 as 0.
+    skiplist in `update`, and never back. As in Redis (zzlInsertAt), a listpack stores -0 as 0.
     """
 
     __slots__ = ("_index", "encoding", "scores")
@@ -88,7 +93,7 @@ class SortedSet:
 
     @overridden_in_c("sorted_set_put")
     def put(self, member: bytes, score: float) -> float | None:
-        """Set a member's score and return the previous one. Call `convert_to_fit` before adding one. O(log n)."""
+        """Set a member's score and return the previous one, without converting the encoding. O(log n)."""
         scores = self.scores
         if self.encoding is LISTPACK:
             score += 0.0
@@ -141,20 +146,29 @@ class SortedSet:
         del self.scores[pair[0]]
         return pair
 
-    def convert_to_fit(self, member: bytes, entries_max: int, value_max: int) -> None:
-        """Switch to the skiplist encoding if adding `member` would exceed a listpack limit."""
-        if self.encoding is LISTPACK and (len(self.scores) >= entries_max or len(member) > value_max):
+    @overridden_in_c("sorted_set_update")
+    def update(self, pairs: Pairs, entries_max: int, value_max: int) -> tuple[int, int]:
+        """Set scores, given the listpack limits. Return how many members were added, and added or changed."""
+        if len(pairs) > entries_max:
             self.encoding = SKIPLIST
+        added = changed = 0
+        for score, member in pairs:
+            may_convert = self.encoding is LISTPACK and member not in self.scores
+            if may_convert and (len(self.scores) >= entries_max or len(member) > value_max):
+                self.encoding = SKIPLIST
+            before = self.put(member, score)
+            added += before is None
+            changed += before != score
+        return added, changed
 
     # Reading
 
-    def members(self, start: int = 0, stop: int | None = None) -> list[bytes]:
+    @overridden_in_c("sorted_set_members")
+    def members(self, start: int, stop: int) -> list[bytes]:
         """Return the members with ranks in [start, stop). O(log n + m)."""
-        index = self._index
-        if index is None:
-            return self.ranked(start, len(self.scores) if stop is None else stop)[0]
-        return index.members(start, len(self.scores) if stop is None else stop)
+        return self.ranked(start, stop)[0]
 
+    @overridden_in_c("sorted_set_ranked")
     def ranked(self, start: int, stop: int) -> tuple[list[bytes], list[float]]:
         """Return the members with ranks in [start, stop), and their scores. O(log n + m)."""
         index = self._index
@@ -183,7 +197,7 @@ class SortedSet:
         Redis leaves the result unspecified. Here it depends only on the contents, so that replicas get the same.
         """
         if len(self) <= LINEAR_SEARCH_MAX:
-            return len([*takewhile(member.__ge__ if inclusive else member.__gt__, self.members())])
+            return len([*takewhile(member.__ge__ if inclusive else member.__gt__, self.members(0, len(self)))])
         bisect = bisect_right if inclusive else bisect_left
         return bisect(range(len(self)), member, key=lambda rank: self.members(rank, rank + 1)[0])
 

@@ -74,7 +74,7 @@ _NO_OPTIONS = _AddOptions((b"XADD", b"", b"*"))
 def _parse_add_options(client: Client, args: list[bytes]) -> _AddOptions:
     """Parse XADD's options. With `*` as the ID they tend to repeat, so they are cached."""
     try:
-        words = (b"", b"", *args[2 : args.index(b"*", 3, CACHED_MAX_ARGUMENTS) + 1])
+        words = tuple(args[2 : args.index(b"*", 3, CACHED_MAX_ARGUMENTS)])
     except ValueError:
         return _AddOptions(args, client)
     options = _options_cache.get(words)

@@ -10,6 +10,7 @@ from ...arguments.numbers import (
     parse_cursor,
     parse_float,
     parse_integer_between,
+    parse_short_float,
 )
 from ...arguments.options import Options, flag
 from ...arguments.scan_options import ScanOptions, scan_pairs_reply, scan_reply
@@ -19,6 +20,7 @@ from ...dispatch.scope import export_cursor, import_cursor
 from ...errors import CommandError, SyntaxError_
 from ...operations import sorted_sets
 from ...resp.reply import EMPTY_ARRAY, array, bulk, bulk_array, integer, scored_array
+from ...values.sorted_set import Pairs
 
 
 def pairs_reply(client: Client, members: list[bytes], scores: list[float]) -> bytes:
@@ -52,12 +54,24 @@ class _ZaddOptions(AddOptions):
 
     def check(self, count: int) -> None:
         """Validate the combination of options, given the number of score and member arguments."""
+        if count % 2 or not count:
+            raise SyntaxError_
         if self.nx and self.xx:
             raise CommandError("XX and NX options at the same time are not compatible")
         if self.gt + self.lt + self.nx > 1:
             raise CommandError("GT, LT, and/or NX options at the same time are not compatible")
         if self.incr and count > 2:
             raise CommandError("INCR option supports a single increment-element pair")
+
+
+def _parse_pairs(args: list[bytes], at: int) -> Pairs:
+    end, pairs = len(args), []
+    if (end - at) % 2:
+        raise SyntaxError_
+    while at < end:
+        pairs.append((parse_short_float(args[at]) or parse_float(args[at]), args[at + 1]))
+        at += 2
+    return pairs
 
 
 def _increment(client: Client, name: bytes, increment: float, member: bytes, options: AddOptions | None) -> bytes:
@@ -68,7 +82,7 @@ def _increment(client: Client, name: bytes, increment: float, member: bytes, opt
         return client.resp.null
     if isnan(score):
         raise CommandError("resulting score is not a number (NaN)")
-    sorted_sets.add(client.db, name, zset, [(score, member)], None, b"zincr")
+    sorted_sets.add(client.db, name, [(score, member)], b"zincr", zset)
     return client.resp.double(score)
 
 
@@ -80,21 +94,15 @@ def zadd(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(log(N)) for each item added to N members
     """
-    options, at = _ZaddOptions.leading(args, 2) if args[2].isalpha() else (None, 2)
-    end = len(args)
-    if (end - at) % 2 or at == end:
-        raise SyntaxError_
-    if options is not None:
-        options.check(end - at)
-        if options.incr:
-            return _increment(client, args[1], parse_float(args[at]), args[at + 1], options)
-    pairs = []
-    while at < end:
-        pairs.append((parse_float(args[at]), args[at + 1]))
-        at += 2
-    zset = sorted_sets.lookup_write(client.db, args[1])
-    added, changed = sorted_sets.add(client.db, args[1], zset, pairs, None if options is None else options.admits)
-    return integer(changed if options is not None and options.changed else added)
+    if not args[2].isalpha():
+        return integer(sorted_sets.add(client.db, args[1], _parse_pairs(args, 2))[0])
+    options, first = _ZaddOptions.leading(args, 2)
+    options.check(len(args) - first)
+    pairs = _parse_pairs(args, first)
+    if options.incr:
+        return _increment(client, args[1], *pairs[0], options)
+    added, changed = sorted_sets.add_if(client.db, args[1], pairs, options.admits)
+    return integer(changed if options.changed else added)
 
 
 @command(

@@ -17,7 +17,7 @@ from ...dispatch.command import command, key
 from ...errors import CommandError
 from ...operations import sorted_sets
 from ...operations.sorted_sets import Found, Range
-from ...resp.reply import bulk_array, integer
+from ...resp.reply import EMPTY_ARRAY, bulk_array, integer
 from ...values.score_index import Bound
 from .basic import pairs_reply
 
@@ -147,6 +147,8 @@ def _select(client: Client, args: list[bytes], by: By, reverse: bool, options: _
 def _zrange(client: Client, args: list[bytes], by: By, reverse: bool, options: _RangeOptions) -> bytes:
     """Run any ZRANGE variant."""
     zset, start, stop = _select(client, args, by, reverse, options)
+    if not stop:
+        return EMPTY_ARRAY
     if options.with_scores:
         members, scores = sorted_sets.scored_at(zset, start, stop, reverse)
         return pairs_reply(client, members, scores)

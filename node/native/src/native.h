@@ -402,6 +402,9 @@ PyObject *native_collection_mapping(PyObject *collection);
 /* Return the size of a list's strings in a listpack, or -1 if it is not a list of bytes. */
 Py_ssize_t native_listpack_bytes(PyObject *elements);
 
+/* Whether the object is a list of (score, member) tuples. */
+bool native_are_pairs(PyObject *pairs);
+
 /* Return a tuple of two stolen references, or NULL if either is NULL. */
 static inline PyObject *native_pair(PyObject *first, PyObject *second) {
     PyObject *pair = first == NULL || second == NULL ? NULL : PyTuple_Pack(2, first, second);

@@ -132,7 +132,6 @@
     X(reactor, reactor__flush, NOARGS) \
     X(reactor, reactor__iterate_until, O) \
     X(replica_link, replica_link_push, O) \
-    X(score_index, score_index__descend, FASTCALL) \
     X(score_index, score_index_insert, FASTCALL) \
     X(score_index, score_index_pop_first, NOARGS) \
     X(score_index, score_index_remove, FASTCALL) \
@@ -141,6 +140,9 @@
     X(sorted_set, sorted_set_count_before, O) \
     X(sorted_set, sorted_set_pop_lowest, NOARGS) \
     X(sorted_set, sorted_set_put, FASTCALL) \
+    X(sorted_set, sorted_set_members, FASTCALL) \
+    X(sorted_set, sorted_set_ranked, FASTCALL) \
+    X(sorted_set, sorted_set_update, FASTCALL) \
     X(sorted_set, sorted_set_remove, O) \
     X(stream_value, stream_value_append, FASTCALL) \
     X(table, table___contains__, O) \

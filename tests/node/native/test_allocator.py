@@ -142,7 +142,7 @@ def large_collections_can_change_and_be_freed_during_a_pass() -> None:
     _defragment(values, lambda: toggle(rng.randrange(count)))
     assert allocator_stats().fragmented_bytes < before / 2
     values[0]._check()
-    assert {*map(int, values[0].members())} == {*map(int, values[1].values())} == present
+    assert {*map(int, values[0].members(0, len(values[0])))} == {*map(int, values[1].values())} == present
     lazy_free = LazyFree()
     lazy_free.add(values)
     _defragment(values, lambda: lazy_free.step(lambda: False))

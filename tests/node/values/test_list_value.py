@@ -145,6 +145,7 @@ def test_list_with_blocks_equals_a_python_list_after_any_operations(seed: int) -
         if len(model.expected) < 3000:
             model.push([b"%d" % rng.randrange(500) for _ in range(3000)], flag)
         index = rng.randrange(len(model.expected))
+        assert model.value.get(index) == model.expected[index]
         match rng.randrange(7):
             case 0:
                 model.push([new] * rng.choice((1, 7, 300)), flag)

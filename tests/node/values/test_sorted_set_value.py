@@ -68,6 +68,9 @@ def test_large_set_agrees_with_a_sorted_dict(seed: int, distinct_scores: int) ->
     for rank in rng.sample(range(len(expected)), 50):
         assert zset.count_before((expected[rank][1], expected[rank][0], False)) == rank
         assert zset.items(rank, min(rank + 900, len(expected))) == expected[rank : rank + 900]
+        members, scores = zset.ranked(rank // 2, rank)
+        assert [*zip(members, scores, strict=True)] == expected[rank // 2 : rank]
+        assert zset.members(rank // 2, rank) == members
 
 
 @given(st.dictionaries(MEMBERS, SCORES, max_size=30), SCORES)
@@ -122,11 +125,11 @@ def test_small_set_is_sorted_lazily() -> None:
 
 def test_listpack_becomes_a_skiplist_and_never_turns_back() -> None:
     zset = SortedSet()
-    zset.convert_to_fit(b"a", 2, 4)
+    zset.update([(1.0, b"a")], 2, 4)
     assert zset.encoding is LISTPACK
-    zset.convert_to_fit(b"longer", 2, 4)
+    zset.update([(1.0, b"longer")], 2, 4)
     assert zset.encoding is SKIPLIST
-    zset.convert_to_fit(b"a", 2, 4)
+    zset.update([(1.0, b"a")], 2, 4)
     assert zset.encoding is SKIPLIST
 
 

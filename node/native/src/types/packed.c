@@ -494,31 +494,51 @@ static PyObject *packed_with_expiry(PyObject *module, PyObject *const *args, Py_
     return end_copy(view.shape, true);
 }
 
-static PyObject *packed_with_score(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    View view;
-    if (count != 5 || !open_view(args[0], &view) || !are_short(args + 1, 1, limit(args[4]))
-        || !PyFloat_CheckExact(args[2]) || !begin(&view)) {
-        Py_RETURN_NONE;
-    }
-    Scored new = {PyFloat_AS_DOUBLE(args[2]) + 0.0, slice_of(args[1])}, entry; /* a listpack has no negative zero */
-    size_t size = data_bytes(new.member) + SCORE_BYTES, place = HEAD_BYTES;
+/* Set a member's score, keeping the entries in order. Returns the previous score, or NaN for a new member. */
+static double put_scored(const Shape *shape, Scored new) {
+    PackedIter packed = iter_edited(shape);
+    size_t size = data_bytes(new.member) + SCORE_BYTES, place = HEAD_BYTES, old_place = 0;
     double before = NAN;
-    const unsigned char *first = view.packed.at;
-    for (const unsigned char *at = first; next_scored(&view.packed, &entry); at = view.packed.at) {
+    Scored entry;
+    for (const unsigned char *at = packed.at; next_scored(&packed, &entry); at = packed.at) {
         if (entry.member.size == new.member.size && compare_slices(entry.member, new.member) == 0) {
             before = entry.score;
-            splice(HEAD_BYTES + (size_t)(at - first), size, 0);
+            old_place = (size_t)(at - (unsigned char *)edited.out.data);
         } else if (compare_scored(entry, new) < 0) {
-            place += (size_t)(view.packed.at - at);
+            place += (size_t)(packed.at - at);
         }
     }
-    bool fits = !isnan(before) || (Py_ssize_t)edited.count++ < Py_MIN(limit(args[3]), ENTRIES_MAX);
-    unsigned char *data = fits ? splice(place, 0, size) : NULL;
-    if (data == NULL) {
+    if (old_place != 0) {
+        splice(old_place, size, 0);
+    }
+    unsigned char *data = splice(place, 0, size);
+    if (data != NULL) {
+        put_score(put_string(data, new.member), new.score + 0.0); /* a listpack has no negative zero */
+        edited.count += old_place == 0;
+    }
+    return before;
+}
+
+static PyObject *packed_with_scores(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count != 4 || !open_view(args[0], &view) || !view.shape.is_scored || !native_are_pairs(args[1])
+        || Py_SIZE(args[1]) > Py_MIN(limit(args[2]), ADDED_MAX_ELEMENTS) || !begin(&view)) {
         Py_RETURN_NONE;
     }
-    put_score(put_string(data, new.member), new.score);
-    return native_pair(end_copy(view.shape, false), isnan(before) ? Py_NewRef(Py_None) : PyFloat_FromDouble(before));
+    size_t changed = 0;
+    for (Py_ssize_t i = 0; i < Py_SIZE(args[1]); i++) {
+        PyObject **pair = &PyTuple_GET_ITEM(PyList_GET_ITEM(args[1], i), 0);
+        Scored new = {PyFloat_AS_DOUBLE(pair[0]), slice_of(pair[1])};
+        if (new.member.size > limit(args[3])) {
+            Py_RETURN_NONE;
+        }
+        changed += put_scored(&view.shape, new) != new.score;
+    }
+    if ((Py_ssize_t)edited.count > Py_MIN(limit(args[2]), ENTRIES_MAX)) {
+        Py_RETURN_NONE;
+    }
+    PyObject *copy = end_copy(view.shape, false);
+    return native_pair(copy, native_pair(PyLong_FromSize_t(edited.count - view.count), PyLong_FromSize_t(changed)));
 }
 
 static PyObject *packed_without_ranks(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -565,7 +585,7 @@ static PyObject *packed_spliced(PyObject *module, PyObject *const *args, Py_ssiz
 PyMethodDef native_packed_functions[] = {
     {"packed_indexes", (PyCFunction)packed_indexes, METH_FASTCALL},
     {"packed_spliced", (PyCFunction)packed_spliced, METH_FASTCALL},
-    {"packed_with_score", (PyCFunction)packed_with_score, METH_FASTCALL},
+    {"packed_with_scores", (PyCFunction)packed_with_scores, METH_FASTCALL},
     {"packed_without_ranks", (PyCFunction)packed_without_ranks, METH_FASTCALL},
     {"listpack_bytes", listpack_bytes, METH_O},
     {"packed_strings", (PyCFunction)packed_strings, METH_FASTCALL},

@@ -106,19 +106,70 @@ static Py_ssize_t locate_entry(PyObject *self, PyObject *member, PyObject *score
     return fast_path ? locate(index, (Scored){PyFloat_AS_DOUBLE(score), slice_of(member)}, false, at, block) : -1;
 }
 
-PyObject *score_index__descend(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 2 || !PyList_CheckExact(args[0])) {
-        return PyErr_Format(PyExc_TypeError, "expected _descend(tree, rank)");
+/* Return the block with a rank, which becomes the offset in it. Returns -1 if Python must build the Fenwick tree. */
+static Py_ssize_t locate_rank(const Index *index, Py_ssize_t *rank) {
+    PyObject *tree = FIELD(index->self, score_index, _tree);
+    Py_ssize_t at = 0, last = index->blocks - 1;
+    Py_ssize_t before_last =
+        PyLong_AsSsize_t(FIELD(index->self, score_index, _size)) - Py_SIZE(PyList_GET_ITEM(index->members, last));
+    if (*rank >= before_last) {
+        *rank -= before_last;
+        return last;
     }
-    Py_ssize_t size = PyList_GET_SIZE(args[0]), rank = PyLong_AsSsize_t(args[1]), at = 0;
-    for (Py_ssize_t step = (Py_ssize_t)1 << (63 - __builtin_clzll((size_t)size | 1)); step > 0; step /= 2) {
-        Py_ssize_t entries = at + step < size ? PyLong_AsSsize_t(PyList_GET_ITEM(args[0], at + step)) : PY_SSIZE_T_MAX;
-        if (entries <= rank) {
+    if (!PyList_CheckExact(tree)) {
+        return *rank < Py_SIZE(PyList_GET_ITEM(index->members, 0)) ? 0 : -1;
+    }
+    for (Py_ssize_t step = (Py_ssize_t)1 << (63 - __builtin_clzll((size_t)Py_SIZE(tree) | 1)); step > 0; step /= 2) {
+        Py_ssize_t entries = at + step < Py_SIZE(tree) ? PyLong_AsSsize_t(PyList_GET_ITEM(tree, at + step)) : *rank + 1;
+        if (entries <= *rank) {
             at += step;
-            rank -= entries;
+            *rank -= entries;
         }
     }
-    return PyErr_Occurred() ? NULL : Py_BuildValue("nn", at, rank);
+    return at;
+}
+
+/* Return the members or the scores with ranks in [start, stop), or None if the fast path does not apply. */
+static PyObject *read_ranks(PyObject *self, PyObject *const *args, Py_ssize_t count, bool reads_scores) {
+    PyObject *object = FIELD(self, sorted_set, _index);
+    Index index;
+    Block block;
+    if (count != 2 || !IS(object, score_index) || !open_index(object, &index) || index.blocks == 0) {
+        Py_RETURN_NONE;
+    }
+    Py_ssize_t offset = PyLong_AsSsize_t(args[0]), wanted = PyLong_AsSsize_t(args[1]) - offset;
+    PyObject *found = PyErr_Occurred() ? NULL : PyList_New(Py_MAX(wanted, 0));
+    for (Py_ssize_t at = locate_rank(&index, &offset), done = 0; found != NULL && done < wanted; at++, offset = 0) {
+        if (offset < 0 || at < 0 || at >= index.blocks || !open_block(&index, at, &block)) {
+            Py_DECREF(found);
+            Py_RETURN_NONE;
+        }
+        for (; found != NULL && offset < block.size && done < wanted; offset++) {
+            PyObject *item = reads_scores ? PyFloat_FromDouble(block.score[offset])
+                                          : Py_NewRef(PyList_GET_ITEM(block.members, offset));
+            if ((PyList_GET_ITEM(found, done++) = item) == NULL) {
+                Py_CLEAR(found);
+            }
+        }
+    }
+    return found;
+}
+
+PyObject *sorted_set_members(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    PyObject *found = read_ranks(self, args, count, false);
+    if (found == Py_None) {
+        Py_SETREF(found, native_fallback_args(ORIGINAL(sorted_set_members), self, args, count));
+    }
+    return found;
+}
+
+PyObject *sorted_set_ranked(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    PyObject *members = read_ranks(self, args, count, false);
+    if (members == Py_None) {
+        Py_DECREF(members);
+        return native_fallback_args(ORIGINAL(sorted_set_ranked), self, args, count);
+    }
+    return members == NULL ? NULL : native_pair(members, read_ranks(self, args, count, true));
 }
 
 /* -- Modification */
@@ -363,4 +414,32 @@ PyObject *sorted_set_put(PyObject *self, PyObject *const *args, Py_ssize_t count
         return NULL;
     }
     return before == NULL ? Py_NewRef(Py_None) : before;
+}
+
+bool native_are_pairs(PyObject *pairs) {
+    bool fits = PyList_CheckExact(pairs);
+    for (Py_ssize_t i = 0; fits && i < Py_SIZE(pairs); i++) {
+        PyObject *pair = PyList_GET_ITEM(pairs, i);
+        fits = PyTuple_CheckExact(pair) && Py_SIZE(pair) == 2 && PyFloat_CheckExact(PyTuple_GET_ITEM(pair, 0))
+            && PyBytes_CheckExact(PyTuple_GET_ITEM(pair, 1));
+    }
+    return fits;
+}
+
+PyObject *sorted_set_update(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    if (count != 3 || !native_are_pairs(args[0]) || !has_encoding(FIELD(self, sorted_set, encoding), "skiplist")) {
+        return native_fallback_args(ORIGINAL(sorted_set_update), self, args, count);
+    }
+    size_t added = 0, changed = 0;
+    for (Py_ssize_t i = 0; i < Py_SIZE(args[0]); i++) {
+        PyObject **pair = &PyTuple_GET_ITEM(PyList_GET_ITEM(args[0], i), 0);
+        PyObject *before = sorted_set_put(self, (PyObject *[]){pair[1], pair[0]}, 2);
+        if (before == NULL) {
+            return NULL;
+        }
+        added += before == Py_None;
+        changed += before == Py_None || PyFloat_AsDouble(before) != PyFloat_AS_DOUBLE(pair[0]);
+        Py_DECREF(before);
+    }
+    return native_pair(PyLong_FromSize_t(added), PyLong_FromSize_t(changed));
 }
