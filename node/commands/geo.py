@@ -79,12 +79,14 @@ def geoadd(client: Client, args: list[bytes]) -> bytes:
     options, first = AddOptions.leading(args, 2) if args[2].isalpha() else (None, 2)
     if (len(args) - first) % 3 or len(args) == first or (options and options.nx and options.xx):
         raise SyntaxError_
-    db, name, pairs = client.db, args[1], []
+    pairs = []
     for at in range(first, len(args), 3):
-        pairs.append((float(encode(*parse_coordinates(args[at], args[at + 1]))), args[at + 2]))
-    added, changed = (
-        sorted_sets.add_if(db, name, pairs, options.admits) if options else sorted_sets.add(db, name, pairs)
-    )
+        longitude, latitude = parse_coordinates(args[at], args[at + 1])
+        pairs.append((float(encode(longitude, latitude)), args[at + 2]))
+    if options is None:
+        added, changed = sorted_sets.add(client.db, args[1], pairs)
+    else:
+        added, changed = sorted_sets.add_if(client.db, args[1], pairs, options.admits)
     if changed and client.dispatcher.journal.active:
         words = [word for score, member in pairs for word in (format_double(score), member)]
         client.propagated = [[b"ZADD", *args[1:first], *words]]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
-from itertools import chain, islice, takewhile
+from collections.abc import Callable, Iterator
+from itertools import chain, compress, islice, takewhile
 from operator import itemgetter
 from typing import Final
 
@@ -103,6 +103,11 @@ class Array:
         """Yield the indexes and elements in an inclusive range, which runs backwards if `start` is above `end`."""
         for block, part in self._parts(start, end):
             yield from zip(self._indexes[block][part], self._elements[block][part], strict=True)
+
+    def find(self, start: int, end: int, matches: Callable[[bytes], object]) -> Iterator[int]:
+        """Yield the indexes of the matching elements in such a range."""
+        for block, part in self._parts(start, end):
+            yield from compress(self._indexes[block][part], map(matches, self._elements[block][part]))
 
     def between(self, start: int, end: int) -> list[bytes]:
         """Like `items`, without the indexes."""

@@ -6,7 +6,7 @@ import operator
 from collections.abc import Callable
 from decimal import Context, Decimal
 from fractions import Fraction
-from functools import reduce
+from functools import partial, reduce
 from math import inf
 from typing import Any, Final
 
@@ -24,11 +24,7 @@ _Number = int | Fraction | float
 """The exact value of a long double. It is a float only if it is infinite, NaN or negative zero."""
 
 _DIGITS: Final = 17
-
-
-def _numbers(elements: list[bytes]) -> list[_Number]:
-    integers: list[Any] = [*map(integer_or_none, elements)]
-    return [each for each in map(_number_or_none, elements) if each is not None] if None in integers else integers
+_ROUNDED_MIN: Final = 10**_DIGITS
 
 
 def _number_or_none(element: bytes) -> _Number | None:
@@ -63,16 +59,11 @@ def _add(first: _Number, second: _Number) -> _Number:
     return _exact(rounded)
 
 
-def _sum(numbers: list[_Number]) -> _Number:
-    is_exact = {*map(type, numbers)} == {int} and sum(map(abs, numbers)) <= INT64_MAX
-    return sum(numbers) if is_exact else reduce(_add, numbers)
-
-
 def _format(number: _Number) -> bytes:
     """Format a number as %.17Lg does."""
     if isinstance(number, float):
         return b"%g" % number
-    if isinstance(number, int) and abs(number) < 10**_DIGITS:
+    if isinstance(number, int) and abs(number) < _ROUNDED_MIN:
         return b"%d" % number
     context = Context(prec=_DIGITS)
     rounded = context.divide(Decimal(number.numerator), Decimal(number.denominator)).normalize(context)
@@ -82,7 +73,11 @@ def _format(number: _Number) -> bytes:
     return f"{rounded.scaleb(-exponent, context):f}e{exponent:+03d}".encode()
 
 
-_ARITHMETIC: Final[dict[bytes, Callable[[list[_Number]], _Number]]] = {b"SUM": _sum, b"MIN": min, b"MAX": max}
+_ARITHMETIC: Final[dict[bytes, Callable[[list[_Number]], _Number]]] = {
+    b"SUM": partial(reduce, _add),
+    b"MIN": min,
+    b"MAX": max,
+}
 _BITWISE: Final = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor}
 
 
@@ -107,7 +102,11 @@ def arop(client: Client, args: list[bytes]) -> bytes:
         return integer(len(elements))
     if operation == b"MATCH":
         return integer(elements.count(args[5]))
-    numbers = _numbers(elements)
+    numbers: list[Any] = [*map(integer_or_none, elements)]
+    if None in numbers:
+        numbers = [number for number in map(_number_or_none, elements) if number is not None]
+    elif operation == b"SUM" and 0 < sum(map(abs, numbers)) <= INT64_MAX:  # No partial sum needs rounding.
+        return bulk(_format(sum(numbers)))
     if operation in _BITWISE:
         integers = [int(number) for number in numbers if INT64_MIN - 1 < number <= INT64_MAX]
         return integer(reduce(_BITWISE[operation], integers)) if integers else client.resp.null

@@ -76,8 +76,9 @@ def argrep(client: Client, args: list[bytes]) -> bytes:
     value = arrays.lookup_read(client.db, args[1])
     combine = all if query.needs_all else any
     matches = tests[0] if len(tests) == 1 else lambda element: combine(test(element) for test in tests)
-    items = value.items(value.length - 1 if start is None else start, value.length - 1 if end is None else end)
-    found = islice((item for item in items if matches(item[1])), query.limit)
+    indexes = value.find(
+        value.length - 1 if start is None else start, value.length - 1 if end is None else end, matches
+    )
     if query.with_values:
-        return items_reply(client, found)
-    return array([index_reply(client, index) for index, _ in found])
+        return items_reply(client, [(index, value.get(index) or b"") for index in islice(indexes, query.limit)])
+    return array([index_reply(client, index) for index in islice(indexes, query.limit)])

@@ -323,3 +323,11 @@ def test_replay_reproduces_consumers_and_delivery_counts(node: Node, command: st
         replica.run(*args)
     for query in ("XINFO CONSUMERS s g", "XPENDING s g - + 9"):
         assert replica.ask(*query.split()) == node.ask(*query.split())
+
+
+@pytest.mark.parametrize("name", ["XCLAIM", "XAUTOCLAIM"])
+def test_claim_counts_one_keyspace_hit(node: Node, name: str) -> None:
+    node.ask("XGROUP", "CREATE", "claimed", "group", 0, "MKSTREAM")
+    hits = node.server.keyspace.hits
+    node.ask(name, "claimed", "group", "consumer", 0, "1-1")
+    assert node.server.keyspace.hits == hits + 1

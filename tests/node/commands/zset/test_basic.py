@@ -237,3 +237,8 @@ def test_zscan_noscores_returns_members_alone(node: Node) -> None:
     assert node.ask("ZSCAN", "z", 0, "NOSCORES") == [b"0", [b"a", b"b", b"other"]]
     assert node.ask("ZSCAN", "z", 0, "MATCH", "?", "noscores") == [b"0", [b"a", b"b"]]
     assert node.error("SSCAN", "s", "x", "NOSCORES") == "ERR invalid cursor"
+
+
+def test_many_arguments_convert_the_encoding_before_any_score_is_set(node: Node) -> None:
+    assert node.ask("ZADD", "hinted", "NX", *["-0", "a"] * 129) == 1
+    assert node.ask("ZSCORE", "hinted", "a") == b"-0"
