@@ -9,6 +9,7 @@ from math import hypot
 from ..errors import WrongTypeError
 from ..keyspace.database import Database, Value
 from ..keyspace.observer import Event
+from ..native.binding import native
 from ..resp.doubles import format_double
 from ..values import geohash
 from ..values.packed import (
@@ -48,7 +49,10 @@ Condition = Callable[[float, float | None], bool]
 def lookup_read(db: Database, key: bytes) -> Found:
     """Look up a sorted set for a read command."""
     value = db.lookup_read(key)
-    return value if type(value) is SortedSet else _readable(db, key, value)
+    if type(value) is SortedSet:
+        return value
+    found = _readable(db, key, value)
+    return found if native else unpacked(found)  # Pure Python would otherwise unpack a copy for each step.
 
 
 def lookup_write(db: Database, key: bytes) -> Found:
