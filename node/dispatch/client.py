@@ -75,15 +75,17 @@ class Transaction:
         first_database: The database that was selected at MULTI, to which EXEC and DISCARD return.
         selections: The database that each valid SELECT switches to, by its position in `commands`.
         aborted: Whether a command was rejected, so that EXEC will fail.
+        input_bytes: What the C extension has read since MULTI. It checks no limit while that is little.
     """
 
-    __slots__ = ("_measured", "aborted", "commands", "first_database", "selections")
+    __slots__ = ("_measured", "aborted", "commands", "first_database", "input_bytes", "selections")
 
     def __init__(self, database: Database) -> None:
         self.first_database = database
         self.selections: dict[int, Database] = {}
         self.commands: list[tuple[Command, list[bytes]]] = []
         self.aborted = False
+        self.input_bytes = 0
         self._measured = (0, 0)
 
     @property

@@ -196,7 +196,7 @@ class Connection:
             if client.flags & CLIENT_BLOCKED:
                 self._enqueue(commands, size_bytes)
             elif (done := self._run(commands)) < len(commands):
-                self._queue_unrun(commands[done:])
+                self._enqueue(commands[done:])
         if parser.error is not None:
             self._on_protocol_error()
         elif self._held_input_bytes() > client.config.client_query_buffer_limit:
@@ -248,11 +248,7 @@ class Connection:
                 self.batch_commands = min(2 * size, BATCH_COMMANDS_MAX)
         return done
 
-    def _queue_unrun(self, commands: list[list[bytes]]) -> None:
-        """Queue the commands that did not fit into the time slice."""
-        self._enqueue(commands, 0)
-
-    def _enqueue(self, commands: list[list[bytes]], size_bytes: int) -> None:
+    def _enqueue(self, commands: list[list[bytes]], size_bytes: int = 0) -> None:
         client = self.client
         if client.flags & CLIENT_CLOSING:
             return

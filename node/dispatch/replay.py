@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pyredis_cluster.client.protocol.resp import encode_command
-
 from ..datatypes.payload import load_value
 from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
@@ -22,7 +20,9 @@ from ..journal.optional import unwrap_optional
 from ..keyspace.database import Database
 from ..native.binding import overridden_in_c
 from ..process.logging import user_data
+from ..resp.reply import bulk_array
 from .client import Client
+from .command import Command
 
 TRANSACTION_MAX_BYTES = 1 << 32
 """The size limit of a transaction, which is buffered until its EXEC arrives."""
@@ -74,6 +74,7 @@ class Replayer:
         self.records: list[bytes] = []
         """The member records that have arrived, for the caller to take."""
         table = self._dispatcher.table
+        self._by_name = table.by_name
         self._special = frozenset((*map(table.get, _SPECIAL + _CHECKED), *table.renamed))
 
     def discard_open_transaction(self) -> None:
@@ -93,31 +94,30 @@ class Replayer:
             self._dispatcher.blocking.serve_ready()
 
     def _apply_in_order(self, commands: list[list[bytes]]) -> None:
-        client, dispatcher, special = self._client, self._dispatcher, self._special
-        by_name = dispatcher.table.by_name
+        client, dispatcher = self._client, self._dispatcher
         with dispatcher.expiry_rule.applying():
             for first in range(0, len(commands), PREFETCHED_KEYS):
                 batch = commands[first : first + PREFETCHED_KEYS]
                 _prefetch(client.db, batch)
                 for args in batch:
-                    command = by_name.get(args[0]) if self._open is None else None
-                    if (
-                        command is None
-                        or command in special
-                        or command.subcommands
-                        or not command.args_min <= len(args) <= command.args_max
-                    ):
+                    if self._open is not None:
+                        self._hold(self._open, args)
+                    elif (command := self._find_ordinary(args)) is None:
                         self._apply_special(args)
                     elif (reply := dispatcher.call(client, command, args)) and reply[0] == _ERROR:
                         self._on_error_reply(reply, command.name)
 
+    def _find_ordinary(self, args: list[bytes]) -> Command | None:
+        """Return the command, unless it controls the stream, has requirements or needs a full lookup."""
+        command = self._by_name.get(args[0])
+        if command is None or command in self._special or command.subcommands:
+            return None
+        return command if command.args_min <= len(args) <= command.args_max else None
+
     def _apply_special(self, args: list[bytes]) -> None:
-        """Handle a command that is part of a transaction, controls the stream or needs a full lookup."""
-        if self._open is not None:
-            self._hold(self._open, args)
-        elif len(args) == 1 and args[0].upper() == b"MULTI":
+        if len(args) == 1 and args[0].upper() == b"MULTI":
             self._open = []
-            self.held_bytes = len(encode_command(args))
+            self.held_bytes = len(bulk_array(args))
         else:
             self._check_requirements([args])
             self._apply_one(args)
@@ -129,16 +129,21 @@ class Replayer:
             self._apply_transaction(transaction)
             return
         transaction.append(args)
-        self.held_bytes += len(encode_command(args))
+        self.held_bytes += len(bulk_array(args))
         if self.held_bytes > TRANSACTION_MAX_BYTES:
             raise ReplayError("the primary's transaction is too large")
 
     def _apply_transaction(self, commands: list[list[bytes]]) -> None:
-        self._check_requirements(commands)
+        ordinary = [*map(self._find_ordinary, commands)]
+        if None in ordinary:
+            self._check_requirements(commands)
         failure = ""
-        for args in commands:
+        for at, args in enumerate(commands):
             try:
-                self._apply_one(args)
+                if (command := ordinary[at]) is None:
+                    self._apply_one(args)
+                else:
+                    self._call(command, args)
             except ReplayError as error:  # As in EXEC, the other commands still run.
                 failure = failure or str(error)
         if failure:
@@ -185,7 +190,10 @@ class Replayer:
         except CommandError as error:
             self._on_error_reply(error.encode(), UNKNOWN)
             return
-        if (reply := self._dispatcher.call(self._client, command, args)).startswith(b"-"):
+        self._call(command, args)
+
+    def _call(self, command: Command, args: list[bytes]) -> None:
+        if (reply := self._dispatcher.call(self._client, command, args)) and reply[0] == _ERROR:
             self._on_error_reply(reply, command.name)
 
     def _on_getack(self, args: list[bytes]) -> None:

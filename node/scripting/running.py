@@ -16,7 +16,7 @@ from typing import Any
 
 import hiredis
 
-from ..arguments.numbers import parse_integer
+from ..arguments.numbers import integer_or_none
 from ..dispatch.admission import Admission
 from ..dispatch.client import (
     CLIENT_ASKING,
@@ -31,7 +31,7 @@ from ..dispatch.command import CHECK_ANY, CHECK_DENYOOM, CHECK_KEYS, Command
 from ..dispatch.dispatcher import Dispatcher
 from ..dispatch.permits import find_permit, grant_permit
 from ..dispatch.user import User
-from ..errors import CommandError, InternalError, RedirectError
+from ..errors import CommandError, InternalError, NotIntegerError, RedirectError
 from ..keyspace.slots import key_slot
 from ..memory.eviction import LARGE_BYTES
 from ..networking.outgoing import Outgoing
@@ -459,7 +459,8 @@ def _parse_request(request: bytes) -> list[bytes]:
 
 def number_of_keys(args: list[bytes], is_eval: bool) -> int:
     """Parse the numkeys of EVAL or FCALL."""
-    keys = parse_integer(args[2], None if is_eval else "Bad number of keys provided")
+    if (keys := integer_or_none(args[2])) is None:
+        raise NotIntegerError(None if is_eval else "Bad number of keys provided")
     if keys > len(args) - 3:
         raise CommandError("Number of keys can't be greater than number of args")
     if keys < 0:

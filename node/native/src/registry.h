@@ -39,6 +39,7 @@
     X("networking.traffic", Stats, stats, STATS_SLOTS) \
     X("values.table", Table, table, TABLE_SLOTS) \
     X("dispatch.user", User, user, USER_SLOTS) \
+    X("dispatch.client", Transaction, transaction, TRANSACTION_SLOTS) \
     X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
     X("dispatch.blocking", Blocking, blocking, NO_SLOTS) \
     X("dispatch.permits", Permit, permit, PERMIT_SLOTS)
@@ -48,7 +49,7 @@
 #define CLIENT_SLOTS(X) \
     X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) \
     X(pushed) X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(dispatcher) X(only_slot) \
-    X(user) X(waiting_offset)
+    X(transaction) X(user) X(waiting_offset)
 #define CLOCK_SLOTS(X) X(monotonic_ms) X(stale_at_ns) X(unix_ms)
 #define COMMAND_SLOTS(X) \
     X(args_max) X(args_min) X(calls) X(event) X(function) X(is_write) X(key_count) X(key_first) X(key_last) \
@@ -90,6 +91,7 @@
 #define TABLE_SLOTS(X) X(_depths) X(_mask) X(_partitions) X(_size)
 #define USER_SLOTS(X) X(permits)
 #define PERMIT_SLOTS(X) X(action) X(check_mask) X(command) X(is_routed) X(patterns)
+#define TRANSACTION_SLOTS(X) X(input_bytes)
 #define TOPIC_SLOTS(X) X(subscribers)
 #define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
 #define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
@@ -164,7 +166,7 @@
     X(command, key_positions) \
     X(command, track) \
     X(connection, _on_large_request) \
-    X(connection, _queue_unrun) \
+    X(connection, _enqueue) \
     X(connection, _on_eof) \
     X(connection, _on_read_failed) \
     X(connection, _on_received) \
@@ -221,7 +223,6 @@
     X("values.expiry_index", SHARDS) \
     X("dispatch.client", CLIENT_CLOSING) \
     X("dispatch.client", CLIENT_BLOCKED) \
-    X("dispatch.client", CLIENT_MULTI) \
     X("dispatch.client", CLIENT_RECEIVES_PUSHES) \
     X("dispatch.connection", MESSAGE_COPIED_MAX_BYTES) \
     X("dispatch.connection", READ_CHUNK_BYTES) \

@@ -34,9 +34,7 @@ static int wake_readers(PyObject *backlog) {
         return 0;
     }
     store(&FIELD(backlog, backlog, quiet), Py_NewRef(Py_False));
-    PyObject *returned = PyObject_CallNoArgs(FIELD(backlog, backlog, _on_data));
-    Py_XDECREF(returned);
-    return returned == NULL ? -1 : 0;
+    return status_of(PyObject_CallNoArgs(FIELD(backlog, backlog, _on_data)));
 }
 
 /* Encode a command and pass it to each subscriber. */

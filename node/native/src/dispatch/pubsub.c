@@ -41,9 +41,7 @@ static int push(PyObject *client, PyObject *message, PyObject **for_resp3) {
     bool has_resp3 = IS(FIELD(client, client, resp), resp3);
     if (!can_append_directly(client, size)) {
         PyObject *pushed = has_resp3 ? as_push(message, for_resp3) : message;
-        PyObject *returned = pushed == NULL ? NULL : native_call(client, name_push, pushed, NULL);
-        Py_XDECREF(returned);
-        return returned == NULL ? -1 : 0;
+        return status_of(pushed == NULL ? NULL : native_call(client, name_push, pushed, NULL));
     }
     PyObject *out = FIELD(client, client, out), *connection = FIELD(client, client, connection);
     Py_ssize_t before = PyByteArray_GET_SIZE(out);

@@ -124,9 +124,7 @@ static int run(PyObject *self, PyObject *commands) {
         return -1;
     }
     if (done < count) {
-        PyObject *returned = call_stealing(self, name__queue_unrun, PyList_GetSlice(commands, done, count));
-        Py_XDECREF(returned);
-        return returned == NULL ? -1 : 0;
+        return status_of(call_stealing(self, name__enqueue, PyList_GetSlice(commands, done, count)));
     }
     return 0;
 }
@@ -149,9 +147,7 @@ static int schedule_flush(PyObject *self) {
     if (FIELD(reactor, reactor, _working) == Py_True && pending != NULL && PyDict_CheckExact(pending)) {
         return PyDict_SetItem(pending, self, Py_None);
     }
-    PyObject *returned = native_call(reactor, name_schedule, self, NULL);
-    Py_XDECREF(returned);
-    return returned == NULL ? -1 : 0;
+    return status_of(native_call(reactor, name_schedule, self, NULL));
 }
 
 /* Hand parsed commands to Python, which enforces the query buffer limit and handles protocol errors. */
@@ -208,9 +204,12 @@ static PyObject *process_input(PyObject *self, PyObject *commands, const char *r
         needs_python = returned == NULL ? -1 : needs_python;
         Py_XDECREF(returned);
     }
-    if (needs_python > 0
-        || (needs_python == 0
-            && has_flag(FIELD(self, connection, client), ~constants.DIRECT_READ_FLAGS | constants.CLIENT_MULTI))) {
+    PyObject *client = FIELD(self, connection, client), *transaction = FIELD(client, client, transaction);
+    if (needs_python == 0 && transaction != Py_None) {
+        PyObject **input_bytes = &FIELD(transaction, transaction, input_bytes);
+        needs_python = native_add(input_bytes, size) < 0 ? -1 : int_of(*input_bytes) > constants.READ_CHUNK_BYTES;
+    }
+    if (needs_python > 0 || (needs_python == 0 && has_flag(client, ~constants.DIRECT_READ_FLAGS))) {
         result = hand_to_python(self, commands, size);
     } else if (needs_python == 0) {
         Py_INCREF(self);

@@ -106,9 +106,7 @@ static int before_send(PyObject *self) {
     if (is_empty_list(FIELD(self, reactor, before_send)) && is_empty_list(FIELD(self, reactor, commit_barrier))) {
         return 0;
     }
-    PyObject *returned = native_call(self, name__before_send, NULL, NULL);
-    Py_XDECREF(returned);
-    return returned == NULL ? -1 : 0;
+    return status_of(native_call(self, name__before_send, NULL, NULL));
 }
 
 PyObject *reactor__flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
@@ -128,9 +126,7 @@ static int flush_committed(PyObject *self, const Iteration *iteration) {
             return -1;
         }
     }
-    PyObject *returned = reactor__flush(self, NULL);
-    Py_XDECREF(returned);
-    return returned == NULL ? -1 : 0;
+    return status_of(reactor__flush(self, NULL));
 }
 
 /* Flush output for other clients before the replies. A client that has the reply to a write then knows that the
@@ -299,9 +295,7 @@ static int update_clock(PyObject *self) {
         PyErr_SetString(PyExc_AttributeError, "update_clock");
         return -1;
     }
-    PyObject *returned = PyObject_CallNoArgs(update);
-    Py_XDECREF(returned);
-    return returned == NULL ? -1 : 0;
+    return status_of(PyObject_CallNoArgs(update));
 }
 
 static int run_iteration(PyObject *self, const Events *events, Iteration *iteration) {
