@@ -81,38 +81,18 @@ def option(
 
 
 def one_of(
-    tags: Mapping[str, T], *, group: str, once: bool = False, check: Callable[[T, bytes], bytes] | None = None
-) -> tuple[T, bytes] | None:
+    tags: Mapping[str, T], *, group: str, once: bool = False, parse: Callable[[T, bytes], Any] | None = None
+) -> tuple[T, Any] | None:
     """Declare mutually exclusive keywords with one argument each, such as EX and PX. The value is (tag, argument).
 
-    `check` receives both, and returns the argument or raises CommandError.
+    `parse` receives both, and converts the argument or raises CommandError.
     """
-    return cast(None, _Declaration(tags, None, check or bytes, 1, group=group, once=once))
+    return cast(None, _Declaration(tags, None, parse or bytes, 1, group=group, once=once))
 
 
 def repeated(word: str, parse: Callable[..., T], *, takes: Takes = 1) -> Sequence[T]:
     """Declare an option that collects one value each time it is given."""
     return cast("Sequence[T]", _Declaration({word: None}, (), parse, takes, repeats=True))
-
-
-@overridden_in_c("parse_options")
-def _parse_into(options: Options, words: dict[bytes, _Keyword], args: list[bytes], at: int) -> int:
-    """Set the options that start at position `at`, and return the position after them."""
-    given, end = 0, len(args)
-    while at < end and (keyword := words.get(args[at].upper())):
-        attribute, value, parse, takes, repeats, bit, conflicts = keyword
-        if given & conflicts:
-            break
-        stop = at + 1 + (takes if isinstance(takes, int) else takes(args, at + 1))
-        if stop > end:
-            break
-        if takes:
-            parsed = parse(*args[at + 1 : stop])
-            value = parsed if value is None else (value, parsed)
-        setattr(options, attribute, [*getattr(options, attribute), value] if repeats else value)
-        given |= bit
-        at = stop
-    return at
 
 
 class Options:
@@ -143,22 +123,39 @@ class Options:
             cls._words[word.upper().encode()] = cls._words[word.lower().encode()] = keyword
 
     @classmethod
+    @overridden_in_c("parse_options")
     def parse(cls, args: list[bytes], first: int) -> Self:
         """Parse all of `args[first:]`. Raise the result of `rejection` at the first argument that is not an option."""
-        options = cls()
-        stopped = _parse_into(options, cls._words, args, first)
+        options, stopped = cls.leading(args, first)
         if stopped < len(args):
             raise cls.rejection(args[stopped])
         return options
 
     @classmethod
+    @overridden_in_c("parse_leading_options")
     def leading(cls, args: list[bytes], first: int) -> tuple[Self, int]:
         """Parse as many options as possible. Return them and the position of the first unparsed argument.
 
         Parsing also stops at a keyword that lacks arguments or conflicts with an earlier option.
         """
-        options = cls()
-        return options, _parse_into(options, cls._words, args, first)
+        options, given, at, end = cls(), 0, first, len(args)
+        while at < end and (keyword := cls._words.get(args[at].upper())):
+            attribute, value, parse, takes, repeats, bit, conflicts = keyword
+            if given & conflicts:
+                break
+            stop = at + 1 + (takes if isinstance(takes, int) else takes(args, at + 1))
+            if stop > end:
+                break
+            if takes:
+                parsed = parse(*args[at + 1 : stop])
+                value = parsed if value is None else (value, parsed)
+            if repeats and given & bit:
+                getattr(options, attribute).append(value)
+            else:
+                setattr(options, attribute, [value] if repeats else value)
+            given |= bit
+            at = stop
+        return options, at
 
     @classmethod
     def locate(cls, args: Sequence[bytes], first: int, *attributes: str) -> list[int]:

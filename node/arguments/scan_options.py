@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from itertools import compress
-from typing import TypeVar
 
 from ..errors import CommandError, SyntaxError_
-from ..resp.reply import bulk_array
+from ..resp.reply import array, bulk, bulk_array
 from .glob import matcher
 from .numbers import parse_integer
 from .options import Options, option
 
 SCAN_COUNT_DEFAULT = 10
-
-V = TypeVar("V")
 
 
 def _parse_count(arg: bytes) -> int:
@@ -38,22 +35,16 @@ class ScanOptions(Options):
         """Return the names that match."""
         return names if self.pattern == b"*" else [*filter(matcher(self.pattern), names)]
 
-    def select_entries(self, names: list[bytes], values: list[V]) -> tuple[list[bytes], list[V]]:
-        """Return the names that match, and their values."""
+    def select_pairs(self, pairs: list[bytes], names_only: bool) -> list[bytes]:
+        """Filter alternating names and values by name."""
+        if names_only:
+            return self.select_names(pairs[::2])
         if self.pattern == b"*":
-            return names, values
-        matches = [*map(matcher(self.pattern), names)]
-        return [*compress(names, matches)], [*compress(values, matches)]
+            return pairs
+        starts = compress(range(0, len(pairs), 2), map(matcher(self.pattern), pairs[::2]))
+        return [string for at in starts for string in pairs[at : at + 2]]
 
 
 def scan_reply(cursor: int, elements: list[bytes]) -> bytes:
     """Encode the next cursor and the elements."""
-    position = b"%d" % cursor
-    return b"*2\r\n$%d\r\n%b\r\n%b" % (len(position), position, bulk_array(elements))
-
-
-def scan_pairs_reply(cursor: int, names: list[bytes], values: list[bytes]) -> bytes:
-    """Encode the next cursor and alternating names and values."""
-    elements = names * 2
-    elements[::2], elements[1::2] = names, values
-    return scan_reply(cursor, elements)
+    return array((bulk(b"%d" % cursor), bulk_array(elements)))

@@ -11,7 +11,7 @@ from ..arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, 
 from ..arguments.scan_options import ScanOptions, scan_reply
 from ..dispatch.client import Client
 from ..dispatch.command import command, key, keys, numkeys
-from ..dispatch.scope import export_cursor, import_cursor
+from ..dispatch.scope import scan_collection
 from ..errors import CommandError, SyntaxError_
 from ..operations import sets
 from ..resp.reply import ONE, ZERO, array, bulk, bulk_array, integer
@@ -176,7 +176,8 @@ def spop(client: Client, args: list[bytes]) -> bytes:
     member = sets.pop(client.db, args[1])
     if member is None:
         return client.resp.null
-    client.propagated = [[b"SREM", args[1], member]]
+    if client.dispatcher.journal.active:
+        client.propagated = [[b"SREM", args[1], member]]
     return bulk(member)
 
 
@@ -247,8 +248,7 @@ def sscan(client: Client, args: list[bytes]) -> bytes:
     if not sets.length(value):
         return scan_reply(0, [])
     options = ScanOptions.parse(args, 3)
-    cursor, members = sets.scan(value, import_cursor(client, cursor), options.count)
-    cursor = export_cursor(client, cursor)
+    cursor, members = scan_collection(client, cursor, lambda at: sets.scan(value, at, options.count))
     return scan_reply(cursor, options.select_names(members))
 
 

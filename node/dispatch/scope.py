@@ -7,6 +7,8 @@ migration is still importing or purging, as Valkey does.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
@@ -16,9 +18,10 @@ from ..keyspace.slots import scan_slots
 from ..values.table import CURSOR_UNIT, DEPTH_MAX, Mapping
 from .client import Client
 
-# A position in a hash table is valid only under the same hash seed. With 15 bits, SCAN cursors stay below 2**53,
-# which JavaScript and Lua clients need.
-_SEED_TAG = hash(b"cursor") & 0x7FFF
+# A position in a hash table is valid only under the same hash seed. The tag is small enough to keep SCAN cursors below
+# 2**53, which JavaScript and Lua clients need, and those of collections within the 14 digits that Lua prints.
+_SEED_TAG = hash(b"cursor") % 23_000
+_POSITIONS = CURSOR_UNIT << DEPTH_MAX
 
 
 def database_slots(pinned_slot: int | None) -> int:
@@ -60,24 +63,34 @@ def scan_database(client: Client, cursor: int, count: int, prefix: bytes) -> tup
     scope, stop = _scope(client), SLOT_COUNT
     if scope is not None:
         stop = next((last + 1 for first, last in slot_set.ranges(scope) if first <= slot <= last), slot)
-    cursor = import_cursor(client, position) * SLOT_COUNT + slot
+    cursor = _untag(client, position, CURSOR_UNIT) * SLOT_COUNT + slot
     cursor, keys = scan_slots(client.db.slots, cursor, count, stop, prefix)
     if hidden := client.db.keyspace.hidden_slots():
         keys = [key for key in keys if not hidden >> client.db.slot_of(key) & 1]
     position, slot = divmod(cursor, SLOT_COUNT)
-    return export_cursor(client, position) * SLOT_COUNT + slot, keys
+    return _tag(client, position, CURSOR_UNIT) * SLOT_COUNT + slot, keys
 
 
-def export_cursor(client: Client, position: int) -> int:
-    """Tag a hash table position with this process's hash seed."""
+def scan_collection(
+    client: Client, cursor: int, step: Callable[[int], tuple[int, list[bytes]]]
+) -> tuple[int, list[bytes]]:
+    """Run one `step` of a collection's scan, which maps a position to the next one and some elements."""
+    if client.origin.backend is None:
+        return step(cursor)
+    position, elements = step(_untag(client, cursor, 1))
+    return _tag(client, position, 1), elements
+
+
+def _tag(client: Client, position: int, unit: int) -> int:
+    """Tag a hash table position, which is a multiple of `unit`, with this process's hash seed."""
     if not position or client.origin.backend is None:
         return position
-    return _SEED_TAG << DEPTH_MAX | position // CURSOR_UNIT
+    return (_SEED_TAG * _POSITIONS + position) // unit
 
 
-def import_cursor(client: Client, cursor: int) -> int:
-    """Undo `export_cursor`. A foreign cursor restarts the table, which repeats elements but misses none."""
+def _untag(client: Client, cursor: int, unit: int) -> int:
+    """Undo `_tag`. A foreign cursor restarts the table, which repeats elements but misses none."""
     if not cursor or client.origin.backend is None:
         return cursor
-    tag, position = divmod(cursor, 1 << DEPTH_MAX)
-    return position * CURSOR_UNIT if tag == _SEED_TAG else 0
+    tag, position = divmod(cursor * unit, _POSITIONS)
+    return position if tag == _SEED_TAG else 0

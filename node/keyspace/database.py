@@ -231,8 +231,8 @@ class Database:
         if self.accesses is not None:
             self.accesses.read(self, key)
         if self.expires.count:
-            if self.listener is not None:
-                self.lookup_write(key)  # emits the `expired` event first, if the old value has expired
+            if self.listener is not None and self.is_expired(key):
+                self.lookup_write(key)  # emits the `expired` event first
             self.expires.discard(key)
         self.put(key, value)
 
@@ -270,7 +270,8 @@ class Database:
         self.set(key, value)
         if type(value) in COLLECTIONS:
             self.unpacked.recent[key] = None
-        self.index_field_ttls(key, value)
+        if type(value) is not bytes:
+            self.index_field_ttls(key, value)
 
     def replace(self, key: bytes, value: Value) -> None:
         """Like `store`, but report the key as new, because Redis deletes the old one first."""

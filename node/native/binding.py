@@ -73,16 +73,16 @@ originals: dict[tuple[type, str], Callable[..., Any]] = {}
 def overridden_in_c(c_name: str) -> Callable[[_Function], _Function]:
     """Replace the decorated function or method with the C function `c_name`, if the extension is loaded.
 
-    A function is replaced immediately, and its Python body never runs. A method is replaced by `bind`. Its C version
-    handles the common case and calls the Python body for everything else. Other C code may call that version
-    directly, bypassing subclasses and mocks. Either way, change both implementations together, and pass arguments by
-    position.
+    A function or class method is replaced immediately, and its Python body never runs. A method is replaced by `bind`.
+    Its C version handles the common case and calls the Python body for everything else. Other C code may call that
+    version directly, bypassing subclasses and mocks. Either way, change both implementations together, and pass
+    arguments by position.
     """
 
     def decorate(function: _Function) -> _Function:
         if native is None:
             return function
-        if "." in function.__qualname__:
+        if "." in function.__qualname__ and not hasattr(native, c_name):
             _marked_methods[c_name] = function
             return function
         replacement: _Function = getattr(native, c_name)

@@ -11,11 +11,11 @@ HLEN, HSET and HDEL until it is deleted. A key is in `Database.subexpires` while
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from itertools import chain
 
+from ..errors import WrongTypeError
 from ..keyspace.database import Database, Value
 from ..keyspace.expiry_rule import ExpiryPolicy
-from ..values.hash import NO_FIELD, NO_TTL, Hash
+from ..values.hash import LISTPACK, NO_FIELD, NO_TTL, Hash
 from ..values.packed import (
     EMPTY_HASH,
     HASH_FORMATS,
@@ -25,14 +25,13 @@ from ..values.packed import (
     find_in,
     has_field_ttls,
     is_readable,
-    kind_of,
     length_of,
     strings_of,
     with_entries,
     with_expiry,
     without_entries,
 )
-from ..values.table import SAMPLE_ALL_FACTOR, Mapping, random_keys, random_positions, scan_entries
+from ..values.table import SAMPLE_ALL_FACTOR, Mapping, flatten, random_keys, random_positions, scan_entries
 
 Found = Hash | Packed
 """The result of a lookup. If it is packed, none of its fields has expired."""
@@ -48,15 +47,15 @@ DRAWS_MAX = 64
 
 def lookup_read(db: Database, key: bytes) -> Found:
     """Look up a hash for a read command."""
-    return _readable(db, key, db.lookup_read(key))
+    value = db.lookup_read(key)
+    if type(value) is Hash or is_readable(value, HASH_FORMATS, db.keyspace.clock.unix_ms):
+        return value
+    return EMPTY_HASH if value is None else db.unpack_for_write(key, value, Hash)
 
 
 def lookup_write(db: Database, key: bytes) -> Found:
     """Look up a hash for a write command."""
-    return _readable(db, key, db.lookup_write(key))
-
-
-def _readable(db: Database, key: bytes, value: Value | None) -> Found:
+    value = db.lookup_write(key)
     if type(value) is Hash or is_readable(value, HASH_FORMATS, db.keyspace.clock.unix_ms):
         return value
     return EMPTY_HASH if value is None else db.unpack_for_write(key, value, Hash)
@@ -67,28 +66,35 @@ def _readable(db: Database, key: bytes, value: Value | None) -> Found:
 
 def length(value: Found) -> int:
     """Return the number of fields."""
-    return length_of(value) if isinstance(value, Packed) else len(value.fields)
+    return length_of(value) if type(value) is not Hash else len(value.fields)
 
 
 def get(db: Database, key: bytes, field: bytes, found: Found | None = None) -> bytes | None:
     """Return a field's value, or None."""
-    value = _readable(db, key, db.lookup_read(key)) if found is None else found
-    if isinstance(value, Hash):
-        is_expired = value.expiries is not None and _expire_lazily(db, key, value, [field])
-        return None if is_expired else value.fields.get(field)
-    string: bytes | None = find_in(value, field)
-    return string
+    value = db.lookup_read(key) if found is None else found
+    if type(value) is not Hash:
+        if value is None:
+            return None
+        if found is not None or is_readable(value, HASH_FORMATS, db.keyspace.clock.unix_ms):
+            string: bytes | None = find_in(value, field)
+            return string
+        value = db.unpack_for_write(key, value, Hash)
+    if value.expiries is not None and _expire_lazily(db, key, value, [field]):
+        return None
+    return value.fields.get(field)
 
 
 def get_if_hash(db: Database, key: bytes, field: bytes) -> bytes | None:
     """Like `get`, but return None for a key of another type."""
-    value = db.lookup_read(key)
-    return get(db, key, field, _readable(db, key, value)) if kind_of(value) is Hash else None
+    try:
+        return get(db, key, field)
+    except WrongTypeError:
+        return None
 
 
 def get_many(db: Database, key: bytes, fields: list[bytes], value: Found) -> list[bytes | None]:
     """Return each field's value, or None."""
-    if isinstance(value, Packed):
+    if type(value) is not Hash:
         return [find_in(value, field) for field in fields]
     if value.expiries is None:
         return [*map(value.fields.get, fields)]
@@ -98,16 +104,16 @@ def get_many(db: Database, key: bytes, fields: list[bytes], value: Found) -> lis
 
 def get_all(db: Database, key: bytes) -> list[bytes]:
     """Return alternating fields and values."""
-    value = _readable(db, key, db.lookup_read(key))
-    if isinstance(value, Packed):
+    value = lookup_read(db, key)
+    if type(value) is not Hash:
         return strings_of(value, 0, 2 * length_of(value))
-    return [*chain.from_iterable(_unexpired(db, value).items())]
+    return flatten(_unexpired(db, value))
 
 
 def get_column(db: Database, key: bytes, *, values: bool) -> list[bytes]:
     """Return only the values, or only the fields."""
-    value = _readable(db, key, db.lookup_read(key))
-    if isinstance(value, Packed):
+    value = lookup_read(db, key)
+    if type(value) is not Hash:
         return strings_of(value, 0, 2 * length_of(value))[values::2]
     fields = _unexpired(db, value)
     return [*(fields.values() if values else fields)]
@@ -120,22 +126,20 @@ def _unexpired(db: Database, value: Hash) -> Mapping[bytes]:
     return {field: string for field, string in value.fields.items() if field not in expired}
 
 
-def scan(db: Database, value: Found, cursor: int, count: int) -> tuple[int, list[bytes], list[bytes]]:
-    """Return the next cursor (0 at the end), some fields and their values. See `table.scan_keys`."""
-    if isinstance(value, Packed):
-        pairs = strings_of(value, 0, 2 * length_of(value))
-        return 0, pairs[::2], pairs[1::2]
-    cursor, fields, strings = scan_entries(value.fields, cursor, count)
-    if expired := _expired(db, value, fields):
-        fields = [field for field in fields if field not in expired]
-        strings = [value.fields[field] for field in fields]
-    return cursor, fields, strings
+def scan(db: Database, value: Found, cursor: int, count: int) -> tuple[int, list[bytes]]:
+    """Return the next cursor (0 at the end) and some alternating fields and values. See `table.scan_entries`."""
+    if type(value) is not Hash:
+        return 0, strings_of(value, 0, 2 * length_of(value))
+    cursor, pairs = scan_entries(value.fields, cursor, count, 2)
+    if value.expiries is not None and (expired := _expired(db, value, pairs[::2])):
+        pairs = [string for at, string in enumerate(pairs) if pairs[at & ~1] not in expired]
+    return cursor, pairs
 
 
 def sample(db: Database, key: bytes, count: int, value: Found) -> list[bytes]:
     """Return random fields, each followed by its value. See `table.random_positions` for `count`."""
     rng = db.keyspace.rng
-    if isinstance(value, Packed):
+    if type(value) is not Hash:
         positions = random_positions(length_of(value), count, rng)
         return entries_at(value, positions, 2)
     fields = (
@@ -170,23 +174,24 @@ def put(db: Database, key: bytes, pairs: list[bytes], when_ms: int = NO_TTL, fou
     Args:
         when_ms: Their expiry time, `NO_TTL` or `KEEP_TTL`.
     """
-    value = db.lookup_write(key) if found is None else found
-    if value is None:
-        value = EMPTY_HASH
-    config = db.config
+    value: Value = db.lookup_write(key) if found is None else found
     edit = None
-    if type(value) is Packed and value[0] in HASH_FORMATS:
-        edit = with_entries(value, pairs, config.hash_max_listpack_entries, config.hash_max_listpack_value, when_ms)
-    if edit:
+    if type(value) is not Hash:
+        if value is None:
+            value = EMPTY_HASH
+        if type(value) is Packed and value[0] in HASH_FORMATS:
+            config = db.config
+            edit = with_entries(value, pairs, config.hash_max_listpack_entries, config.hash_max_listpack_value, when_ms)
+        if edit is None:
+            value = Hash() if value is EMPTY_HASH else db.unpack_for_write(key, value, Hash)
+    if edit is not None:
         value, added = edit
         db.put(key, value)
     else:
-        if type(value) is not Hash:
-            value = Hash() if value is EMPTY_HASH else db.unpack_for_write(key, value, Hash)
-        added = value.update(pairs, config)
+        added = value.update(pairs, db.config)
         if when_ms >= 0 or (value.expiries is not None and when_ms == NO_TTL):
             _set_expiries(db, key, value, pairs[::2], when_ms)
-        if added and added == len(value.fields):
+        if added > 0 and added == len(value.fields):
             db.put(key, value)
         else:
             db.mark_modified(key)
@@ -209,6 +214,7 @@ def delete(db: Database, key: bytes, fields: list[bytes], found: Found | None = 
         deleted = _remove(db, key, value, fields)
     if deleted:
         db.mark_shrunk(key, value, b"hdel")
+    if deleted > 1:
         db.keyspace.dirty += deleted - 1
     return deleted
 
@@ -218,7 +224,8 @@ def _remove(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> int:
         _set_expiries(db, key, value, fields, NO_TTL)
     removed = 0
     for field in fields:
-        removed += value.fields.pop(field, None) is not None
+        if value.fields.pop(field, None) is not None:
+            removed += 1
     return removed
 
 
@@ -232,12 +239,12 @@ def has_ttls(value: Found) -> bool:
 
 def has_ttl(value: Found, field: bytes) -> bool:
     """Return whether a field has a TTL, even one that has passed."""
-    return (expiry_in(value, field) if isinstance(value, Packed) else value.expiry_ms(field)) >= 0
+    return (expiry_in(value, field) if type(value) is not Hash else value.expiry_ms(field)) >= 0
 
 
 def expiry_times(db: Database, key: bytes, fields: list[bytes], value: Found) -> list[int]:
     """Return each field's expiry time in Unix milliseconds, `NO_TTL` or `NO_FIELD`."""
-    if isinstance(value, Packed):
+    if type(value) is not Hash:
         return [expiry_in(value, field) for field in fields]
     expired = _expire_lazily(db, key, value, fields)
     return [NO_FIELD if field in expired else value.expiry_ms(field) for field in fields]
@@ -246,7 +253,7 @@ def expiry_times(db: Database, key: bytes, fields: list[bytes], value: Found) ->
 def set_expiry(db: Database, key: bytes, fields: list[bytes], when_ms: int, value: Found) -> None:
     """Set the expiry time of existing fields, or remove it with `NO_TTL`. This counts as one change."""
     event = b"hpersist" if when_ms == NO_TTL else b"hexpire"
-    if isinstance(value, Packed) and (edited := with_expiry(value, fields, when_ms)):
+    if type(value) is not Hash and (edited := with_expiry(value, fields, when_ms)):
         db.put(key, edited, event)
     else:
         value = value if type(value) is Hash else db.unpack_for_write(key, value, Hash)
@@ -267,9 +274,11 @@ def _expired(db: Database, value: Hash, fields: Iterable[bytes]) -> Collection[b
     """Return those of the fields that have expired, each once and in order."""
     if value.expiries is None:
         return ()
-    now_ms = 0 if db.keyspace.expiry_policy is ExpiryPolicy.IGNORE else db.keyspace.clock.unix_ms
-    expiry_of = value.expiries.get
-    return {field: None for field in fields if (when_ms := expiry_of(field)) is not None and when_ms <= now_ms}
+    expired: dict[bytes, None] = {}
+    for field in fields:
+        if (when_ms := value.expiries.get(field)) is not None and when_ms <= db.keyspace.clock.unix_ms:
+            expired[field] = None
+    return () if expired and db.keyspace.expiry_policy is ExpiryPolicy.IGNORE else expired
 
 
 def _expire_lazily(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> Collection[bytes]:
@@ -285,6 +294,8 @@ def _expire(db: Database, key: bytes, value: Hash, fields: list[bytes], event: b
     """Delete expired fields, and the key if none remain. Count and propagate the deletion."""
     keyspace = db.keyspace
     keyspace.expired_subkeys += _remove(db, key, value, fields)
+    if not value.fields:
+        value.encoding = LISTPACK  # The running command may store it again, as a new hash.
     dirty = keyspace.dirty
     db.reclaim(key, 0, event, shrunk=value)
     keyspace.dirty = dirty  # the deletion is propagated separately from the current command

@@ -30,8 +30,9 @@ def add(db: Database, key: bytes, elements: list[bytes]) -> bool:
         if raised is None:
             value = hll.dense(require(value))
             hll.raise_in_place(value, register, number, 0)
-        changes += raised is not False
-    if changes:
+        if raised is not False:
+            changes += 1
+    if changes > 0:
         hll.touch(value)
         db.put(key, value)
         db.keyspace.dirty += changes - 1

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from itertools import chain, filterfalse, islice
 
-from ..keyspace.database import Database, Value
+from ..arguments.numbers import integer_or_none
+from ..keyspace.database import Database
 from ..keyspace.observer import Event
 from ..values.hash import NO_TTL
 from ..values.packed import (
@@ -27,8 +28,8 @@ from ..values.packed import (
     with_entries,
     without_entries,
 )
-from ..values.set import Set, is_integer
-from ..values.table import random_key, random_keys, random_positions
+from ..values.set import Set, numerical_order
+from ..values.table import Table, random_key, random_keys, random_positions
 
 Found = Set | Packed
 """The result of a lookup."""
@@ -38,15 +39,15 @@ Found = Set | Packed
 
 def lookup_read(db: Database, key: bytes) -> Found:
     """Look up a set for a read command."""
-    return _readable(db, key, db.lookup_read(key))
+    value = db.lookup_read(key)
+    if type(value) is Set or is_readable(value, SET_FORMATS):
+        return value
+    return EMPTY_SET if value is None else db.unpack_for_write(key, value, Set)
 
 
 def lookup_write(db: Database, key: bytes) -> Found:
     """Look up a set for a write command."""
-    return _readable(db, key, db.lookup_write(key))
-
-
-def _readable(db: Database, key: bytes, value: Value | None) -> Found:
+    value = db.lookup_write(key)
     if type(value) is Set or is_readable(value, SET_FORMATS):
         return value
     return EMPTY_SET if value is None else db.unpack_for_write(key, value, Set)
@@ -57,30 +58,30 @@ def _readable(db: Database, key: bytes, value: Value | None) -> Found:
 
 def length(value: Found) -> int:
     """Return the number of members."""
-    return length_of(value) if isinstance(value, Packed) else len(value.entries)
+    return length_of(value) if type(value) is not Set else len(value.entries)
 
 
 def contains(value: Found, member: bytes) -> bool:
     """Return whether the set has a member."""
-    return find_in(value, member) is not None if isinstance(value, Packed) else member in value.entries
+    return find_in(value, member) is not None if type(value) is not Set else member in value.entries
 
 
 def members_of(value: Found) -> list[bytes]:
     """Return all members. Those of an intset are in numerical order."""
-    if not isinstance(value, Packed):
+    if type(value) is Set:
         return [*value]
     members = strings_of(value, 0, length_of(value))
-    return sorted(members, key=int) if value[0] == INTSET_FORMAT else members
+    return sorted(members, key=numerical_order) if value[0] == INTSET_FORMAT else members
 
 
 def scan(value: Found, cursor: int, count: int) -> tuple[int, list[bytes]]:
-    """Return the next cursor (0 at the end) and some members. See `table.scan_keys`."""
-    return (0, members_of(value)) if isinstance(value, Packed) else value.scan(cursor, count)
+    """Return the next cursor (0 at the end) and some members. See `table.scan_entries`."""
+    return (0, members_of(value)) if type(value) is not Set else value.scan(cursor, count)
 
 
 def random_member(db: Database, value: Found) -> bytes | None:
     """Return a random member, or None if there is none."""
-    if isinstance(value, Set):
+    if type(value) is Set:
         return random_key(value.entries, db.keyspace.rng)
     at = int(db.keyspace.rng.random() * length_of(value))
     return None if value is EMPTY_SET else strings_of(value, at, at + 1)[0]
@@ -91,7 +92,7 @@ def sample(db: Database, value: Found, count: int) -> list[bytes]:
     size = length(value)
     if count >= size:
         return members_of(value)
-    if isinstance(value, Packed):
+    if type(value) is not Set:
         return entries_at(value, random_positions(size, count, db.keyspace.rng), 1)
     return random_keys(value.entries, count, db.keyspace.rng)
 
@@ -106,13 +107,14 @@ def add(db: Database, key: bytes, members: list[bytes], event: Event = None, fou
     if type(value) is not Set:
         is_new = value is None or value is EMPTY_SET
         if is_new:
-            value = EMPTY_INTSET if all(map(is_integer, members)) else EMPTY_SET
+            value = EMPTY_SET if None in map(integer_or_none, members) else EMPTY_INTSET
         if type(value) is Packed and value[0] in SET_FORMATS:
             size_max = config.set_max_intset_entries if value[0] == INTSET_FORMAT else config.set_max_listpack_entries
             if edit := with_entries(value, members, size_max, config.set_max_listpack_value, NO_TTL):
                 value, added = edit
                 if added:
                     db.put(key, value, event)
+                if added > 1:
                     db.keyspace.dirty += added - 1
                 return added
         value = Set.for_adding(members[0], len(members), config) if is_new else db.unpack_for_write(key, value, Set)
@@ -121,7 +123,8 @@ def add(db: Database, key: bytes, members: list[bytes], event: Event = None, fou
             db.put(key, value, event)
         else:
             db.mark_modified(key, event)
-        db.keyspace.dirty += added - 1
+        if added > 1:
+            db.keyspace.dirty += added - 1
     return added
 
 
@@ -137,6 +140,7 @@ def remove(db: Database, key: bytes, members: list[bytes], event: Event = None, 
         removed = value.remove(members)
     if removed:
         db.mark_shrunk(key, value, event)
+    if removed > 1:
         db.keyspace.dirty += removed - 1
     return removed
 
@@ -144,16 +148,20 @@ def remove(db: Database, key: bytes, members: list[bytes], event: Event = None, 
 def pop(db: Database, key: bytes) -> bytes | None:
     """Remove and return a random member, or None."""
     value = db.lookup_write(key)
-    if type(value) is Set:
-        member = random_key(value.entries, db.keyspace.rng)
-        del value.entries[member]
-        db.mark_shrunk(key, value)
-        return member
-    value = _readable(db, key, value)
-    chosen = random_member(db, value)
-    if chosen is not None:
-        remove(db, key, [chosen], None, value)
-    return chosen
+    if type(value) is not Set:
+        if value is None:
+            return None
+        if is_readable(value, SET_FORMATS):
+            at = int(db.keyspace.rng.random() * length_of(value))
+            chosen = strings_of(value, at, at + 1)
+            remove(db, key, chosen, None, value)
+            return chosen[0]
+        value = db.unpack_for_write(key, value, Set)
+    entries, rng = value.entries, db.keyspace.rng
+    member = entries.random_key(rng) if type(entries) is Table else random_key(entries, rng)
+    entries.pop(member)
+    db.mark_shrunk(key, value)
+    return member
 
 
 def store(db: Database, key: bytes, members: list[bytes]) -> int:
@@ -170,10 +178,10 @@ def store(db: Database, key: bytes, members: list[bytes]) -> int:
 
 def _filter(members: list[bytes], value: Found, is_member: bool) -> list[bytes]:
     """Return the members that are in the set, or those that are not."""
-    if isinstance(value, Packed):
+    if type(value) is not Set:
         return filter_members(members, value, is_member)
-    entries = value.entries
-    return [member for member in members if (member in entries) is is_member]
+    has_member = value.entries.__contains__
+    return [*(filter(has_member, members) if is_member else filterfalse(has_member, members))]
 
 
 def intersection(db: Database, keys: list[bytes], limit: int = 0) -> list[bytes]:
@@ -181,15 +189,17 @@ def intersection(db: Database, keys: list[bytes], limit: int = 0) -> list[bytes]
 
     A positive `limit` ends the search at that many members.
     """
-    smallest, *others = sorted([_readable(db, key, db.lookup_read(key)) for key in keys], key=length)
+    others = [lookup_read(db, key) for key in keys]
+    others.sort(key=length)
+    smallest = others.pop(0)
     if limit and type(smallest) is Set:
         common = (member for member in smallest.entries if all(contains(other, member) for other in others))
         return [*islice(common, limit)]
-    members = strings_of(smallest, 0, length_of(smallest)) if isinstance(smallest, Packed) else [*smallest]
+    members = strings_of(smallest, 0, length_of(smallest)) if type(smallest) is not Set else [*smallest]
     for other in others:
         members = _filter(members, other, True)
-    if isinstance(smallest, Packed) and smallest[0] == INTSET_FORMAT:
-        members.sort(key=int)
+    if type(smallest) is not Set and smallest[0] == INTSET_FORMAT:
+        members.sort(key=numerical_order)
     return members[:limit] if limit else members
 
 

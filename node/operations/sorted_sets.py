@@ -146,16 +146,20 @@ def sample(db: Database, value: Found, count: int) -> list[bytes]:
     return [ranked_in(value, at, at + 1)[0][0] for at in random_positions(size, count, db.keyspace.rng)]
 
 
-def scan(value: Found, cursor: int, count: int) -> tuple[int, list[bytes], list[bytes]]:
-    """Return the next cursor (0 at the end), some members and their formatted scores. See `table.scan_keys`."""
+def scan(value: Found, cursor: int, count: int) -> tuple[int, list[bytes]]:
+    """Return the next cursor (0 at the end) and some alternating members and scores. See `table.scan_entries`."""
     if isinstance(value, Packed) or value.encoding is LISTPACK:
         members, scores = scored_at(value, 0, length(value))
-        return 0, members, [*map(format_double, scores)]
-    cursor, members, scores = scan_entries(value.scores, cursor, count)
+        pairs: list[Value] = members * 2
+        pairs[::2], pairs[1::2] = members, map(format_double, scores)
+        return 0, pairs
+    cursor, pairs = scan_entries(value.scores, cursor, count, 2)
+    scores = pairs[1::2]
     # Redis prints a skiplist's scores with 17 digits (ld2string). For integers below 1e17, `format_double` gives the
     # same and is faster. `hypot` is an upper bound of all magnitudes.
     are_integers = all(map(float.is_integer, scores)) and hypot(*scores) < 1e17
-    return cursor, members, [*map(format_double if are_integers else b"%.17g".__mod__, scores)]
+    pairs[1::2] = map(format_double if are_integers else b"%.17g".__mod__, scores)
+    return cursor, pairs
 
 
 def inside(value: Found, area: geohash.Area, limit: int) -> list[geohash.Match]:

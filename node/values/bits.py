@@ -54,6 +54,7 @@ def read_field(data: bytes | bytearray, offset: int, bits: int, is_signed: bool)
     return found - (1 << bits) if is_signed and found >> bits - 1 else found
 
 
+@overridden_in_c("write_field")
 def write_field(data: bytearray, offset: int, bits: int, number: int) -> None:
     """Write the lowest `bits` bits of a number at a bit offset. The string must be long enough."""
     start, stop = offset >> 3, (offset + bits + 7) >> 3

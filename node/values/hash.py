@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain
-from typing import Protocol
+from typing import Protocol, final
 
 from ..native.binding import overridden_in_c
 from .expiry_index import AnyExpiryIndex, SmallExpiryIndex, set_expiry_time
@@ -33,6 +33,7 @@ class HashLimits(Protocol):
     hash_max_listpack_value: int
 
 
+@final
 class Hash:
     """A hash. Callers insert through `update`, and remove a field's TTL before they remove the field.
 

@@ -6,12 +6,12 @@ never back. An intset is iterated in numerical order.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Protocol
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Protocol, final
 
 from ..arguments.numbers import integer_or_none
 from ..native.binding import overridden_in_c
-from .table import DICT_MAX_ENTRIES, Mapping, Table, scan_keys, table_if_large
+from .table import DICT_MAX_ENTRIES, Mapping, Table, scan_entries, table_if_large
 
 INTSET = b"intset"
 LISTPACK = b"listpack"
@@ -24,6 +24,10 @@ def is_integer(member: bytes) -> bool:
     return integer_or_none(member) is not None
 
 
+numerical_order: Callable[[bytes], Any] = integer_or_none
+"""The sort key of an intset. With the C extension, it is faster than `int`."""
+
+
 class SetLimits(Protocol):
     """The directives that determine a set's encoding. `Config` provides them."""
 
@@ -32,6 +36,7 @@ class SetLimits(Protocol):
     set_max_listpack_value: int
 
 
+@final
 class Set:
     """A set of byte strings."""
 
@@ -71,7 +76,7 @@ class Set:
 
     def __iter__(self) -> Iterator[bytes]:
         if self.encoding is INTSET:
-            return iter(sorted(self.entries, key=int))
+            return iter(sorted(self.entries, key=numerical_order))
         return iter(self.entries)
 
     @overridden_in_c("set_update")
@@ -115,10 +120,10 @@ class Set:
         return before - len(entries)
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """Return the next cursor (0 at the end) and some members. See `table.scan_keys`."""
+        """Return the next cursor (0 at the end) and some members. See `table.scan_entries`."""
         if self.encoding is INTSET and type(self.entries) is dict:
             return 0, [*self]
-        return scan_keys(self.entries, cursor, count)
+        return scan_entries(self.entries, cursor, count, 1)
 
     def copy(self) -> Set:
         return Set(self.entries, self.encoding)

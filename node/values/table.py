@@ -3,8 +3,11 @@
 Small collections use a dict and become a `Table` beyond `DICT_MAX_ENTRIES`. `scan_keys` and `random_key` accept both.
 
 The low bits of a key's hash select its partition. A cursor is a position in the space of bit-reversed hashes. Each
-partition covers a contiguous range of that space and is always returned whole, so a scan returns every entry that is
-present from its start to its end, whatever is inserted, removed or split in between.
+partition covers a contiguous range of that space, so a scan returns every entry that is present from its start to its
+end, whatever is inserted, removed or split in between.
+
+Three high bits of the hash divide a partition into eight parts. A cursor that stops between two of them has the next
+part and the partition's depth in its low byte. If the partition is merged meanwhile, it is scanned from its start.
 """
 
 from __future__ import annotations
@@ -12,7 +15,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from random import Random
-from typing import TYPE_CHECKING, Generic, TypeVar
+from sys import maxsize
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ..native.binding import native, overridden_in_c
 
@@ -47,7 +51,10 @@ SCAN_EMPTY_FACTOR = 10
 _HASH_BITS = 32
 _HASH_MASK = (1 << _HASH_BITS) - 1
 CURSOR_UNIT = 1 << (_HASH_BITS - DEPTH_MAX)
-"""Every cursor that `Table.scan` returns is a multiple of this."""
+"""A cursor between two partitions is a multiple of this."""
+_PARTS = 8
+_PART_SHIFT = 45
+"""The position of the hash bits that select a part. A `CompactDict` is sorted by them."""
 _REVERSED_BYTE = tuple(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 
 V = TypeVar("V")
@@ -69,6 +76,18 @@ def _distribute(entries: CompactDict[bytes, V], targets: list[CompactDict[bytes,
     mask = len(targets) - 1
     for key, value in entries.items():
         targets[hash(key) >> shift & mask][key] = value
+
+
+@overridden_in_c("collect_entries")
+def _collect(entries: CompactDict[bytes, V], part: int, wanted: int, width: int, found: list[Any]) -> int:
+    """Append the entries of whole parts to `found` until it has `wanted` items. Return the next part, or `_PARTS`."""
+    parts: list[list[Any]] = [[] for _ in range(_PARTS)]
+    for entry in entries.items():
+        parts[(hash(entry[0]) >> _PART_SHIFT) % _PARTS] += entry[:width]
+    while part < _PARTS and (len(found) < wanted or not parts[part]):
+        found += parts[part]
+        part += 1
+    return part
 
 
 class Table(Generic[V]):
@@ -203,26 +222,28 @@ class Table(Generic[V]):
     def items(self) -> Iterator[tuple[bytes, V]]:
         return chain.from_iterable(partition.items() for partition in self._distinct_partitions())
 
-    def scan(self, cursor: int, count: int) -> tuple[int, list[CompactDict[bytes, V]]]:
-        """Return the next cursor (0 at the end) and partitions with about `count` entries, which are not copies.
+    def scan(self, cursor: int, count: int, width: int, whole: bool = False) -> tuple[int, list[Any]]:
+        """Return the next cursor (0 at the end) and about `count` keys (`width` 1), each followed by its value (2).
 
-        A call visits at most `count * SCAN_EMPTY_FACTOR` partitions. An entry may be returned twice if the table was
-        resized between calls.
+        A call visits at most `count * SCAN_EMPTY_FACTOR` partitions, and with `whole` does not stop inside one. An
+        entry may be returned twice if the table was resized between calls.
         """
-        found: list[CompactDict[bytes, V]] = []
-        position = cursor & _HASH_MASK
-        for _ in range(max(1, count) * SCAN_EMPTY_FACTOR):
+        found: list[Any] = []
+        count = max(1, count)
+        wanted, position = count * width, cursor & _HASH_MASK
+        for _ in range(count * SCAN_EMPTY_FACTOR):
             index = _reverse(position) & self._mask
             depth = self._depths[index]
-            found.append(self._partitions[index])
-            count -= len(found[-1])
-            width = 1 << (_HASH_BITS - depth)
-            position = (position & ~(width - 1)) + width
-            if position > _HASH_MASK:
-                return 0, found
-            if count <= 0:
+            part = position % _PARTS if depth >= position % CURSOR_UNIT // _PARTS else 0
+            part = _collect(self._partitions[index], part, maxsize if whole else wanted, width, found)
+            span = 1 << (_HASH_BITS - depth)
+            position &= -span
+            if part < _PARTS:
+                return position + depth * _PARTS + part, found
+            position += span
+            if position > _HASH_MASK or len(found) >= wanted:
                 break
-        return position, found
+        return position & _HASH_MASK, found
 
     @overridden_in_c("table_random_key")
     def random_key(self, rng: Random) -> bytes:
@@ -266,20 +287,23 @@ def table_if_large(mapping: Mapping[V]) -> Mapping[V]:
 
 
 def scan_keys(mapping: Mapping[V], cursor: int, count: int) -> tuple[int, list[bytes]]:
-    """Return the next cursor (0 at the end) and some keys. A dict is returned whole, whatever the cursor."""
-    cursor, partitions = mapping.scan(cursor, count) if isinstance(mapping, Table) else (0, [mapping])
-    return cursor, [*chain.from_iterable(partitions)]
+    """Like `scan_entries`, for the keys of whole partitions. The next cursor is a multiple of `CURSOR_UNIT`."""
+    return mapping.scan(cursor, count, 1, True) if isinstance(mapping, Table) else (0, [*mapping])
 
 
-def scan_entries(mapping: Mapping[V], cursor: int, count: int) -> tuple[int, list[bytes], list[V]]:
-    """Like `scan_keys`, but also return the keys' values."""
-    cursor, partitions = mapping.scan(cursor, count) if isinstance(mapping, Table) else (0, [mapping])
-    keys: list[bytes] = []
-    values: list[V] = []
-    for partition in partitions:
-        keys += partition
-        values += partition.values()
-    return cursor, keys, values
+def scan_entries(mapping: Mapping[V], cursor: int, count: int, width: int) -> tuple[int, list[Any]]:
+    """Like `Table.scan`. A dict is returned whole, whatever the cursor."""
+    if isinstance(mapping, Table):
+        return mapping.scan(cursor, count, width)
+    return 0, [*mapping] if width == 1 else flatten(mapping)
+
+
+def flatten(mapping: Mapping[V]) -> list[Any]:
+    """Return alternating keys and values."""
+    found: list[Any] = []
+    for entry in mapping.items():
+        found += entry
+    return found
 
 
 def random_key(mapping: Mapping[V], rng: Random) -> bytes:

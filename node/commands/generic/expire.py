@@ -44,13 +44,14 @@ def expire_at(client: Client, name: bytes, when_ms: int) -> None:
     as PEXPIREAT, DEL or UNLINK.
     """
     db = client.db
-    if db.has_passed(when_ms):
+    if when_ms <= client.clock.unix_ms and db.has_passed(when_ms):
         db.drop(name)
         client.propagate_as([b"UNLINK" if client.config.lazyfree_lazy_expire else b"DEL", name])
         return
     db.set_expiry(name, when_ms)
     db.mark_modified(name)
-    client.propagated = [[b"PEXPIREAT", name, format_integer(when_ms)]]
+    if client.dispatcher.journal.active:
+        client.propagated = [[b"PEXPIREAT", name, format_integer(when_ms)]]
 
 
 class Conditions(Options):
@@ -88,10 +89,9 @@ def _expire(client: Client, args: list[bytes], unit_ms: int, base_ms: int) -> by
     when = integer_or_none(args[2])  # saves a call to parse_integer on this hot path
     if when is None:
         raise NotIntegerError
-    when_ms = when * unit_ms
-    if not INT64_MIN <= when_ms <= INT64_MAX - base_ms:
+    when_ms = when * unit_ms + base_ms
+    if when_ms > INT64_MAX or (when < 0 and when * unit_ms < INT64_MIN):
         raise invalid_time(client)
-    when_ms += base_ms
     name = args[1]
     db = client.db
     if db.lookup_write(name) is None:
@@ -181,7 +181,7 @@ def _ttl(client: Client, name: bytes, unit_ms: int, since_ms: int) -> bytes:
     db = client.db
     if db.lookup_notouch(name) is None:
         return MINUS_TWO
-    when_ms = db.expiry_ms(name)
+    when_ms = db.expires.get(name)
     if when_ms is None:
         return MINUS_ONE
     left_ms = when_ms - since_ms if when_ms > since_ms else 0

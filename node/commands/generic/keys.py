@@ -44,7 +44,11 @@ def del_(client: Client, args: list[bytes]) -> bytes:
     """
     if client.config.lazyfree_lazy_user_del:
         return unlink(client, args)
-    return integer(sum(map(client.db.delete, args[1:])))
+    deleted = 0
+    for name in args[1:]:
+        if client.db.delete(name):
+            deleted += 1
+    return integer(deleted)
 
 
 @command(
@@ -84,10 +88,10 @@ def exists(client: Client, args: list[bytes]) -> bytes:
     Determines whether one or more keys exist.
     Complexity: O(N) where N is the number of keys to check.
     """
-    lookup = client.db.lookup_notouch
     found = 0
     for name in args[1:]:
-        found += lookup(name) is not None
+        if client.db.lookup_notouch(name) is not None:
+            found += 1
     return integer(found)
 
 
@@ -159,13 +163,14 @@ def _move(source: Database, name: bytes, target: Database, new_name: bytes, even
     """Move a value and its TTL, overwriting the target. Count one change and emit `<event>_from` and `<event>_to`."""
     keyspace = source.keyspace
     before = keyspace.dirty
-    when_ms = source.expiry_ms(name)
+    when_ms = source.expires.get(name)
     value = source.remove(name, b"")
     target.replace(new_name, value)
     if when_ms is not None:
         target.set_expiry(new_name, when_ms)
-    source.notify(name, event + b"_from")
-    target.notify(new_name, event + b"_to")
+    if keyspace.observers:
+        source.notify(name, event + b"_from")
+        target.notify(new_name, event + b"_to")
     keyspace.dirty = before + 1
 
 

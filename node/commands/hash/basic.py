@@ -18,10 +18,10 @@ from ...arguments.numbers import (
     parse_short_float,
 )
 from ...arguments.options import flag
-from ...arguments.scan_options import ScanOptions, scan_pairs_reply, scan_reply
+from ...arguments.scan_options import ScanOptions, scan_reply
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
-from ...dispatch.scope import export_cursor, import_cursor
+from ...dispatch.scope import scan_collection
 from ...errors import CommandError, NotFloatError, SyntaxError_
 from ...operations import hashes
 from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
@@ -281,10 +281,8 @@ def hscan(client: Client, args: list[bytes]) -> bytes:
     if not hashes.length(value):
         return scan_reply(0, [])
     options = _HashScanOptions.parse(args, 3)
-    cursor, fields, values = hashes.scan(client.db, value, import_cursor(client, cursor), options.count)
-    cursor = export_cursor(client, cursor)
-    fields, values = options.select_entries(fields, values)
-    return scan_reply(cursor, fields) if options.fields_only else scan_pairs_reply(cursor, fields, values)
+    cursor, pairs = scan_collection(client, cursor, lambda at: hashes.scan(client.db, value, at, options.count))
+    return scan_reply(cursor, options.select_pairs(pairs, options.fields_only))
 
 
 @command(

@@ -17,13 +17,15 @@ from ...errors import CommandError, NotIntegerError, as_text
 from ...operations import hashes
 from ...resp.reply import ONE, ZERO, array, integer
 from ...values.hash import KEEP_TTL, NO_FIELD, NO_TTL
-from ..generic.expire import TIME_UNITS, Conditions, Time, TimeUnit, invalid_time
+from ..generic.expire import TIME_UNITS, Conditions, TimeUnit, invalid_time
 
 TIME_MAX_MS = (1 << 46) - 1
 """The latest allowed expiry time (Redis: HFE_MAX_ABS_TIME_MSEC)."""
 
 CONDITION_NOT_MET, TTL_SET, DELETED = map(integer, (0, 1, 2))
 """The replies of the HEXPIRE family for an existing field."""
+
+_Time = tuple[TimeUnit, int]
 
 _CONDITIONS = frozenset((b"FNX", b"FXX"))
 _TTL_KEYWORDS = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
@@ -95,21 +97,22 @@ class _ExpireOptions(Conditions):
             raise CommandError("missing FIELDS argument")
 
 
-def _parse_time(arg: bytes) -> int:
-    """Parse a non-negative time in any unit."""
+def _parse_time(name: str, unit: TimeUnit, arg: bytes) -> int:
+    """Parse a non-negative time of the command `name` into milliseconds."""
     when = integer_or_none(arg)
     if when is None:
         raise NotIntegerError
     if when < 0:
         raise CommandError("invalid expire time, must be >= 0")
-    return when
+    if (time_ms := when * unit[0]) > TIME_MAX_MS:
+        raise CommandError(f"invalid expire time in '{name}' command")
+    return time_ms
 
 
-def _expiry_ms(client: Client, time: Time) -> int:
-    """Parse a time into Unix milliseconds."""
-    (unit_ms, is_relative), arg = time
-    when_ms = _parse_time(arg) * unit_ms + (client.clock.unix_ms if is_relative else 0)
-    if when_ms > TIME_MAX_MS:
+def _expiry_ms(client: Client, time: _Time) -> int:
+    """Convert a parsed time to Unix milliseconds."""
+    (_, is_relative), when_ms = time
+    if is_relative and (when_ms := when_ms + client.clock.unix_ms) > TIME_MAX_MS:
         raise invalid_time(client)
     return when_ms
 
@@ -121,15 +124,13 @@ def _delete_fields(client: Client, name: bytes, fields: list[bytes], value: hash
 
 
 def _expire_fields(client: Client, name: bytes, fields: list[bytes], when_ms: int, value: hashes.Found) -> None:
-    """Set the expiry time of distinct, existing fields, or delete them if it has passed."""
-    if client.db.has_passed(when_ms):
-        _delete_fields(client, name, fields, value)
-    elif fields:
+    """Set the expiry time of distinct, existing fields."""
+    if fields:
         hashes.set_expiry(client.db, name, fields, when_ms, value)
         client.db.keyspace.dirty += len(fields) - 1
-        client.propagated = [
-            [b"HPEXPIREAT", name, format_integer(when_ms), b"FIELDS", format_integer(len(fields)), *fields]
-        ]
+        if client.dispatcher.journal.active:
+            count = format_integer(len(fields))
+            client.propagated = [[b"HPEXPIREAT", name, format_integer(when_ms), b"FIELDS", count, *fields]]
 
 
 def _persist_fields(client: Client, name: bytes, fields: list[bytes], value: hashes.Found) -> list[bytes]:
@@ -152,17 +153,17 @@ def _persist_fields(client: Client, name: bytes, fields: list[bytes], value: has
     return replies
 
 
-def _expire(client: Client, args: list[bytes], unit: TimeUnit) -> bytes:
+def _expire(client: Client, args: list[bytes], command_name: str, unit: TimeUnit) -> bytes:
     name = args[1]
     value = hashes.lookup_write(client.db, name)
-    when_ms = _expiry_ms(client, (unit, args[2]))
+    when_ms = _expiry_ms(client, (unit, _parse_time(command_name, unit, args[2])))
     options = _ExpireOptions.parse(args, 3)
     options.check()
     passed = client.db.has_passed(when_ms)
     chosen: dict[bytes, int] = {}
-    replies = []
-    for at, stored_ms in enumerate(hashes.expiry_times(client.db, name, options.fields, value)):
-        field = options.fields[at]
+    replies: list[bytes] = []
+    for stored_ms in hashes.expiry_times(client.db, name, options.fields, value):
+        field = options.fields[len(replies)]
         current_ms = chosen.get(field, stored_ms)
         if current_ms == NO_FIELD:
             replies.append(integer(NO_FIELD))
@@ -171,7 +172,10 @@ def _expire(client: Client, args: list[bytes], unit: TimeUnit) -> bytes:
             replies.append(DELETED if passed else TTL_SET)
         else:
             replies.append(CONDITION_NOT_MET)
-    _expire_fields(client, name, [*chosen], when_ms, value)
+    if passed:
+        _delete_fields(client, name, [*chosen], value)
+    else:
+        _expire_fields(client, name, [*chosen], when_ms, value)
     return array(replies)
 
 
@@ -182,7 +186,7 @@ def hexpire(client: Client, args: list[bytes]) -> bytes:
     Sets the time to live of hash fields in seconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _expire(client, args, TIME_UNITS["EX"])
+    return _expire(client, args, "hexpire", TIME_UNITS["EX"])
 
 
 @command("hpexpire", arity=-6, flags="write fast", keys=key("RW update"), since="7.4.0", group="hash", event="hexpire")
@@ -192,7 +196,7 @@ def hpexpire(client: Client, args: list[bytes]) -> bytes:
     Sets the time to live of hash fields in milliseconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _expire(client, args, TIME_UNITS["PX"])
+    return _expire(client, args, "hpexpire", TIME_UNITS["PX"])
 
 
 @command("hexpireat", arity=-6, flags="write fast", keys=key("RW update"), since="7.4.0", group="hash", event="hexpire")
@@ -202,7 +206,7 @@ def hexpireat(client: Client, args: list[bytes]) -> bytes:
     Sets when hash fields expire, as a Unix timestamp in seconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _expire(client, args, TIME_UNITS["EXAT"])
+    return _expire(client, args, "hexpireat", TIME_UNITS["EXAT"])
 
 
 @command(
@@ -220,13 +224,16 @@ def hpexpireat(client: Client, args: list[bytes]) -> bytes:
     Sets when hash fields expire, as a Unix timestamp in milliseconds.
     Complexity: O(N) where N is the number of specified fields
     """
-    return _expire(client, args, TIME_UNITS["PXAT"])
+    return _expire(client, args, "hpexpireat", TIME_UNITS["PXAT"])
 
 
 def _field_ttls(client: Client, args: list[bytes], unit_ms: int, since_ms: int) -> bytes:
     value = hashes.lookup_read(client.db, args[1])
     times = hashes.expiry_times(client.db, args[1], parse_fields(args, 2), value)
-    return array([integer(when if when < 0 else (when - since_ms + unit_ms - 1) // unit_ms) for when in times])
+    replies = []
+    for when in times:  # a comprehension would cost a call and a closure
+        replies.append(integer(when if when < 0 else -((since_ms - when) // unit_ms)))  # noqa: PERF401
+    return array(replies)
 
 
 @command(
@@ -299,13 +306,6 @@ def hpersist(client: Client, args: list[bytes]) -> bytes:
 # HGETEX, HGETDEL and HSETEX
 
 
-def _check_time(name: str, unit: TimeUnit, arg: bytes) -> bytes:
-    """Reject an invalid time of the command `name` before any later argument is read."""
-    if _parse_time(arg) * unit[0] > TIME_MAX_MS:
-        raise CommandError(f"invalid expire time in '{name}' command")
-    return arg
-
-
 class _TimeOptions(Options):
     """At most one of EX, PX, EXAT, PXAT and the subclass's `alternative` keyword."""
 
@@ -323,7 +323,7 @@ class _TimeOptions(Options):
 
 class _GetOptions(_TimeOptions):
     alternative = "PERSIST"
-    time: Time | None = one_of(TIME_UNITS, group="time", once=True, check=partial(_check_time, "hgetex"))
+    time: _Time | None = one_of(TIME_UNITS, group="time", once=True, parse=partial(_parse_time, "hgetex"))
     persist: bool = flag("PERSIST", group="time", once=True)
     fields: list[bytes] = fields_option(
         "invalid number of fields", "wrong number of arguments for 'hgetex' command", arguments_min=1
@@ -332,7 +332,7 @@ class _GetOptions(_TimeOptions):
 
 class _SetOptions(_TimeOptions):
     alternative = "KEEPTTL"
-    time: Time | None = one_of(TIME_UNITS, group="time", once=True, check=partial(_check_time, "hsetex"))
+    time: _Time | None = one_of(TIME_UNITS, group="time", once=True, parse=partial(_parse_time, "hsetex"))
     keep_ttl: bool = flag("KEEPTTL", group="time", once=True)
     present: bool | None = choice({"FNX": False, "FXX": True}, None, group="condition", once=True)
     """True if all fields must exist, False if none may."""
@@ -428,13 +428,12 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
     db, name = client.db, args[1]
     value = hashes.lookup_write(db, name)
     if options.present is not None:
-        strings = hashes.get_many(db, name, pairs[::2], value)
-        if any((string is None) is options.present for string in strings):
+        missing = hashes.get_many(db, name, pairs[::2], value).count(None)
+        if missing != (0 if options.present else len(pairs) // 2):
             return ZERO
-    selection = [b"FIELDS", format_integer(len(pairs) // 2), *pairs]
     if options.keep_ttl and hashes.has_ttls(value):
         hashes.put(db, name, pairs, KEEP_TTL, value)
-        client.propagated = [[b"HSETEX", name, b"KEEPTTL", *selection]]
+        client.propagated = [[b"HSETEX", name, b"KEEPTTL", b"FIELDS", format_integer(len(pairs) // 2), *pairs]]
     elif when_ms is None:
         hashes.put(db, name, pairs, NO_TTL, value)
         client.propagated = [[b"HSET", name, *pairs]]
@@ -446,5 +445,7 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
     else:
         hashes.put(db, name, pairs, when_ms, value)
         db.notify(name, b"hexpire")
-        client.propagated = [[b"HSETEX", name, b"PXAT", format_integer(when_ms), *selection]]
+        if client.dispatcher.journal.active:
+            count = format_integer(len(pairs) // 2)
+            client.propagated = [[b"HSETEX", name, b"PXAT", format_integer(when_ms), b"FIELDS", count, *pairs]]
     return ONE

@@ -109,8 +109,9 @@ def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int) -> byt
     db.put(name, value)
     db.set_expiry(name, when_ms)
     if db.listener is not None:
-        db.notify(name, b"expire")
-    client.propagated = [[b"SET", name, value, b"PXAT", format_integer(when_ms)]]
+        db.listener(name, False, b"expire")
+    if client.dispatcher.journal.active:
+        client.propagated = [[b"SET", name, value, b"PXAT", format_integer(when_ms)]]
     return OK
 
 

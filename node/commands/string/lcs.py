@@ -6,13 +6,12 @@ Redis does, so the reported ranges are the same.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from ...arguments.numbers import parse_integer
 from ...arguments.options import Options, flag, option
 from ...dispatch.client import Client
 from ...dispatch.command import command, keys
 from ...errors import CommandError
+from ...native.binding import overridden_in_c
 from ...operations import strings
 from ...resp.reply import array, bulk, integer
 
@@ -48,28 +47,21 @@ def _rows(first: bytes, second: bytes) -> list[int]:
     return rows
 
 
-def _backtrack(first: bytes, second: bytes, rows: list[int]) -> Iterator[tuple[int, int]]:
-    """Yield the matched (index in first, index in second) pairs, from last to first."""
+@overridden_in_c("common_ranges")
+def _common_ranges(first: bytes, second: bytes) -> list[tuple[int, int, int]]:
+    """Return the subsequence's ranges as (start in first, start in second, length), from last to first."""
+    rows, ranges = _rows(first, second), []
     i, j = len(first), len(second)
     while i and j:
-        if first[i - 1] == second[j - 1]:
-            i -= 1
-            j -= 1
-            yield i, j
+        end = i
+        while i and j and first[i - 1] == second[j - 1]:
+            i, j = i - 1, j - 1
+        if i < end:
+            ranges.append((i, j, end - i))
         elif rows[i] >> (j - 1) & 1:
             j -= 1
         else:
             i -= 1
-
-
-def _ranges(pairs: Iterator[tuple[int, int]]) -> list[tuple[int, int, int]]:
-    """Group adjacent pairs into (start in first, start in second, length), from last to first."""
-    ranges: list[tuple[int, int, int]] = []
-    for i, j in pairs:
-        if ranges and ranges[-1][0] == i + 1 and ranges[-1][1] == j + 1:
-            ranges[-1] = (i, j, ranges[-1][2] + 1)
-        else:
-            ranges.append((i, j, 1))
     return ranges
 
 
@@ -80,24 +72,22 @@ def lcs(client: Client, args: list[bytes]) -> bytes:
     Finds the longest common subsequence.
     Complexity: O(N*M) where N and M are the lengths of s1 and s2, respectively
     """
-    values = [client.db.lookup_read(name) for name in args[1:3]]
-    if any(value is not None and type(value) not in strings.CLASSES for value in values):
-        raise CommandError("The specified keys must contain string values")
+    values = client.db.lookup_read(args[1]), client.db.lookup_read(args[2])
+    for value in values:
+        if value is not None and type(value) not in strings.CLASSES:
+            raise CommandError("The specified keys must contain string values")
     first, second = bytes(values[0] or b""), bytes(values[1] or b"")
     options = _LcsOptions.parse(args, 3)
     if options.length_only and options.indexes:
         raise CommandError("If you want both the length and indexes, please just use IDX.")
     if (len(first) + 1) * (len(second) + 1) * CELL_BYTES > client.config.proto_max_bulk_len:
         raise CommandError("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")
-    rows = _rows(first, second)
-    length = len(second) - rows[-1].bit_count()
-    if options.length_only:
-        return integer(length)
-    pairs = _backtrack(first, second, rows)
+    ranges = _common_ranges(first, second)
+    common = b"".join([first[start : start + size] for start, _, size in ranges[::-1]])
     if not options.indexes:
-        return bulk(bytes([first[i] for i, _ in pairs])[::-1])
+        return integer(len(common)) if options.length_only else bulk(common)
     matches = []
-    for start, other, size in _ranges(pairs):
+    for start, other, size in ranges:
         if size >= options.match_length_min:
             match = [
                 array([integer(start), integer(start + size - 1)]),
@@ -106,4 +96,4 @@ def lcs(client: Client, args: list[bytes]) -> bytes:
             if options.with_match_length:
                 match.append(integer(size))
             matches.append(array(match))
-    return client.resp.map([bulk(b"matches"), array(matches), bulk(b"len"), integer(length)])
+    return client.resp.map([bulk(b"matches"), array(matches), bulk(b"len"), integer(len(common))])

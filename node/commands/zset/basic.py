@@ -13,10 +13,10 @@ from ...arguments.numbers import (
     parse_short_float,
 )
 from ...arguments.options import Options, flag
-from ...arguments.scan_options import ScanOptions, scan_pairs_reply, scan_reply
+from ...arguments.scan_options import ScanOptions, scan_reply
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
-from ...dispatch.scope import export_cursor, import_cursor
+from ...dispatch.scope import scan_collection
 from ...errors import CommandError, SyntaxError_
 from ...operations import sorted_sets
 from ...resp.reply import EMPTY_ARRAY, array, bulk, bulk_array, integer, scored_array
@@ -241,11 +241,9 @@ def zscan(client: Client, args: list[bytes]) -> bytes:
     zset = sorted_sets.lookup_read(client.db, args[1])
     if not sorted_sets.length(zset):
         return scan_reply(0, [])
-    options = _ScoreScanOptions.parse(args, 3) if len(args) > 3 else _ScoreScanOptions()
-    cursor, members, scores = sorted_sets.scan(zset, import_cursor(client, cursor), options.count)
-    cursor = export_cursor(client, cursor)
-    members, scores = options.select_entries(members, scores)
-    return scan_reply(cursor, members) if options.members_only else scan_pairs_reply(cursor, members, scores)
+    options = _ScoreScanOptions.parse(args, 3)
+    cursor, pairs = scan_collection(client, cursor, lambda at: sorted_sets.scan(zset, at, options.count))
+    return scan_reply(cursor, options.select_pairs(pairs, options.members_only))
 
 
 # ZRANDMEMBER

@@ -228,10 +228,10 @@ static PyObject *bind(PyObject *module, PyObject *args) {
     return descriptors;
 }
 
-PyObject *native_zero;
+PyObject *native_zero, *native_del_event;
 
 static int make_constants(void) {
-    if ((native_zero = PyLong_FromLong(0)) == NULL) {
+    if ((native_zero = PyLong_FromLong(0)) == NULL || (native_del_event = PyBytes_FromString("del")) == NULL) {
         return -1;
     }
 #define INTERN(name) \

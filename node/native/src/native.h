@@ -5,7 +5,7 @@
    applies.
 
    Commands and policies belong in Python. The exceptions are inner loops that C repeats for speed: writes to packed
-   collections, GEOSEARCH, SORT, BITOP and HyperLogLog. Tests compare both versions.
+   collections, GEOSEARCH, SORT, BITOP, LCS and HyperLogLog. Tests compare both versions.
 
    Unless stated otherwise, a function that returns an int returns -1 with an exception set on failure, and one that
    returns an object returns a new reference, or NULL with an exception set. The caller holds the GIL. */
@@ -59,6 +59,7 @@ PyObject *native_fallback_args(PyObject *function, PyObject *self, PyObject *con
 
 /* The int 0, which CPython keeps as a singleton. */
 extern PyObject *native_zero;
+extern PyObject *native_del_event; /* b"del" */
 
 static inline bool is_zero(PyObject *number) {
     return number == native_zero;
@@ -454,7 +455,8 @@ static inline Py_ssize_t native_parse_count(PyObject *argument) {
     return number;
 }
 
-/* `_parse_into` of node/arguments/options.py. */
+/* `Options.leading` and `Options.parse` (node/arguments/options.py). */
+PyObject *native_parse_leading_options(PyObject *module, PyObject *const *args, Py_ssize_t count);
 PyObject *native_parse_options(PyObject *module, PyObject *const *args, Py_ssize_t count);
 
 /* Parse a canonical 64-bit integer: no plus sign, no leading zeros, no "-0" (Redis: string2ll). */

@@ -196,9 +196,9 @@
     X(sorted_set, count_before) \
     X(blocking, serve_after)
 
-/* X(name): attributes of built-in types, which `bind` does not check. */
+/* X(name): attributes of built-in types and of `Options`, which `bind` does not check. */
 #define EACH_NAME(X) X(errno) X(getrandbits) X(insert) \
-    X(recv) X(send)
+    X(recv) X(send) X(_words) X(rejection)
 
 /* X(module, name): integers, available as `constants.NAME`. */
 #define EACH_CONSTANT(X) \

@@ -95,10 +95,10 @@ PYTHON_OPTIONS = in_python(options_module)
 @given(st.lists(st.sampled_from([*Example._words, b"cOUNT", b"1", b"2", b"", b"x" * 40]), max_size=8))
 def test_c_and_python_parse_alike(args: list[bytes]) -> None:
     results: list[object] = []
-    for module in (options_module, PYTHON_OPTIONS):
-        found = Example()
+    for leading in (Options.leading, PYTHON_OPTIONS.Options.leading):
         try:
-            results.append((module._parse_into(found, Example._words, args, 0), vars(found)))
+            found, stopped = leading.__func__(Example, args, 0)
+            results.append((stopped, vars(found)))
         except CommandError as error:
             results.append(str(error))
     assert results[0] == results[1]

@@ -8,8 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 from pyredis_cluster.node.keyspace.expiry_rule import ExpiryPolicy
-from pyredis_cluster.node.values.packed import Packed, kind_of
+from pyredis_cluster.node.persistence.rdb.load import load_entries
+from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
+from pyredis_cluster.node.values.packed import Packed, kind_of, unpacked
 
+from tests.node.persistence.rdb.test_snapshot import read
 from tests.support.node import Node
 
 TEMPLATES = """
@@ -73,5 +76,49 @@ def effects(seed: int, *, pack: bool) -> Iterator[object]:
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12))])
 def test_effects_do_not_depend_on_packing(seed: int) -> None:
-    for packed, unpacked in zip([*effects(seed, pack=True)], effects(seed, pack=False), strict=True):
-        assert packed == unpacked
+    for one, other in zip([*effects(seed, pack=True)], effects(seed, pack=False), strict=True):
+        assert one == other
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+def test_field_ttls_reach_a_lagging_replica_and_its_snapshots(seed: int) -> None:
+    primary, replica, rng = Node(), Node(), Random(seed)
+    replica.advance(20)
+    keyspace = replica.client.db.keyspace
+    templates = [each for each in TEMPLATES.replace("\n", ";").split(";") if " h" in each and "SADD" not in each]
+    for template in rng.choices(templates, k=STEPS // 2):
+        for node in (primary, replica):
+            node.advance(1)
+            node.client.db.pack(rng.choice([b"h1", b"h2", b"neither"]))
+        primary.ask(*[rng.choice(CHOICES.get(word, [word])) for word in template.split()])
+        keyspace.expiry_policy = ExpiryPolicy.IGNORE
+        for entry in primary.propagated():
+            replica.run(*entry)
+        if rng.random() < 0.01:
+            primary.reclaim()
+            for entry in primary.propagated():
+                replica.run(*entry)
+            entries, _ = read([*write_snapshot(keyspace)])
+            replica.client.db.flush()
+            load_entries(keyspace, entries)
+            replica.client.db._check()
+        keyspace.expiry_policy = ExpiryPolicy.HIDE
+        replica.ask("HMGET", "h1", *CHOICES["f"])
+        assert stored_fields(replica) == stored_fields(primary)
+
+
+def stored_fields(node: Node) -> dict[tuple[bytes, bytes], tuple[bytes, int]]:
+    return {
+        (key, field): (string, value.expiry_ms(field))
+        for key in (b"h1", b"h2")
+        if (value := unpacked(node.client.db.get_raw(key))) is not None
+        for field, string in value.fields.items()
+    }
+
+
+def test_hash_whose_last_field_expires_during_a_write_starts_as_a_listpack() -> None:
+    node = Node()
+    node.ask("HSETEX", "h", "PX", 5, "FIELDS", 1, "f", "v" * 65)
+    node.advance(10)
+    assert node.ask("HINCRBY", "h", "f", 1) == 1
+    assert node.ask("OBJECT", "ENCODING", "h") == b"listpack"

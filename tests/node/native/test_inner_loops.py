@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import product
 from math import inf
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.node.arguments import long_double
+from pyredis_cluster.node.commands.string import lcs
 from pyredis_cluster.node.errors import NotFloatError
 from pyredis_cluster.node.keyspace import slots
 from pyredis_cluster.node.values import bits, geohash, hyperloglog
@@ -111,6 +114,23 @@ def test_sparse_runs_are_split_and_merged_alike(changes: list[tuple[int, int]], 
 @given(data=st.binary(max_size=12), offset=st.integers(0, 100), width=st.integers(1, 64), is_signed=st.booleans())
 def test_bit_fields_match(data: bytes, offset: int, width: int, is_signed: bool) -> None:
     assert bits.read_field(data, offset, width, is_signed) == PYTHON_BITS.read_field(data, offset, width, is_signed)
+
+
+@given(offset=st.integers(0, 32), width=st.integers(1, 64), number=st.integers(-(2**63), 2**63 - 1))
+def test_written_bit_fields_match(offset: int, width: int, number: int) -> None:
+    with_c, expected = bytearray(b"twelve bytes"), bytearray(b"twelve bytes")
+    bits.write_field(with_c, offset, width, number)
+    PYTHON_BITS.write_field(expected, offset, width, number)
+    assert with_c == expected
+
+
+def test_common_subsequences_match() -> None:
+    with patch("pyredis_cluster.node.dispatch.command.command"):
+        python_lcs = in_python(lcs)
+    rng = Random(1)
+    for *sizes, alphabet in product([0, 1, 64, 200], [0, 1, 63, 64, 65, 128, 300], [1, 2, 20, 256]):
+        first, second = (bytes(rng.choices(range(alphabet), k=size)) for size in sizes)
+        assert lcs._common_ranges(first, second) == python_lcs._common_ranges(first, second)
 
 
 @given(first=DECIMALS, second=DECIMALS)

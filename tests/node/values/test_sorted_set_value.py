@@ -146,8 +146,8 @@ def test_scan_returns_members_present_throughout() -> None:
     zset, model = large(4000, rng, 100)
     cursor, seen = 0, set()
     while True:
-        cursor, members, scores = scan_entries(zset.scores, cursor, 10)
-        pairs = [*zip(members, scores, strict=True)]
+        cursor, found = scan_entries(zset.scores, cursor, 10, 2)
+        pairs = [*zip(found[::2], found[1::2], strict=True)]
         seen.update(member for member, _ in pairs)
         if not cursor:
             break

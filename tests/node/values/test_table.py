@@ -86,8 +86,9 @@ class TableMachine(RuleBasedStateMachine):
     def continue_scan(self, scan: Scan, count: int) -> None:
         if scan not in self.running:
             return
-        scan.cursor, keys, values = scan_entries(self.table, scan.cursor, count)
-        assert len(keys) < count + 4 * PARTITION_MAX_ENTRIES
+        scan.cursor, pairs = scan_entries(self.table, scan.cursor, count, 2)
+        keys, values = pairs[::2], pairs[1::2]
+        assert len(keys) < count + PARTITION_MAX_ENTRIES // 2
         for key, value in zip(keys, values, strict=True):
             assert self.model[key] == value
             scan.seen.add(key)
@@ -128,7 +129,7 @@ def test_dict_turns_into_a_table_past_the_bound() -> None:
 
 def test_dict_is_scanned_whole_whatever_the_cursor() -> None:
     entries: dict[bytes, int] = {b"a": 1, b"b": 2}
-    assert scan_entries(entries, 12345, 1) == (0, [b"a", b"b"], [1, 2])
+    assert scan_entries(entries, 12345, 1, 2) == (0, [b"a", 1, b"b", 2])
 
 
 def test_scan_of_an_emptied_table_is_bounded_and_ends() -> None:
@@ -167,3 +168,23 @@ def test_clear_removes_everything() -> None:
     table.clear()
     assert len(table) == 0
     table._check()
+
+
+@pytest.mark.parametrize("steps", range(1, 20))
+@pytest.mark.parametrize("size_after", [20, 200, 800])
+def test_scan_that_stopped_inside_a_partition_survives_resizing(steps: int, size_after: int) -> None:
+    keys = [b"%d" % number for number in range(800)]
+    table, cursor, seen = Table(dict.fromkeys(keys[:200])), 0, []
+    for step in range(1000):
+        if step == steps:
+            for key in keys[size_after:200]:
+                del table[key]
+            for key in keys[200:size_after]:
+                table[key] = None
+        cursor, found = scan_entries(table, cursor, 1, 1)
+        seen += found
+        if not cursor:
+            break
+    assert cursor == 0
+    assert {*seen} >= {*keys[: min(200, size_after)]}
+    assert size_after != 200 or len(seen) == 200

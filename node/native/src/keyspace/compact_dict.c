@@ -876,7 +876,32 @@ static PyObject *collect_keys(PyObject *module, PyObject *args) {
     return Py_BuildValue("(nn)", at, count);
 }
 
+#define PART_BITS 3 /* the highest bits of a tag select a part of a Table's partition */
+
+static PyObject *collect_entries(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 5 || !is_compact(args[0]) || !PyList_CheckExact(args[4])) {
+        return PyErr_Format(PyExc_TypeError, "expected _collect(entries, part, wanted, width, found)");
+    }
+    const CompactDict *dict = (CompactDict *)args[0];
+    uint64_t part = (uint64_t)int_of(args[1]);
+    for (size_t at = lower_bound(dict, part << (64 - PART_BITS)); at < dict->size; at++) {
+        uint64_t next = dict->cells[at] >> (64 - PART_BITS);
+        if (next != part && Py_SIZE(args[4]) >= int_of(args[2])) {
+            return PyLong_FromSize_t(next);
+        }
+        part = next;
+        prefetch_entry(dict, at + ITERATOR_AHEAD);
+        Entry entry = native_compact_at(dict, at);
+        if (native_append_item(args[4], native_key_of(&entry)) < 0
+            || (int_of(args[3]) == 2 && native_append_item(args[4], native_value_of(&entry)) < 0)) {
+            return NULL;
+        }
+    }
+    return PyLong_FromLong(1 << PART_BITS);
+}
+
 PyMethodDef native_compact_functions[] = {
+    {"collect_entries", (PyCFunction)collect_entries, METH_FASTCALL},
     {"collect_keys", collect_keys, METH_VARARGS},
     {"distribute_entries", distribute_entries, METH_VARARGS},
     {"measure_flat_entries", measure_flat_entries, METH_VARARGS},

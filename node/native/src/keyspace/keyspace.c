@@ -257,7 +257,11 @@ PyObject *database_set(PyObject *self, PyObject *const *args, Py_ssize_t count) 
         return NULL;
     }
     KeyExpiries *expires = expiries_of(self);
-    if (expires == NULL || (expires->count > 0 && !has_no_listener(self))) {
+    bool fast_path = expires != NULL;
+    if (fast_path && expires->count > 0 && !has_no_listener(self)) {
+        native_lookup(self, args[0], &(Entry){0}, &fast_path);
+    }
+    if (!fast_path) {
         return native_fallback(ORIGINAL(database_set), self, args[0], args[1]);
     }
     if (native_discard_expiry(expires, args[0]) < 0) {
@@ -303,10 +307,10 @@ PyObject *database_delete(PyObject *self, PyObject *const *args, Py_ssize_t coun
     if (fast_path && !is_present) {
         Py_RETURN_FALSE;
     }
-    if (!fast_path || !native_is_flat(&entry) || !has_no_listener(self) || !has_keyspace(self)) {
+    if (!fast_path || !native_is_flat(&entry) || !has_keyspace(self)) {
         return native_fallback_args(ORIGINAL(database_delete), self, args, count);
     }
-    return remove_key(self, args[0], entry.has_expiry, NULL) < 0 ? NULL : Py_NewRef(Py_True);
+    return remove_key(self, args[0], entry.has_expiry, native_del_event) < 0 ? NULL : Py_NewRef(Py_True);
 }
 
 PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t count) {

@@ -26,7 +26,7 @@ static int64_t take_header(PackedIter *packed, unsigned small, unsigned small_bi
     return width == 0 || packed->end - packed->at < width ? -1 : (int64_t)take_big_endian(&packed->at, width);
 }
 
-static bool open_packed(PackedIter *packed, Slice string) {
+bool native_open_packed(PackedIter *packed, Slice string) {
     if (string.size <= 0) {
         return false;
     }
@@ -75,7 +75,7 @@ static bool next_of_packed(ElementIter *elements, Slice *string) {
 
 bool native_iter_packed(ElementIter *elements, Slice packed) {
     *elements = (ElementIter){.next = next_of_packed};
-    return open_packed(&elements->packed, (Slice){packed.data + 1, packed.size - 1});
+    return native_open_packed(&elements->packed, (Slice){packed.data + 1, packed.size - 1});
 }
 
 /* -- Mappings and lists */
@@ -116,7 +116,8 @@ static bool next_of_nodes(ElementIter *elements, Slice *string) {
         }
         PyObject *node = PyList_GET_ITEM(elements->nodes, elements->node);
         if (PyUnicode_CheckExact(node)) {
-            open_packed(&elements->packed, (Slice){(char *)PyUnicode_DATA(node) + 1, PyUnicode_GET_LENGTH(node) - 1});
+            native_open_packed(&elements->packed,
+                               (Slice){(char *)PyUnicode_DATA(node) + 1, PyUnicode_GET_LENGTH(node) - 1});
         } else if (elements->offset < PyList_GET_SIZE(node)) {
             *string = slice_of(PyList_GET_ITEM(node, elements->offset++));
             return true;

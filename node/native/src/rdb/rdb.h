@@ -104,6 +104,9 @@ bool native_iter_packed(ElementIter *elements, Slice packed);
 /* Iterate over a List's nodes. */
 bool native_iter_list(ElementIter *elements, PyObject *nodes);
 
+/* Begin to read a msgpack array or map. */
+bool native_open_packed(PackedIter *packed, Slice string);
+
 /* Read the next string, the next score of a packed sorted set, or both. */
 bool native_next_packed(PackedIter *packed, Slice *string);
 bool native_next_score(PackedIter *packed, double *score);

@@ -20,49 +20,81 @@ static PyObject *const *find_keyword(PyObject *words, PyObject *arg) {
     return found && PyTuple_CheckExact(found) && Py_SIZE(found) == KEYWORD_ITEMS ? &PyTuple_GET_ITEM(found, 0) : NULL;
 }
 
-static PyObject *value_of(PyObject *options, PyObject *const *keyword, PyObject *const *args, Py_ssize_t count) {
-    if (count == 0 && PyLong_Check(keyword[TAKES])) {
+static PyObject *value_of(PyObject *const *keyword, PyObject *const *args, Py_ssize_t count) {
+    if (is_zero(keyword[TAKES])) {
         return Py_NewRef(keyword[TAG]);
     }
     bool is_unparsed = count == 1 && keyword[PARSE] == (PyObject *)&PyBytes_Type;
     PyObject *value = is_unparsed ? Py_NewRef(args[0]) : PyObject_Vectorcall(keyword[PARSE], args, (size_t)count, NULL);
-    if (value != NULL && keyword[TAG] != Py_None) {
-        Py_SETREF(value, PyTuple_Pack(2, keyword[TAG], value));
-    } else if (value != NULL && keyword[REPEATS] == Py_True) {
-        PyObject *earlier = PyObject_GetAttr(options, keyword[ATTRIBUTE]);
-        PyObject *all = PySequence_List(earlier);
-        Py_SETREF(value, all == NULL || PyList_Append(all, value) < 0 ? NULL : Py_NewRef(all));
-        Py_XDECREF(earlier);
-        Py_XDECREF(all);
+    return keyword[TAG] == Py_None ? value : native_pair(Py_NewRef(keyword[TAG]), value);
+}
+
+static int assign(PyObject *options, PyObject *const *keyword, PyObject *value, bool is_first) {
+    if (keyword[REPEATS] != Py_True) {
+        return PyObject_GenericSetAttr(options, keyword[ATTRIBUTE], value);
     }
-    return value;
+    PyObject *all = is_first ? PyList_New(0) : PyObject_GetAttr(options, keyword[ATTRIBUTE]);
+    int result = all == NULL || PyList_Append(all, value) < 0 ? -1 : PyObject_SetAttr(options, keyword[ATTRIBUTE], all);
+    Py_XDECREF(all);
+    return result;
+}
+
+/* Return the number of arguments that follow a keyword, the first of them at `first`. */
+static Py_ssize_t count_taken(PyObject *takes, PyObject *args, Py_ssize_t first) {
+    if (PyLong_Check(takes)) {
+        return int_of(takes);
+    }
+    PyObject *number = PyLong_FromSsize_t(first);
+    Py_XSETREF(number, number == NULL ? NULL : PyObject_Vectorcall(takes, (PyObject *[]){args, number}, 2, NULL));
+    Py_ssize_t taken = number == NULL ? -1 : int_of(number);
+    Py_XDECREF(number);
+    return taken;
+}
+
+/* Return the options, and set `*at` to the position after them. */
+static PyObject *parse(PyObject *const *args, Py_ssize_t count, Py_ssize_t *at) {
+    if (count != 3 || !PyType_Check(args[0]) || !PyList_CheckExact(args[1]) || (*at = int_of(args[2])) < 0) {
+        return PyErr_Format(PyExc_TypeError, "expected (cls, args, first)");
+    }
+    PyObject *words = PyObject_GetAttr(args[0], name__words), *options = words ? PyObject_CallNoArgs(args[0]) : NULL;
+    for (long long given = 0; options != NULL && *at < Py_SIZE(args[1]);) {
+        PyObject *const *keyword = find_keyword(words, PyList_GET_ITEM(args[1], *at));
+        bool is_allowed = keyword != NULL && !(given & int_of(keyword[CONFLICTS]));
+        Py_ssize_t taken = is_allowed ? count_taken(keyword[TAKES], args[1], *at + 1) : -1;
+        if (taken < 0 || taken >= Py_SIZE(args[1]) - *at) {
+            break;
+        }
+        PyObject *value = value_of(keyword, PySequence_Fast_ITEMS(args[1]) + *at + 1, taken);
+        if (value == NULL || assign(options, keyword, value, !(given & int_of(keyword[BIT]))) < 0) {
+            Py_CLEAR(options);
+        }
+        Py_XDECREF(value);
+        given |= int_of(keyword[BIT]);
+        *at += 1 + taken;
+    }
+    Py_XDECREF(words);
+    if (PyErr_Occurred()) {
+        Py_CLEAR(options);
+    }
+    return options;
+}
+
+PyObject *native_parse_leading_options(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    Py_ssize_t at;
+    PyObject *options = parse(args, count, &at);
+    return options == NULL ? NULL : native_pair(options, PyLong_FromSsize_t(at));
 }
 
 PyObject *native_parse_options(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    Py_ssize_t at = count == 4 ? PyLong_AsSsize_t(args[3]) : -1;
-    if (at < 0 || !PyDict_CheckExact(args[1]) || !PyList_CheckExact(args[2])) {
-        return PyErr_Format(PyExc_TypeError, "expected _parse_into(options, words, args, at)");
+    Py_ssize_t at;
+    PyObject *options = parse(args, count, &at);
+    if (options != NULL && at < Py_SIZE(args[1])) {
+        Py_CLEAR(options);
+        PyObject *error = native_call(args[0], name_rejection, PyList_GET_ITEM(args[1], at), NULL);
+        if (error != NULL) {
+            PyErr_SetObject((PyObject *)Py_TYPE(error), error);
+            Py_DECREF(error);
+        }
     }
-    for (long given = 0; at < Py_SIZE(args[2]);) {
-        PyObject *const *keyword = find_keyword(args[1], PyList_GET_ITEM(args[2], at));
-        if (keyword == NULL || given & PyLong_AsLong(keyword[CONFLICTS])) {
-            break;
-        }
-        PyObject *takes = keyword[TAKES];
-        takes = PyLong_Check(takes) ? Py_NewRef(takes) : PyObject_CallFunction(takes, "On", args[2], at + 1);
-        Py_ssize_t taken = takes == NULL ? -1 : PyNumber_AsSsize_t(takes, NULL);
-        Py_XDECREF(takes);
-        if (taken < 0 || taken >= Py_SIZE(args[2]) - at) {
-            break;
-        }
-        PyObject *value = value_of(args[0], keyword, PySequence_Fast_ITEMS(args[2]) + at + 1, taken);
-        bool failed = value == NULL || PyObject_SetAttr(args[0], keyword[ATTRIBUTE], value) < 0;
-        Py_XDECREF(value);
-        if (failed) {
-            break;
-        }
-        given |= PyLong_AsLong(keyword[BIT]);
-        at += 1 + taken;
-    }
-    return PyErr_Occurred() ? NULL : PyLong_FromSsize_t(at);
+    return options;
 }

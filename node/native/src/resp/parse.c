@@ -245,6 +245,7 @@ static PyObject *add_decimals(PyObject *module, PyObject *const *args, Py_ssize_
 PyMethodDef native_parse_functions[] = {
     {"add_decimals", (PyCFunction)add_decimals, METH_FASTCALL},
     {"format_integer", format_integer, METH_O},
+    {"parse_leading_options", (PyCFunction)native_parse_leading_options, METH_FASTCALL},
     {"parse_options", (PyCFunction)native_parse_options, METH_FASTCALL},
     {"int64", int64, METH_O},
     {"parse_short_float", parse_short_float, METH_O},

@@ -4,6 +4,10 @@
 #include <string.h>
 
 Py_ssize_t native_put_number(char *at, char mark, long long number) {
+    if (0 <= number && number < 10) {
+        memcpy(at, (char[]){mark, (char)('0' + number), '\r', '\n'}, 4);
+        return 4;
+    }
     char digits[NUMBER_MAX_BYTES];
     char *p = digits + sizeof digits;
     unsigned long long rest = number < 0 ? 0ULL - (unsigned long long)number : (unsigned long long)number;
@@ -44,11 +48,12 @@ PyObject *native_integer(long long value) {
 }
 
 static PyObject *integer(PyObject *module, PyObject *number) {
+    static PyObject *shared[256];
     long long value = PyLong_AsLongLong(number);
-    if (value == -1 && PyErr_Occurred()) {
-        return NULL;
+    if ((size_t)value < Py_ARRAY_LENGTH(shared)) {
+        return Py_XNewRef(shared[value] != NULL ? shared[value] : (shared[value] = native_integer(value)));
     }
-    return native_integer(value);
+    return value == -1 && PyErr_Occurred() ? NULL : native_integer(value);
 }
 
 PyObject *native_bulk(const char *data, Py_ssize_t size) {

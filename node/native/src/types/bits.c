@@ -1,4 +1,4 @@
-/* The inner loops of BITCOUNT, BITFIELD and BITOP. */
+/* The inner loops of BITCOUNT, BITFIELD, BITOP and LCS. */
 
 #include "../native.h"
 
@@ -41,19 +41,74 @@ static PyObject *count_ones(PyObject *module, PyObject *data) {
     return PyLong_FromUnsignedLongLong(count);
 }
 
-static PyObject *read_field(PyObject *module, PyObject *args) {
+static PyObject *read_field(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     Py_buffer view;
-    unsigned long long offset, number = 0;
-    int bits, is_signed;
-    if (!PyArg_ParseTuple(args, "y*Kip", &view, &offset, &bits, &is_signed)) {
-        return NULL;
+    if (count != 4 || PyObject_GetBuffer(args[0], &view, PyBUF_SIMPLE) < 0) {
+        return PyErr_Format(PyExc_TypeError, "expected read_field(data, offset, bits, is_signed)");
     }
-    for (int i = 0; i < bits; i++, offset++) {
+    uint64_t offset = PyLong_AsUnsignedLongLongMask(args[1]), number = 0;
+    bool is_signed = args[3] == Py_True;
+    for (long long i = 0, bits = int_of(args[2]); i < bits; i++, offset++) {
         bool bit = offset / 8 < (size_t)view.len && ((unsigned char *)view.buf)[offset / 8] & 128 >> offset % 8;
         number = i == 0 && is_signed && bit ? ULLONG_MAX : number << 1 | bit;
     }
     PyBuffer_Release(&view);
     return is_signed ? PyLong_FromLongLong((long long)number) : PyLong_FromUnsignedLongLong(number);
+}
+
+static PyObject *write_field(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    long long offset = count == 4 ? int_of(args[1]) : -1, bits = count == 4 ? int_of(args[2]) : -1;
+    if (offset < 0 || bits < 0 || !PyByteArray_CheckExact(args[0]) || offset > Py_SIZE(args[0]) * 8 - bits) {
+        return PyErr_Format(PyExc_ValueError, "expected write_field(data, offset, bits, number)");
+    }
+    char *data = PyByteArray_AS_STRING(args[0]);
+    for (uint64_t number = (uint64_t)int_of(args[3]), at = (uint64_t)(offset + bits); at-- > (uint64_t)offset;
+         number >>= 1) {
+        data[at / 8] = (char)((data[at / 8] & ~(128u >> at % 8)) | (number & 1) << (7 - at % 8));
+    }
+    Py_RETURN_NONE;
+}
+
+/* `_common_ranges` of node/commands/string/lcs.py, with rows of 64-bit words. */
+static PyObject *common_ranges(PyObject *module, PyObject *args) {
+    const unsigned char *first, *second;
+    Py_ssize_t i, j, mask_of[256] = {0}, distinct = 1; /* mask 0 is for the bytes that `first` lacks */
+    if (!PyArg_ParseTuple(args, "y#y#", &first, &i, &second, &j)) {
+        return NULL;
+    }
+    Py_ssize_t words = (j + 63) / 64;
+    for (Py_ssize_t at = 0; at < i; at++) {
+        mask_of[first[at]] = mask_of[first[at]] != 0 ? mask_of[first[at]] : words * distinct++;
+    }
+    uint64_t *masks = PyMem_Calloc((size_t)(distinct + i + 1), (size_t)words * sizeof *masks);
+    if (masks == NULL) {
+        return PyErr_NoMemory();
+    }
+    uint64_t *rows = memset(masks + distinct * words, 0xFF, (size_t)words * sizeof *masks), *row = rows;
+    for (Py_ssize_t at = 0; at < j; at++) {
+        masks[mask_of[second[at]] + at / 64] |= (uint64_t)1 << at % 64;
+    }
+    for (Py_ssize_t at = 0; at < i; at++) {
+        unsigned __int128 sum = 0;
+        for (const uint64_t *mask = masks + mask_of[first[at]], *end = mask + words; mask < end; mask++, row++) {
+            sum = (sum >> 64) + *row + (*row & *mask);
+            row[words] = (uint64_t)sum | (*row & ~*mask);
+        }
+    }
+    PyObject *ranges = PyList_New(0);
+    while (ranges != NULL && i > 0 && j > 0) {
+        Py_ssize_t size = 0;
+        for (; i > 0 && j > 0 && first[i - 1] == second[j - 1]; i--, j--) {
+            size++;
+        }
+        if (size == 0) {
+            rows[i * words + (j - 1) / 64] >> (j - 1) % 64 & 1 ? j-- : i--;
+        } else if (native_append_item(ranges, Py_BuildValue("nnn", i, j, size)) < 0) {
+            Py_CLEAR(ranges);
+        }
+    }
+    PyMem_Free(masks);
+    return ranges;
 }
 
 enum { AND, OR, XOR, NOT, DIFF, DIFF1, ANDOR, ONE, OPERATIONS };
@@ -156,6 +211,8 @@ static PyObject *combine_bits(PyObject *module, PyObject *args) {
 PyMethodDef native_bits_functions[] = {
     {"combine_bits", combine_bits, METH_VARARGS},
     {"count_ones", count_ones, METH_O},
-    {"read_field", read_field, METH_VARARGS},
+    {"common_ranges", common_ranges, METH_VARARGS},
+    {"read_field", (PyCFunction)read_field, METH_FASTCALL},
+    {"write_field", (PyCFunction)write_field, METH_FASTCALL},
     {NULL},
 };

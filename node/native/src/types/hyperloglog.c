@@ -40,7 +40,7 @@ static PyObject *register_of(PyObject *module, PyObject *element) {
     }
     uint64_t hash = murmur64((const unsigned char *)PyBytes_AS_STRING(element), PyBytes_GET_SIZE(element));
     int value = __builtin_ctzll(hash >> INDEX_BITS | (uint64_t)1 << (64 - INDEX_BITS)) + 1;
-    return Py_BuildValue("(ii)", (int)(hash & (REGISTERS - 1)), value);
+    return native_pair(PyLong_FromLong(hash & (REGISTERS - 1)), PyLong_FromLong(value));
 }
 
 static bool is_dense(const void *value, Py_ssize_t size) {
@@ -131,8 +131,8 @@ static PyObject *raise_sparse(PyObject *value, long wanted, unsigned number, Py_
 }
 
 static PyObject *raise_in_place(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    long at = count == 4 ? PyLong_AsLong(args[1]) : -1, number = count == 4 ? PyLong_AsLong(args[2]) : -1;
-    Py_ssize_t max_bytes = count == 4 ? PyNumber_AsSsize_t(args[3], NULL) : -1;
+    long at = count == 4 ? int_of(args[1]) : -1, number = count == 4 ? int_of(args[2]) : -1;
+    Py_ssize_t max_bytes = count == 4 ? int_of(args[3]) : -1;
     if (at < 0 || at >= REGISTERS || number < 0 || number > 63 || max_bytes < 0 || !PyByteArray_CheckExact(args[0])) {
         return PyErr_Format(PyExc_ValueError, "expected raise_in_place(value, register, number, sparse_max_bytes)");
     }

@@ -77,7 +77,10 @@ static void put_score(unsigned char *at, double score) {
 static inline bool next_string(PackedIter *packed, Slice *string) {
     const unsigned char *at = packed->at;
     if (packed->left == 0 || at >= packed->end || *at >> 5 != 5 || (*at & 31) >= packed->end - at) {
-        return native_next_packed(packed, string);
+        PackedIter rest = *packed; /* a copy, so that the caller's can stay in registers */
+        bool exists = native_next_packed(&rest, string);
+        *packed = rest;
+        return exists;
     }
     *string = (Slice){(const char *)at + 1, *at & 31};
     packed->at += 1 + string->size;
@@ -91,16 +94,18 @@ static inline bool next_scored(PackedIter *packed, Scored *scored) {
 
 /* Advance to just after `key`. Returns false if it is absent. */
 static bool find(PackedIter *packed, const Shape *shape, Slice key) {
-    Slice string, value;
-    double score;
-    bool is_valid = true;
-    while (is_valid && next_string(packed, &string)) {
-        if (string.size == key.size && (key.size == 0 || string.data[key.size - 1] == key.data[key.size - 1])
-            && memcmp(string.data, key.data, (size_t)key.size) == 0) {
+    PackedIter rest = *packed;
+    char last = key.size == 0 ? (char)0xA0 : key.data[key.size - 1]; /* an empty string ends with its header */
+    for (Slice string; next_string(&rest, &string);) {
+        if (string.size == key.size && (char)rest.at[-1] == last && !memcmp(string.data, key.data, (size_t)key.size)) {
+            *packed = rest;
             return true;
         }
-        is_valid =
-            shape->is_scored ? native_next_score(packed, &score) : shape->strings == 1 || next_string(packed, &value);
+        if (shape->is_scored && rest.end - rest.at >= SCORE_BYTES) {
+            rest = (PackedIter){rest.at + SCORE_BYTES, rest.end, rest.left - 1};
+        } else if (shape->strings == 2 && !next_string(&rest, &string)) {
+            break;
+        }
     }
     return false;
 }
@@ -123,7 +128,7 @@ static unsigned char *append(Slice key, size_t value_bytes) {
 /* -- Arguments */
 
 static Py_ssize_t limit(PyObject *argument) {
-    return PyLong_CheckExact(argument) ? PyNumber_AsSsize_t(argument, NULL) : -1;
+    return PyLong_CheckExact(argument) ? int_of(argument) : -1;
 }
 
 static bool are_short(PyObject *const *strings, Py_ssize_t count, Py_ssize_t value_max) {
@@ -145,10 +150,9 @@ static const unsigned char *skip_scored(PackedIter *packed, Py_ssize_t count) {
 
 /* -- Reading */
 
-static bool iter_packed_object(PyObject *object, ElementIter *strings) {
-    Entry value = {0};
-    native_describe(object, &value);
-    return value.kind == KIND_PACKED && value.string.size > 0 && native_iter_packed(strings, value.string);
+static bool iter_packed_object(PyObject *object, PackedIter *packed) {
+    return PyUnicode_CheckExact(object) && PyUnicode_KIND(object) == PyUnicode_1BYTE_KIND
+        && native_open_packed(packed, (Slice){(char *)PyUnicode_DATA(object) + 1, PyUnicode_GET_LENGTH(object) - 1});
 }
 
 /* A packed argument. `stamps` is NULL unless it is a hash with field TTLs. */
@@ -160,16 +164,14 @@ typedef struct {
 } View;
 
 static bool open_view(PyObject *object, View *view) {
-    ElementIter strings;
+    PackedIter strings;
     if (!iter_packed_object(object, &strings)) {
         return false;
     }
     Py_ssize_t form = PyUnicode_1BYTE_DATA(object)[0];
     bool is_scored = form == constants.PACKED_SORTED_SET, has_stamps = form == constants.PACKED_EXPIRING_HASH;
     bool is_map = is_scored || has_stamps || form == constants.PACKED_HASH;
-    *view = (View){{has_stamps ? constants.PACKED_HASH : form, 1 + is_map, is_scored},
-                   strings.packed,
-                   strings.packed.left >> is_map};
+    *view = (View){{has_stamps ? constants.PACKED_HASH : form, 1 + is_map, is_scored}, strings, strings.left >> is_map};
     if (has_stamps && view->count * STAMP_BYTES <= (size_t)(view->packed.end - view->packed.at)) {
         view->stamps = view->packed.end -= view->count * STAMP_BYTES;
     }
@@ -196,7 +198,7 @@ static long long first_stamp(const unsigned char *stamps, size_t start, size_t s
 
 static PyObject *packed_is_readable(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     View view;
-    if (count < 2 || !PyUnicode_CheckExact(args[0]) || !PyUnicode_CheckExact(args[1]) || !open_view(args[0], &view)
+    if (count < 2 || !PyUnicode_CheckExact(args[1]) || !open_view(args[0], &view)
         || !strchr(PyUnicode_DATA(args[1]), PyUnicode_1BYTE_DATA(args[0])[0])
         || PyUnicode_GET_LENGTH(args[0]) > constants.SCANNED_MAX_BYTES) {
         Py_RETURN_FALSE;
@@ -273,13 +275,13 @@ static PyObject *listpack_bytes(PyObject *module, PyObject *elements) {
 }
 
 static PyObject *packed_strings(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    ElementIter strings;
+    PackedIter strings;
     Py_ssize_t start = count == 3 ? limit(args[1]) : -1, stop = count == 3 ? limit(args[2]) : -1;
-    if (start < 0 || stop < start || !iter_packed_object(args[0], &strings) || (size_t)stop > strings.packed.left) {
+    if (start < 0 || stop < start || !iter_packed_object(args[0], &strings) || (size_t)stop > strings.left) {
         return PyErr_Format(PyExc_TypeError, "expected packed_strings(packed, start, stop)");
     }
-    skip_strings(&strings.packed, start);
-    return take_strings(&strings.packed, stop - start);
+    skip_strings(&strings, start);
+    return take_strings(&strings, stop - start);
 }
 
 /* Return the cell of an open-addressing table that holds a string, or the empty one where it belongs. */
@@ -334,7 +336,7 @@ static PyObject *packed_indexes(PyObject *module, PyObject *const *args, Py_ssiz
 }
 
 static PyObject *packed_count_before(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    ElementIter strings;
+    PackedIter strings;
     Scored bound, entry;
     bool inclusive;
     if (count == 2 && IS(args[0], sorted_set)) {
@@ -344,23 +346,23 @@ static PyObject *packed_count_before(PyObject *module, PyObject *const *args, Py
         return PyErr_Format(PyExc_TypeError, "expected count_before(ranking, bound)");
     }
     size_t before = 0;
-    while (next_scored(&strings.packed, &entry) && compare_scored(entry, bound) < inclusive) {
+    while (next_scored(&strings, &entry) && compare_scored(entry, bound) < inclusive) {
         before++;
     }
     return PyLong_FromSize_t(before);
 }
 
 static PyObject *packed_ranked(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    ElementIter strings;
+    PackedIter strings;
     Py_ssize_t start = count == 3 ? limit(args[1]) : -1, stop = count == 3 ? limit(args[2]) : -1;
-    if (start < 0 || stop < start || !iter_packed_object(args[0], &strings) || (size_t)stop > strings.packed.left / 2) {
+    if (start < 0 || stop < start || !iter_packed_object(args[0], &strings) || (size_t)stop > strings.left / 2) {
         return PyErr_Format(PyExc_TypeError, "expected packed_ranked(packed, start, stop)");
     }
-    skip_scored(&strings.packed, start);
+    skip_scored(&strings, start);
     PyObject *members = PyList_New(stop - start), *scores = PyList_New(stop - start);
     for (Py_ssize_t at = 0; members != NULL && scores != NULL && at < stop - start; at++) {
         Scored entry;
-        if (!next_scored(&strings.packed, &entry)) {
+        if (!next_scored(&strings, &entry)) {
             Py_SETREF(members, PyErr_Format(PyExc_TypeError, "element %zd has no score", start + at));
         } else if ((PyList_GET_ITEM(scores, at) = PyFloat_FromDouble(entry.score)) == NULL
                    || (PyList_GET_ITEM(members, at) = PyBytes_FromStringAndSize(entry.member.data, entry.member.size))
@@ -556,8 +558,7 @@ static PyObject *packed_without_ranks(PyObject *module, PyObject *const *args, P
 
 static PyObject *packed_spliced(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     View view;
-    if (count != 4 || !PyUnicode_CheckExact(args[0]) || !open_view(args[0], &view)
-        || view.shape.form != constants.PACKED_LIST) {
+    if (count != 4 || !open_view(args[0], &view) || view.shape.form != constants.PACKED_LIST) {
         Py_RETURN_NONE;
     }
     Py_ssize_t length = (Py_ssize_t)view.count, start = limit(args[1]), stop = limit(args[2]);
