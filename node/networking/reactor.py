@@ -259,10 +259,16 @@ class Reactor:
                 self.linger_ms = LINGER_MS
 
     def _before_send(self) -> None:
-        for hook in self.before_send:
-            run_logging_errors("hook", hook)
+        for hook in self.before_send:  # `run_logging_errors` is inlined, because this runs for every request.
+            try:
+                hook()
+            except Exception as error:
+                report("a before_send hook", error)
         for condition in self.commit_barrier[:]:
-            if not run_logging_errors("commit barrier", condition):
+            try:
+                condition()
+            except Exception as error:
+                report("the commit barrier", error)
                 self.on_barrier_fault()
 
     @overridden_in_c("reactor__flush")

@@ -76,6 +76,7 @@ class AppendOnlyFile:
 
     def __post_init__(self) -> None:
         self._config = self.dispatcher.config
+        self._clock = self.dispatcher.clock
         self._journal = self.dispatcher.journal
         self.state = State.OFF
         self.source: BacklogOwner
@@ -90,7 +91,7 @@ class AppendOnlyFile:
         self.rewriting = AofRewriter(self)
         self._disk = Disk()
         self._writer: AofWriter | None = None
-        self._synced_ms = self._postponed_since_ms = self._logged_ms = 0
+        self._next_sync_ms = self._postponed_since_ms = self._logged_ms = 0
         self._config.on_change("appendonly", self._on_appendonly_change)
         self._config.on_change("aof-disable-auto-gc", self.rewriting.clean)
 
@@ -188,7 +189,7 @@ class AppendOnlyFile:
     @property
     def syncing(self) -> bool:
         """Whether an fsync is in progress."""
-        return self._writer is not None and self._writer.syncing
+        return self._writer is not None and self._writer.sync_job is not None and not self._writer.sync_job.done
 
     @property
     def unwritten_bytes(self) -> int:
@@ -207,7 +208,7 @@ class AppendOnlyFile:
 
     # -- Writing
 
-    def flush(self, *, force: bool = False) -> None:
+    def flush(self, force: bool = False) -> None:
         """Write pending journal data and fsync according to `appendfsync`. Runs before replies are sent."""
         writer = self._writer
         if writer is None or (self.error is not None and not force):
@@ -215,7 +216,7 @@ class AppendOnlyFile:
         if writer.offset == self._journal.offset and writer.offset == writer.synced_offset:
             return
         try:
-            self._write(writer, force=force)
+            self._write(writer, force)
         except OSError as error:
             self._on_write_error(error)
         else:
@@ -224,33 +225,30 @@ class AppendOnlyFile:
                 self.error = None
                 self._update_admission_check()
 
-    def _write(self, writer: AofWriter, *, force: bool) -> None:
+    def _write(self, writer: AofWriter, force: bool) -> None:
         config = self._config
         policy = config.appendfsync
-        latency = self.latency
-        if writer.poll_sync():
+        if writer.sync_job and writer.poll_sync():
             self.dispatcher.blocking.check_conditions()
         if writer.offset != self._journal.offset:
-            if policy == "everysec" and writer.syncing and not force and self._may_postpone():
+            if policy == "everysec" and writer.sync_job and not force and self._may_postpone():
                 return
             if self.flush_sleep_us:
                 sleep(self.flush_sleep_us / 1e6)
             self._postponed_since_ms = 0
             started_ns = perf_counter_ns()
             writer.write()
-            latency.add("aof-write", perf_counter_ns() - started_ns)
+            self.latency.add("aof-write", perf_counter_ns() - started_ns)
         skips_fsync = config.no_appendfsync_on_rewrite and self.persistence.child_active
         if skips_fsync or writer.offset == writer.synced_offset:
             return
         if policy == "always":
             started_ns = perf_counter_ns()
             self._sync(writer)
-            latency.add("aof-fsync-always", perf_counter_ns() - started_ns)
-        elif policy == "everysec" and not writer.syncing:
-            now_ms = self.dispatcher.clock.monotonic_ms
-            if now_ms - self._synced_ms >= SYNC_INTERVAL_MS:
-                self._synced_ms = now_ms
-                writer.begin_sync()
+            self.latency.add("aof-fsync-always", perf_counter_ns() - started_ns)
+        elif policy == "everysec" and writer.sync_job is None and self._clock.monotonic_ms >= self._next_sync_ms:
+            self._next_sync_ms = self._clock.monotonic_ms + SYNC_INTERVAL_MS
+            writer.begin_sync()
 
     def _sync(self, writer: AofWriter) -> None:
         writer.sync()
@@ -258,7 +256,7 @@ class AppendOnlyFile:
 
     def _may_postpone(self) -> bool:
         """Return whether to postpone a write that the running fsync would block."""
-        now_ms = self.dispatcher.clock.monotonic_ms
+        now_ms = self._clock.monotonic_ms
         self._postponed_since_ms = self._postponed_since_ms or now_ms
         if now_ms - self._postponed_since_ms < POSTPONED_MAX_MS:
             return True
@@ -269,7 +267,7 @@ class AppendOnlyFile:
 
     def _on_write_error(self, error: OSError) -> None:
         """Record a write error. The unsynced data stays in the backlog, and `cron` retries it."""
-        now_ms = self.dispatcher.clock.monotonic_ms
+        now_ms = self._clock.monotonic_ms
         if self.error is None or now_ms - self._logged_ms > LOG_INTERVAL_MS:
             self._logged_ms = now_ms
             log.warning("Error writing to the AOF file: %s", error.strerror)

@@ -42,17 +42,13 @@ class AofWriter:
         self._replication = file.persistence.replication
         self._disk = disk
         self._header = header
-        self._job: DiskJob | None = None
+        self.sync_job: DiskJob | None = None
+        """The latest fsync, until `poll_sync` has taken its result."""
         self._sync_target = (0, 0, b"")
         self._timestamp = 0
         self._history = self._synced_history = b""
         self.size = self.synced_size = os.fstat(self._fd).st_size
         self.offset = self.synced_offset = self._journal.offset
-
-    @property
-    def syncing(self) -> bool:
-        """Whether an fsync is in progress."""
-        return self._job is not None and not self._job.done
 
     def write(self) -> None:
         """Append the journal data after `offset`. O(bytes)."""
@@ -97,10 +93,10 @@ class AofWriter:
         return lines
 
     def _append(self, data: bytes) -> None:
-        view = memoryview(data)
-        while view:
-            view = view[os.write(self._fd, view) :]
-        self.size += len(data)
+        while data:
+            written = os.write(self._fd, data)
+            self.size += written
+            data = data[written:]
 
     def _roll_back(self, size: int, offset: int, history: bytes) -> None:
         # If this fails too, the next startup truncates the incomplete tail.
@@ -110,15 +106,16 @@ class AofWriter:
 
     def begin_sync(self) -> None:
         """Start an fsync of everything written so far on the disk thread."""
+        assert self.sync_job is None, "its error would be lost"
         self._sync_target = self.size, self.offset, self._history
-        self._job = self._disk.begin(partial(sync_data, self._fd))
+        self.sync_job = self._disk.begin(partial(sync_data, self._fd))
 
     def poll_sync(self) -> bool:
         """Return whether an fsync has finished since the last call, or raise its error."""
-        job = self._job
+        job = self.sync_job
         if job is None or not job.done:
             return False
-        self._job = None
+        self.sync_job = None
         if job.error is not None:
             # The kernel may have dropped the pages that it could not write, and a later fsync would not report that.
             self._roll_back(self.synced_size, self.synced_offset, self._synced_history)
@@ -128,8 +125,8 @@ class AofWriter:
 
     def wait(self) -> None:
         """Block until the sync in progress, if any, has ended."""
-        if self._job is not None:
-            self._job.wait()
+        if self.sync_job is not None:
+            self.sync_job.wait()
 
     def sync(self) -> None:
         """Block until everything written so far is on disk."""

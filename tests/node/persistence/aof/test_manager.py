@@ -491,6 +491,29 @@ def test_slow_fsync_postpones_writes_for_at_most_two_seconds(start: Start, monke
     slow.set()
 
 
+def test_slow_fsync_that_fails_during_a_write_is_reported(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    node, is_writing, real_write = start(appendfsync="everysec"), Event(), os.write
+    file, errors = node.server.append_only, [OSError(errno.EIO, "failed")]
+
+    def fail_once(fd: int) -> None:
+        if errors and is_writing.wait(10):
+            raise errors.pop()
+
+    def write_after_fsync(fd: int, data: bytes) -> int:
+        is_writing.set()
+        file._writer.wait()
+        return real_write(fd, data)
+
+    monkeypatch.setattr(aof_writer.os, "fdatasync", fail_once)
+    write(node, "SET", "a", "1")
+    write(node, "SET", "b", "2")
+    node.advance(POSTPONED_MAX_MS)
+    monkeypatch.setattr(aof_writer.os, "write", write_after_fsync)
+    file.flush()
+    file.flush()
+    assert node.error("SET", "c", "3").startswith("MISCONF")
+
+
 def test_timestamp_precedes_the_first_command_of_each_second(start: Start) -> None:
     node = start(aof_timestamp_enabled="yes")
     write(node, "SET", "a", "1")
