@@ -71,9 +71,8 @@ class OutputLimits:
         if connection.client.flags & CLIENT_REPLICA:
             size = self.replica_unsent_bytes(connection.client)
             # A limit below the backlog size would disconnect replicas that the backlog can still serve.
-            hard_bytes, soft_bytes = (
-                max(bound, self._config.repl_backlog_size) if bound else 0 for bound in (hard_bytes, soft_bytes)
-            )
+            if size <= self._config.repl_backlog_size:
+                hard_bytes = soft_bytes = 0
         now_ms = self._reactor.clock.monotonic_ms
         if soft_bytes and size > soft_bytes:
             connection.over_soft_since_ms = connection.over_soft_since_ms or now_ms
