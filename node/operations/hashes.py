@@ -8,6 +8,9 @@ hides it until that HDEL arrives. Replicated commands and loading ignore TTLs. A
 HLEN, HSET and HDEL until it is deleted. A key is in `Database.subexpires` while its hash has field TTLs.
 """
 
+# Most commands name one or two fields, for which a loop is faster than a comprehension.
+# ruff: noqa: PERF401
+
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
@@ -94,12 +97,15 @@ def get_if_hash(db: Database, key: bytes, field: bytes) -> bytes | None:
 
 def get_many(db: Database, key: bytes, fields: list[bytes], value: Found) -> list[bytes | None]:
     """Return each field's value, or None."""
-    if type(value) is not Hash:
-        return [find_in(value, field) for field in fields]
-    if value.expiries is None:
-        return [*map(value.fields.get, fields)]
-    expired = _expire_lazily(db, key, value, fields)
-    return [None if field in expired else value.fields.get(field) for field in fields]
+    strings: list[bytes | None] = []
+    if type(value) is Hash:
+        expired = () if value.expiries is None else _expire_lazily(db, key, value, fields)
+        for field in fields:
+            strings.append(None if expired and field in expired else value.fields.get(field))
+    else:
+        for field in fields:
+            strings.append(find_in(value, field))
+    return strings
 
 
 def get_all(db: Database, key: bytes) -> list[bytes]:
@@ -107,7 +113,7 @@ def get_all(db: Database, key: bytes) -> list[bytes]:
     value = lookup_read(db, key)
     if type(value) is not Hash:
         return strings_of(value, 0, 2 * length_of(value))
-    return flatten(_unexpired(db, value))
+    return flatten(value.fields if value.expiries is None else _unexpired(db, value))
 
 
 def get_column(db: Database, key: bytes, *, values: bool) -> list[bytes]:
@@ -244,10 +250,15 @@ def has_ttl(value: Found, field: bytes) -> bool:
 
 def expiry_times(db: Database, key: bytes, fields: list[bytes], value: Found) -> list[int]:
     """Return each field's expiry time in Unix milliseconds, `NO_TTL` or `NO_FIELD`."""
-    if type(value) is not Hash:
-        return [expiry_in(value, field) for field in fields]
-    expired = _expire_lazily(db, key, value, fields)
-    return [NO_FIELD if field in expired else value.expiry_ms(field) for field in fields]
+    times: list[int] = []
+    if type(value) is Hash:
+        expired = _expire_lazily(db, key, value, fields)
+        for field in fields:
+            times.append(NO_FIELD if field in expired else value.expiry_ms(field))
+    else:
+        for field in fields:
+            times.append(expiry_in(value, field))
+    return times
 
 
 def set_expiry(db: Database, key: bytes, fields: list[bytes], when_ms: int, value: Found) -> None:

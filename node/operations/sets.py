@@ -159,7 +159,7 @@ def pop(db: Database, key: bytes) -> bytes | None:
         value = db.unpack_for_write(key, value, Set)
     entries, rng = value.entries, db.keyspace.rng
     member = entries.random_key(rng) if type(entries) is Table else random_key(entries, rng)
-    entries.pop(member)
+    del entries[member]
     db.mark_shrunk(key, value)
     return member
 

@@ -74,16 +74,18 @@ class Hash:
     @overridden_in_c("hash_update")
     def update(self, pairs: list[bytes], limits: HashLimits) -> int:
         """Set alternating fields and values, keeping any TTLs. Return the number of new fields."""
+        if self.encoding is LISTPACK and (
+            len(pairs) // 2 > limits.hash_max_listpack_entries or max(map(len, pairs)) > limits.hash_max_listpack_value
+        ):
+            self.encoding = HASHTABLE
+            return self.update(pairs, limits)  # the C version now applies
         fields = self.fields
         before = len(fields)
         strings = iter(pairs)
         for field in strings:
             fields[field] = next(strings)
         size = len(fields)
-        if self.encoding is LISTPACK and (
-            max(size, len(pairs) // 2) > limits.hash_max_listpack_entries
-            or max(map(len, pairs)) > limits.hash_max_listpack_value
-        ):
+        if size > limits.hash_max_listpack_entries:
             self.encoding = HASHTABLE
         if size > DICT_MAX_ENTRIES and type(fields) is dict:
             self.fields = Table(fields)

@@ -113,11 +113,12 @@ class Set:
 
     def remove(self, members: list[bytes]) -> int:
         """Remove members and return how many were present."""
-        entries = self.entries
-        before = len(entries)
+        entries: Mapping[Any] = self.entries
+        removed = 0
         for member in members:
-            entries.pop(member, None)
-        return before - len(entries)
+            if entries.pop(member, False) is None:
+                removed += 1
+        return removed
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """Return the next cursor (0 at the end) and some members. See `table.scan_entries`."""

@@ -109,7 +109,7 @@ def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int) -> byt
     db.put(name, value)
     db.set_expiry(name, when_ms)
     if db.listener is not None:
-        db.listener(name, False, b"expire")
+        db.notify(name, b"expire")
     if client.dispatcher.journal.active:
         client.propagated = [[b"SET", name, value, b"PXAT", format_integer(when_ms)]]
     return OK

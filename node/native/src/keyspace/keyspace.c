@@ -77,8 +77,7 @@ unsigned native_key_slot(PyObject *key) {
 
 static PyObject *key_slot_function(PyObject *module, PyObject *key) {
     if (!PyBytes_CheckExact(key)) {
-        PyErr_SetString(PyExc_TypeError, "key must be bytes");
-        return NULL;
+        return PyErr_Format(PyExc_TypeError, "key must be bytes");
     }
     return PyLong_FromUnsignedLong(native_key_slot(key));
 }
@@ -158,10 +157,7 @@ PyObject *database_lookup_write(PyObject *self, PyObject *key) {
     if (!fast_path) {
         return native_fallback(ORIGINAL(database_lookup_write), self, key, NULL);
     }
-    if (!is_present) {
-        Py_RETURN_NONE;
-    }
-    return touch_and_get(self, key, &entry);
+    return is_present ? touch_and_get(self, key, &entry) : Py_NewRef(Py_None);
 }
 
 static KeyExpiries *expiries_of(PyObject *database) {
@@ -189,14 +185,12 @@ static int signal_modified(PyObject *database, PyObject *key, bool created, PyOb
     PyObject *stack[] = {key, created ? Py_True : Py_False, event == NULL ? Py_None : event};
     PyObject *returned = PyObject_Vectorcall(listener, stack, 3, NULL);
     Py_DECREF(listener);
-    Py_XDECREF(returned);
-    return returned == NULL ? -1 : 0;
+    return status_of(returned);
 }
 
 PyObject *database_mark_modified(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
-        PyErr_SetString(PyExc_TypeError, "expected modified(key, event)");
-        return NULL;
+        return PyErr_Format(PyExc_TypeError, "expected modified(key, event)");
     }
     if (!has_keyspace(self)) {
         return native_fallback_args(ORIGINAL(database_mark_modified), self, args, count);
@@ -245,16 +239,14 @@ static PyObject *put(PyObject *self, PyObject *key, PyObject *value, PyObject *e
 
 PyObject *database_put(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 2 || count > 3) {
-        PyErr_SetString(PyExc_TypeError, "expected put(key, value, event)");
-        return NULL;
+        return PyErr_Format(PyExc_TypeError, "expected put(key, value, event)");
     }
     return put(self, args[0], args[1], count == 3 ? args[2] : NULL);
 }
 
 PyObject *database_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "expected set(key, value)");
-        return NULL;
+        return PyErr_Format(PyExc_TypeError, "expected set(key, value)");
     }
     KeyExpiries *expires = expiries_of(self);
     bool fast_path = expires != NULL;
@@ -298,8 +290,7 @@ PyObject *database_remove(PyObject *self, PyObject *const *args, Py_ssize_t coun
 
 PyObject *database_delete(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
-        PyErr_SetString(PyExc_TypeError, "expected delete(key, counted)");
-        return NULL;
+        return PyErr_Format(PyExc_TypeError, "expected delete(key, counted)");
     }
     bool fast_path;
     Entry entry;
@@ -315,8 +306,7 @@ PyObject *database_delete(PyObject *self, PyObject *const *args, Py_ssize_t coun
 
 PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 2 || count > 3) {
-        PyErr_SetString(PyExc_TypeError, "expected shrunk(key, collection, event)");
-        return NULL;
+        return PyErr_Format(PyExc_TypeError, "expected shrunk(key, collection, event)");
     }
     if (PyUnicode_CheckExact(args[1]) && PyUnicode_GET_LENGTH(args[1]) > 0) {
         return put(self, args[0], args[1], count == 3 ? args[2] : NULL);

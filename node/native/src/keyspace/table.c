@@ -367,8 +367,7 @@ PyObject *table___len__(PyObject *self, PyObject *Py_UNUSED(ignored)) {
 
 PyObject *table_get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
-        PyErr_SetString(PyExc_TypeError, "expected get(key, default)");
-        return NULL;
+        return PyErr_Format(PyExc_TypeError, "expected get(key, default)");
     }
     PyObject *missing = count == 2 ? args[1] : Py_None;
     bool fast_path;
@@ -381,8 +380,7 @@ PyObject *table_get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
 
 PyObject *table___setitem__(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
-        PyErr_SetString(PyExc_TypeError, "expected table[key] = value");
-        return NULL;
+        return PyErr_Format(PyExc_TypeError, "expected table[key] = value");
     }
     bool fast_path;
     int done = native_mapping_put(self, args[0], args[1], false, NULL, &fast_path);
@@ -401,8 +399,7 @@ PyObject *table___delitem__(PyObject *self, PyObject *key) {
 
 PyObject *table_pop(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
-        PyErr_SetString(PyExc_TypeError, "expected pop(key, default)");
-        return NULL;
+        return PyErr_Format(PyExc_TypeError, "expected pop(key, default)");
     }
     PyObject *missing = count == 2 ? args[1] : Py_None;
     bool fast_path;
