@@ -13,7 +13,6 @@ import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import count
-from math import inf
 from random import Random
 from time import perf_counter_ns
 
@@ -53,7 +52,7 @@ from .memory.defrag import Defragmenter
 from .memory.eviction import Eviction
 from .memory.heap import Heap
 from .memory.lazy_free import LazyFree
-from .memory.reclaiming import Reclaimer
+from .memory.reclaiming import Reclaimer, seconds_to_tick
 from .migration.migrations import Migrations
 from .modules.listeners import KeyspaceListeners
 from .modules.loader import Modules
@@ -75,7 +74,6 @@ from .process.garbage import GarbageCollector
 from .process.internal_errors import restart_on_error, run_logging_errors
 from .process.latency import LatencyMonitor
 from .process.oom_score import PRIMARY, OomScore
-from .process.timers import Job, Timers, monotonic_ms, next_tick_ms
 from .process.title import ProcessTitle
 from .pubsub.channels import PubSub
 from .pubsub.events import KeyspaceEvents
@@ -93,7 +91,7 @@ from .state import NodeState
 
 log = logging.getLogger("pyredis")
 
-CRON_INTERVAL_MS = 100
+CRON_INTERVAL_SECONDS = 0.1
 CRON_LATE_MS = 500
 """A longer gap between two cron runs counts as a stall, after which idle timeouts are skipped once."""
 RUN_ID_BYTES = 20
@@ -124,8 +122,7 @@ class Server:
         self.state = state = NodeState()
         self.stats = stats = Stats()
         self.latency = latency = LatencyMonitor(config, self.clock)
-        self.timers = Timers()
-        self._serving = trio.CancelScope()
+        self._serving, self._timer_moved = trio.CancelScope(), trio.Event()
         self._load_failure: LoadError | None = None
 
         # Data
@@ -157,7 +154,7 @@ class Server:
         self.listeners = Listeners(config, reactor, stats, self.handshakes, clients, users.allows_host, self._serve)
         dispatcher = Dispatcher(config, state, self.keyspace, self.journal, reactor, table, users.check_permissions)
         self.dispatcher, self.blocking, self.expiry_rule = dispatcher, dispatcher.blocking, dispatcher.expiry_rule
-        self.blocking.on_deadline = partial(self.timers.schedule, self._expire_blocked)
+        self.blocking.on_deadline = lambda: self._timer_moved.set()
         self.faults = Faults(self.dispatcher, self.blocking, self.connector)
 
         # Services
@@ -269,10 +266,8 @@ class Server:
         """Called in order before the ports are opened."""
         self.after_loading: list[Callable[[], None]] = [self.replication.on_data_loaded, self.eviction.check_limit]
         """Called in order once the dataset is loaded."""
-        self.tasks: list[Callable[[], Awaitable[None]]] = []
+        self.tasks: list[Callable[[], Awaitable[None]]] = [self.reclaimer.run, self.reclaimer.run_defragmenter]
         """Trio tasks that run beside the reactor until the server stops."""
-        self.jobs: list[Job] = [self._run_cron, self.reclaimer.reclaim, self.reclaimer.defragment]
-        """Recurring jobs that start with the first cron tick."""
         self.cron: list[Callable[[], None]] = [
             self._check_clients,
             self.tls.cron,
@@ -289,7 +284,7 @@ class Server:
             self.client_eviction.measure,
             self.migrate_links.drop_idle,
         ]
-        """Called in order every `CRON_INTERVAL_MS`. Each does bounded work."""
+        """Called in order every `CRON_INTERVAL_SECONDS`. Each does bounded work."""
         self.at_exit: list[Callable[[], None]] = [
             self.handshakes.close,
             self.append_only.close,
@@ -311,7 +306,6 @@ class Server:
         bus = Bus(
             self.dispatcher,
             self.reactor,
-            self.timers,
             self.clients,
             self.tls,
             self.scripting,
@@ -368,7 +362,6 @@ class Server:
         self.before_serving = [self.sentinel.load]
         self.after_loading = []
         self.tasks = [self.sentinel.run]
-        self.jobs = [self._run_cron]
         self.cron = [self._check_clients, self.tls.cron, self.handshakes.cron, self.listeners.cron, self.sampler.cron]
         self.cron.append(self.client_eviction.measure)
 
@@ -508,22 +501,30 @@ class Server:
         self.reactor.ignore_events()
         self._serving.cancel()
 
-    def _run_cron(self) -> float:
-        self.clock.update()
-        if not (self.state.is_cron_paused or self.state.is_loading):
+    async def _run_cron(self) -> None:
+        while True:
+            await trio.sleep(seconds_to_tick(CRON_INTERVAL_SECONDS))
+            self.clock.update()
+            if self.state.is_cron_paused or self.state.is_loading:
+                continue
             started_ns = perf_counter_ns()
             for hook in self.cron:
                 if self.state.is_stopping:
-                    break
+                    return
                 self.clock.update_if_stale()
                 run_logging_errors("cron hook", hook)
             self.reactor.cycles += 1
             self.reactor.busy_ns += perf_counter_ns() - started_ns
-        return next_tick_ms(CRON_INTERVAL_MS)
 
-    def _expire_blocked(self) -> float:
-        self.blocking.expire(self.clock.update())
-        return (self.blocking.next_deadline_ms() or inf) + monotonic_ms() % 1  # The cached clock rounds down.
+    async def _run_timer(self) -> None:
+        while True:
+            self._timer_moved = trio.Event()
+            deadline_ms = self.blocking.next_deadline_ms()
+            wait_seconds = max(0.0, (deadline_ms - self.clock.update()) / 1000) if deadline_ms else float("inf")
+            with trio.move_on_after(wait_seconds):
+                await self._timer_moved.wait()
+            if not run_logging_errors("timer", lambda: self.blocking.expire(self.clock.update())):
+                await trio.sleep(CRON_INTERVAL_SECONDS)
 
     async def _load(self, on_ready: Callable[[], None]) -> None:
         try:
@@ -553,13 +554,11 @@ class Server:
         log.info("Running in %s mode on port %d, PID: %d", self.config.mode, port, os.getpid())
         log.info(describe_extension())
         log.info("Server initialized")
-        for job in self.jobs:
-            self.timers.schedule(job, next_tick_ms(CRON_INTERVAL_MS))
         try:
             with self._serving:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self.reactor.run)
-                    nursery.start_soon(self.timers.run, lambda: self.state.is_stopping)
+                    for loop in (self.reactor.run, self._run_cron, self._run_timer):
+                        nursery.start_soon(loop)
                     for task in self.tasks:
                         nursery.start_soon(restart_on_error, task)
                     nursery.start_soon(self._load, on_ready)

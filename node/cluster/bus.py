@@ -37,9 +37,8 @@ from ..modules.listeners import KeyspaceListeners
 from ..networking.listeners import ListenError
 from ..networking.reactor import Reactor
 from ..networking.tls import Tls
-from ..process.internal_errors import report, restart_on_error, run_logging_errors
+from ..process.internal_errors import RESTART_DELAY_SECONDS, report, restart_on_error, run_logging_errors
 from ..process.logging import VERBOSE
-from ..process.timers import Timers, monotonic_ms
 from ..pubsub.channels import PubSub
 from ..pubsub.tracking import Tracking
 from ..replication.replication import Replication
@@ -117,7 +116,6 @@ class Bus(LocalReplication):
 
     dispatcher: Dispatcher
     reactor: Reactor
-    timers: Timers
     clients: dict[int, Client]
     tls: Tls
     scripting: Scripting
@@ -151,6 +149,7 @@ class Bus(LocalReplication):
         self._is_applying = self._has_more_effects = False
         self._late_at_ms = float("inf")
         """After this time, the core's tick is so overdue that the process must have stalled."""
+        self._timer = trio.CancelScope()
         self._pending_syncs: list[effects.Sync] = []
         self._resolver = Resolver()
         self._nursery: trio.Nursery | None = None
@@ -243,8 +242,10 @@ class Bus(LocalReplication):
 
     # Time
 
-    now_ms = staticmethod(monotonic_ms)
-    """The core's clock."""
+    @staticmethod
+    def now_ms() -> float:
+        """Return the core's clock, in monotonic milliseconds."""
+        return time.monotonic() * 1000
 
     @staticmethod
     def wall_ms(core_ms: float) -> int:
@@ -272,22 +273,29 @@ class Bus(LocalReplication):
             self._nursery = nursery
             self._move_timer()
             nursery.start_soon(self._streams.serve, nursery)
+            nursery.start_soon(restart_on_error, self._run_timer)
             for sock in self._sockets.sockets:
                 nursery.start_soon(restart_on_error, partial(self._receive, sock))
             self._start_syncs()
 
-    def _tick(self) -> float:
+    async def _run_timer(self) -> None:
+        while True:
+            wait_seconds = max(0.0, (self.core.next_deadline_ms() - self.now_ms()) / 1000)
+            with trio.CancelScope(deadline=trio.current_time() + wait_seconds) as self._timer:
+                await trio.sleep_forever()
+            if self.now_ms() >= self.core.next_deadline_ms() and not run_logging_errors("bus", self._tick):
+                await trio.sleep(RESTART_DELAY_SECONDS)
+
+    def _tick(self) -> None:
         self.core.tick(self.now_ms())
         self.apply_effects()
-        return self.core.next_deadline_ms()
 
     async def _receive(self, sock: socket.socket) -> None:
         while True:
             await trio.lowlevel.wait_readable(sock)
             dropped = self.core.stats.dropped.total()
             taken = self._drain(sock)
-            if self._sockets.error_seen or not taken:  # An unread error keeps the socket ready.
-                self._read_refusals(sock)
+            self._read_refusals(sock)
             if taken < DRAIN_MAX and self.core.stats.dropped.total() != dropped:
                 await trio.sleep(FLOOD_PAUSE_SECONDS)
 
@@ -400,7 +408,7 @@ class Bus(LocalReplication):
         if self._nursery is not None:
             due_ms = self.core.next_deadline_ms()
             self._late_at_ms = due_ms + LATE_MS - 1  # The cached clock rounds down.
-            self.timers.schedule(self._tick, due_ms)
+            self._timer.deadline = trio.current_time() + max(0.0, (due_ms - self.now_ms()) / 1000)
             self._heartbeat.set_deadline(due_ms)
             if self.core.view.digest != self._heartbeat_digest:
                 self._schedule_heartbeat()

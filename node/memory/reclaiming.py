@@ -7,9 +7,10 @@ pages to the system and defragmentation. Only a primary that is not paused, load
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import ExitStack
 from dataclasses import dataclass
 from time import perf_counter_ns
+
+import trio
 
 from ..dispatch.dispatcher import Dispatcher
 from ..keyspace.expiry_rule import ExpiryPolicy
@@ -17,7 +18,6 @@ from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
 from ..operations.hashes import expire_due
 from ..process.latency import LatencyMonitor
-from ..process.timers import monotonic_ms, next_tick_ms
 from ..values.stream.idempotency import expire_idempotent_ids
 from .defrag import Defragmenter
 from .eviction import Eviction
@@ -36,7 +36,7 @@ COLLECTIONS_PER_CHECK = 16
 STREAMS_PER_SLICE = 64
 """The number of streams checked for expired idempotent IDs per slice."""
 
-DEFRAG_INTERVAL_MS = 500
+DEFRAG_INTERVAL_SECONDS = 0.5
 """How often fragmentation is checked between passes."""
 
 CPU_PERCENT = 25
@@ -47,9 +47,14 @@ URGENT_CPU_PERCENT = 60
 """The share while eviction or packing is falling behind, or while an idle node frees memory."""
 
 
-def _resume_at_ms(took_ns: int, percent: int) -> float:
-    """Return when to continue, so that work of `took_ns` takes up only `percent` of the time."""
-    return monotonic_ms() + took_ns / 1e6 * (100 - percent) / percent
+def seconds_to_tick(interval_seconds: float) -> float:
+    """Return the time until the next multiple of the interval, so that periodic tasks wake an idle node together."""
+    return interval_seconds - trio.current_time() % interval_seconds
+
+
+async def _throttle(took_ns: int, percent: int) -> None:
+    """Sleep long enough for work of `took_ns` to take up only `percent` of the time."""
+    await trio.sleep(took_ns / 1e9 * (100 - percent) / percent)
 
 
 @dataclass(eq=False)
@@ -71,7 +76,6 @@ class Reclaimer:
         self._keyspace = self.dispatcher.keyspace
         self._state = self.dispatcher.state
         self._next_database = 0
-        self._busy = ExitStack()
         self._reads = 0
         self._is_idle = False
         """Whether no request arrived between the last two slices."""
@@ -143,19 +147,20 @@ class Reclaimer:
                     return True
         return False
 
-    def reclaim(self) -> float:
-        """Run a slice, and return when the next is due."""
-        self._busy.close()
-        if took_ns := self._timed("expire-cycle", self.slice):
-            self._busy.enter_context(self.reactor.without_lingering())
-            return _resume_at_ms(took_ns, self._percent())
-        return next_tick_ms(1000 / max(1, self.dispatcher.config.hz))
+    async def run(self) -> None:
+        """Reclaim memory until cancelled."""
+        while True:
+            await trio.sleep(seconds_to_tick(1 / max(1, self.dispatcher.config.hz)))
+            with self.reactor.without_lingering():
+                while took_ns := self._timed("expire-cycle", self.slice):
+                    await _throttle(took_ns, self._percent())
 
-    def defragment(self) -> float:
-        """Like `reclaim`. This is a separate job, so that its long pauses do not delay expiry."""
-        if took_ns := self._timed("active-defrag-cycle", lambda: self.defragmenter.step(SLICE_NS)):
-            return _resume_at_ms(took_ns, self.defragmenter.cpu_percent)
-        return next_tick_ms(DEFRAG_INTERVAL_MS)
+    async def run_defragmenter(self) -> None:
+        """Defragment in a separate task, so that its long sleeps do not delay expiry."""
+        while True:
+            await trio.sleep(seconds_to_tick(DEFRAG_INTERVAL_SECONDS))
+            while took_ns := self._timed("active-defrag-cycle", lambda: self.defragmenter.step(SLICE_NS)):
+                await _throttle(took_ns, self.defragmenter.cpu_percent)
 
     def _timed(self, event: str, work: Callable[[], bool]) -> int:
         """Run one slice. Return its duration if work remains, otherwise 0."""

@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
+import trio.testing
 from pyredis_cluster.node.keyspace.database import ExpiryPolicy
 from pyredis_cluster.node.memory.reclaiming import KEYS_PER_CHECK, SLICE_NS
-from pyredis_cluster.node.process.timers import monotonic_ms
 
 if TYPE_CHECKING:
     from tests.support.node import Node
@@ -113,12 +113,14 @@ def test_nothing_expires_while_it_is_switched_off_or_paused(node: Node) -> None:
     assert len(node.client.db) == 0
 
 
-def test_slices_follow_immediately_while_work_remains(node: Node) -> None:
+async def test_slices_follow_immediately_while_work_remains(node: Node, autojump_clock: trio.testing.MockClock) -> None:
     reclaimer = replace(node.server.reclaimer, counter_ns=ticking(SLICE_NS // 2))
     expiring(node, 200 * KEYS_PER_CHECK, in_ms=-10_000)
-    for _ in range(10):
-        assert reclaimer.reclaim() - monotonic_ms() < 20
-        assert node.server.reactor.linger_ms == 0
-    while node.server.reactor.linger_ms == 0:
-        reclaimer.reclaim()
-    assert len(node.client.db) == 0
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reclaimer.run)
+        started = trio.current_time()
+        while len(node.client.db):
+            await trio.sleep(0.001)
+        took = trio.current_time() - started
+        nursery.cancel_scope.cancel()
+    assert took < 100 / node.server.config.hz / 10, "a hundred slices do not wait for as many ticks"
