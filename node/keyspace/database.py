@@ -216,7 +216,6 @@ class Database:
                 del self.blocked[key]
                 self.update_listener()
 
-    @overridden_in_c("database__notify_listeners")
     def _notify_listeners(self, key: bytes, created: bool, event: Event) -> None:
         for watch in self.watched.get(key, ()):
             watch.on_key_changed(self, key)

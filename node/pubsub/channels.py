@@ -73,11 +73,10 @@ class Topic:
 class PubSub:
     """This node's subscriptions. `publish` delivers to local subscribers only."""
 
-    __slots__ = ("_matchers", "_of_channels", "channels", "on_change", "patterns", "peers", "shard_channels")
+    __slots__ = ("_matchers", "channels", "on_change", "patterns", "peers", "shard_channels")
 
     def __init__(self) -> None:
         self.channels = Topic(b"")
-        self._of_channels = self.channels.subscribers
         self.patterns = Topic(b"p")
         self.shard_channels = Topic(b"s")
         self._matchers: dict[bytes, Matcher] = {}
@@ -96,11 +95,10 @@ class PubSub:
 
     # -- Messages
 
-    @overridden_in_c("pubsub_publish")
     def publish(self, channel: bytes, message: bytes) -> int:
         """Deliver a message locally and return the number of deliveries. O(subscribers + patterns)."""
         count = 0
-        subscribers = self._of_channels.get(channel)
+        subscribers = self.channels.subscribers.get(channel)
         if subscribers is not None:
             count = self._deliver(subscribers, bulk_array([b"message", channel, message]))
         if self._matchers:

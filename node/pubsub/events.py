@@ -15,7 +15,6 @@ from ..dispatch.dispatcher import Dispatcher
 from ..keyspace.database import Database
 from ..keyspace.keyspace import Keyspace
 from ..keyspace.observer import Event
-from ..native.binding import overridden_in_c
 
 if TYPE_CHECKING:
     from .channels import PubSub
@@ -38,8 +37,6 @@ CLASS_OF_EVENT = {
 
 class KeyspaceEvents:
     """Observes the keyspace while notify-keyspace-events is set, and publishes the events on this node."""
-
-    __slots__ = ("_by_event", "_by_key", "_config", "_dispatcher", "_keyspace", "_pubsub", "_wanted")
 
     def __init__(self, config: Config, keyspace: Keyspace, dispatcher: Dispatcher, pubsub: PubSub) -> None:
         self._config = config
@@ -67,7 +64,6 @@ class KeyspaceEvents:
         keyspace.observe(self, wanted=is_enabled and not self._wanted <= {b"keymiss"})
         keyspace.on_miss = self._on_miss if is_enabled and b"keymiss" in self._wanted else None
 
-    @overridden_in_c("keyspace_events_on_key_changed")
     def on_key_changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
         """Publish the event of a change, preceded by `new` if the key was created."""
         caller = self._dispatcher.caller
@@ -77,7 +73,7 @@ class KeyspaceEvents:
                 self.publish(database, key, b"new")
             if event is None:
                 event = command.event
-        if event:
+        if event in self._wanted:
             self.publish(database, key, event)
 
     def on_db_emptied(self, database: Database) -> None:

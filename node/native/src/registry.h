@@ -21,9 +21,8 @@
     X("journal.journal", Journal, journal, JOURNAL_SLOTS) \
     X("keyspace.keyspace", Keyspace, keyspace, KEYSPACE_SLOTS) \
     X("values.list", List, list, LIST_SLOTS) \
-    X("pubsub.events", KeyspaceEvents, keyspace_events, KEYSPACE_EVENTS_SLOTS) \
     X("replication.primary", PrimarySide, primary_side, PRIMARY_SIDE_SLOTS) \
-    X("pubsub.channels", PubSub, pubsub, PUBSUB_SLOTS) \
+    X("pubsub.channels", PubSub, pubsub, NO_SLOTS) \
     X("resp.parser", RequestParser, parser, PARSER_SLOTS) \
     X("persistence.rdb.writer", Progress, progress, PROGRESS_SLOTS) \
     X("networking.reactor", Reactor, reactor, REACTOR_SLOTS) \
@@ -40,7 +39,6 @@
     X("values.table", Table, table, TABLE_SLOTS) \
     X("dispatch.user", User, user, USER_SLOTS) \
     X("dispatch.client", Transaction, transaction, TRANSACTION_SLOTS) \
-    X("pubsub.channels", Topic, topic, TOPIC_SLOTS) \
     X("dispatch.blocking", Blocking, blocking, NO_SLOTS) \
     X("dispatch.permits", Permit, permit, PERMIT_SLOTS)
 
@@ -52,14 +50,14 @@
     X(transaction) X(user) X(waiting_offset)
 #define CLOCK_SLOTS(X) X(monotonic_ms) X(stale_at_ns) X(unix_ms)
 #define COMMAND_SLOTS(X) \
-    X(args_max) X(args_min) X(calls) X(event) X(function) X(is_write) X(key_count) X(key_first) X(key_last) \
+    X(args_max) X(args_min) X(calls) X(function) X(is_write) X(key_count) X(key_first) X(key_last) \
     X(key_step) X(latencies) X(may_write) X(nanoseconds)
 #define CONNECTION_SLOTS(X) \
     X(client) X(clock) X(close_after_reply) X(closed) X(dispatcher) X(fd) X(messages) X(parser) X(queued) X(reactor) \
     X(batch_commands) X(sock) X(stats) X(writing)
 #define DATABASE_SLOTS(X) \
-    X(accesses) X(blocked) X(expires) X(pinned_slot) X(index) X(keyspace) X(listener) X(served) X(size) X(slots) \
-    X(subexpires) X(watched)
+    X(accesses) X(expires) X(pinned_slot) X(index) X(keyspace) X(listener) X(served) X(size) X(slots) \
+    X(subexpires)
 #define DISPATCHER_SLOTS(X) \
     X(blocking) X(caller) X(check_mask) X(clock) X(journal) X(keyspace) X(observers) X(on_slow_command) \
     X(reply_max_bytes) X(slow_ns)
@@ -67,8 +65,7 @@
 #define ENTRY_WRITER_SLOTS(X) X(expires) X(mappings) X(progress)
 #define EXPIRY_SLOTS(X) X(_buckets) X(_when) X(count)
 #define JOURNAL_SLOTS(X) X(active) X(database) X(held) X(offset) X(subscribers)
-#define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(observers) X(on_miss) X(ready)
-#define KEYSPACE_EVENTS_SLOTS(X) X(_by_event) X(_by_key) X(_dispatcher) X(_pubsub) X(_wanted)
+#define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(on_miss) X(ready)
 #define LIST_SLOTS(X) X(encoding) X(length) X(nodes) X(size_bytes)
 #define NO_SLOTS(X)
 #define PARSER_SLOTS(X) \
@@ -76,7 +73,6 @@
     X(bulk_max_bytes) X(error) X(pending_bytes) X(tail_bytes) X(allows_inline)
 #define PROGRESS_SLOTS(X) X(after_key) X(keys_done)
 #define PRIMARY_SIDE_SLOTS(X) X(_acks_wanted) X(backlog) X(links)
-#define PUBSUB_SLOTS(X) X(_matchers) X(_of_channels) X(patterns)
 #define REACTOR_SLOTS(X) \
     X(_events_max) X(_handlers) X(_pending) X(_poller_fd) X(_working) X(before_send) X(busy_ns) \
     X(clock) X(commit_barrier) X(cycles) X(flush_or_hold) X(linger_ms) X(update_clock)
@@ -92,7 +88,6 @@
 #define USER_SLOTS(X) X(permits)
 #define PERMIT_SLOTS(X) X(action) X(check_mask) X(command) X(is_routed) X(patterns)
 #define TRANSACTION_SLOTS(X) X(input_bytes)
-#define TOPIC_SLOTS(X) X(subscribers)
 #define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
 #define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
 
@@ -104,7 +99,6 @@
     X(accesses, accesses_rank, FASTCALL) \
     X(connection, connection_flush, NOARGS) \
     X(connection, connection_on_readable, NOARGS) \
-    X(database, database__notify_listeners, FASTCALL) \
     X(database, database_delete, FASTCALL) \
     X(database, database_lookup_write, O) \
     X(database, database_lookup_notouch, O) \
@@ -123,13 +117,11 @@
     X(expiry, expiry_set, FASTCALL) \
     X(hash, hash_update, FASTCALL) \
     X(journal, journal_append, FASTCALL) \
-    X(keyspace_events, keyspace_events_on_key_changed, FASTCALL) \
     X(list, list_pop, FASTCALL) \
     X(list, list_push, FASTCALL) \
     X(parser, parser_feed, O) \
     X(primary_side, primary_side_flush, NOARGS) \
     X(pubsub, pubsub__deliver, FASTCALL) \
-    X(pubsub, pubsub_publish, FASTCALL) \
     X(reactor, reactor__drain, O) \
     X(reactor, reactor__flush, NOARGS) \
     X(reactor, reactor__iterate_until, O) \
@@ -184,7 +176,6 @@
     X(expiry, _leave) \
     X(journal, _panic) \
     X(journal, append_all) \
-    X(keyspace_events, on_key_changed) \
     X(parser, _feed_strict) \
     X(reactor, _before_send) \
     X(reactor, fault) \
