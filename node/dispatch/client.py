@@ -43,7 +43,7 @@ CLIENT_JOINING = 1 << 19
 CLIENT_NO_LISTENERS = 1 << 20
 CLIENT_RECEIVES_PUSHES = CLIENT_PUBSUB | CLIENT_TRACKING
 CLIENT_TRUSTED = CLIENT_PRIMARY | CLIENT_IMPORT
-"""The bits of `Client.flags`.
+"""The bits of `Client.flags`, which must stay below `permits.DATABASE_SHIFT`.
 
 CLIENT_AUTH: Has not authenticated yet.
 CLIENT_REPLY: CLIENT REPLY OFF or SKIP is in effect.

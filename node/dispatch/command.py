@@ -322,6 +322,8 @@ class Command:
     @overridden_in_c("command_common_slot")
     def common_slot(self, args: list[bytes]) -> int:
         """Return the hash slot of all keys, or -1 if there is none or more than one."""
+        if 0 < self.single_key < len(args):
+            return key_slot(args[self.single_key])
         slot = -1
         for position in self.key_positions(args):
             previous, slot = slot, key_slot(args[position])

@@ -220,7 +220,8 @@ class Dispatcher:
         outer, self.caller = self.caller, client
         try:
             for args in commands:
-                self.clock.update_if_stale()
+                if perf_counter_ns() >= self.clock.stale_at_ns:
+                    self.clock.update_if_stale()
                 client.command = None
                 if (permit := find_permit(client, args)) is None:
                     reply = self.process(client, args)

@@ -30,9 +30,15 @@ DATABASE_SHIFT = 22
 """A client's permits are filed under its flags, with the number of its database in the bits from here on."""
 
 _CACHEABLE_FLAGS = (
-    CLIENT_IMPORT | CLIENT_MULTI | CLIENT_NO_LISTENERS | CLIENT_NO_WRITES | CLIENT_READONLY | CLIENT_SCRIPT
-) | CLIENT_TRACKING
-"""The client flags under which `Dispatcher.process` does nothing besides admitting a command."""
+    CLIENT_IMPORT
+    | CLIENT_MULTI
+    | CLIENT_NO_LISTENERS
+    | CLIENT_NO_WRITES
+    | CLIENT_READONLY
+    | CLIENT_SCRIPT
+    | CLIENT_TRACKING
+)
+"""With any other flag, every command of a client gets the full checks."""
 
 
 @dataclass(frozen=True, slots=True)
