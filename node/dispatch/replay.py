@@ -74,7 +74,6 @@ class Replayer:
         self.records: list[bytes] = []
         """The member records that have arrived, for the caller to take."""
         table = self._dispatcher.table
-        self._by_name = table.by_name
         self._special = frozenset((*map(table.get, _SPECIAL + _CHECKED), *table.renamed))
 
     def discard_open_transaction(self) -> None:
@@ -99,20 +98,26 @@ class Replayer:
             for first in range(0, len(commands), PREFETCHED_KEYS):
                 batch = commands[first : first + PREFETCHED_KEYS]
                 _prefetch(client.db, batch)
-                for args in batch:
+                for command, args in self._resolve(batch):
                     if self._open is not None:
                         self._hold(self._open, args)
-                    elif (command := self._find_ordinary(args)) is None:
+                    elif command is None:
                         self._apply_special(args)
                     elif (reply := dispatcher.call(client, command, args)) and reply[0] == _ERROR:
                         self._on_error_reply(reply, command.name)
 
-    def _find_ordinary(self, args: list[bytes]) -> Command | None:
-        """Return the command, unless it controls the stream, has requirements or needs a full lookup."""
-        command = self._by_name.get(args[0])
-        if command is None or command in self._special or command.subcommands:
-            return None
-        return command if command.args_min <= len(args) <= command.args_max else None
+    def _resolve(self, requests: list[list[bytes]]) -> list[tuple[Command | None, list[bytes]]]:
+        """Pair each request with its command, or with None if it is special or needs a full lookup."""
+        by_name, special = self._dispatcher.table.by_name, self._special
+        resolved = []
+        for args in requests:
+            command = by_name.get(args[0])
+            if command is not None and (
+                command in special or command.subcommands or not command.args_min <= len(args) <= command.args_max
+            ):
+                command = None
+            resolved.append((command, args))
+        return resolved
 
     def _apply_special(self, args: list[bytes]) -> None:
         if len(args) == 1 and args[0].upper() == b"MULTI":
@@ -134,13 +139,12 @@ class Replayer:
             raise ReplayError("the primary's transaction is too large")
 
     def _apply_transaction(self, commands: list[list[bytes]]) -> None:
-        ordinary = [*map(self._find_ordinary, commands)]
-        if None in ordinary:
-            self._check_requirements(commands)
+        resolved = self._resolve(commands)
+        self._check_requirements([args for command, args in resolved if command is None])
         failure = ""
-        for at, args in enumerate(commands):
+        for command, args in resolved:
             try:
-                if (command := ordinary[at]) is None:
+                if command is None:
                     self._apply_one(args)
                 else:
                     self._call(command, args)

@@ -76,7 +76,7 @@ def test_cluster_node_exports_cluster_metrics(connected: Any) -> None:
 def test_large_metric_families_are_generated_in_chunks(connected: Any) -> None:
     commands = [*connected.server.dispatcher.table.each()]
     for each in commands:
-        each.count(3, 3000)
+        each.count(1000)
     parts = [*text(connected.server)]
     assert max(map(len, parts)) < 20_000
     found = by_name(text_string_to_metric_families(b"".join(parts).decode()))
