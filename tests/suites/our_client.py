@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+pytest_plugins = ["foreign_plugin"]
+
 
 def swap() -> None:
     """Patch redis-py so that later imports of RedisCluster get our clients."""
@@ -24,9 +26,11 @@ def swap() -> None:
 
         ERRORS_ALLOW_RETRY = theirs.ERRORS_ALLOW_RETRY
 
-        def __init__(self, *args: Any, **options: Any) -> None:
-            super().__init__(*args, **options)
-            self.nodes_manager = self
+        @property
+        def nodes_manager(self) -> Any:
+            manager = super().nodes_manager
+            manager.get_node_from_slot = self.get_node_from_slot
+            return manager
 
         def get_node_from_slot(self, slot: int, *_: Any) -> Any:
             shard = self._router().slots.shards[slot]

@@ -326,6 +326,11 @@ def test_clients_work_without_posix_apis(local: LocalCluster) -> None:
     subprocess.run([sys.executable, "-W", "error", program, local.url], check=True, timeout=100)
 
 
+def test_suite_plugin_replaces_redis_cluster(local: LocalCluster) -> None:
+    code = f"import our_client, redis; redis.RedisCluster.from_url({local.url!r}).nodes_manager.get_node_from_slot(0)"
+    subprocess.run([sys.executable, "-c", code], cwd=Path(__file__).parents[2] / "suites", check=True, timeout=100)
+
+
 def test_never_decode_applies_to_nested_replies(server: ServerProcess) -> None:
     with ClusterClient(HOST, server.port, decode_responses=True) as client:
         assert client.execute_command("EVAL", "return {'a', {'\\255'}}", 0, NEVER_DECODE=True) == [b"a", [b"\xff"]]
