@@ -170,7 +170,8 @@ class _Parser:
         count = len(inner)
         if repeats and count and tuple(before[-count:]) == inner:
             # `field value [field value ...]` makes the preceding arguments repeatable.
-            before[-count:] = [replace(_as_one(inner), multiple=True, multiple_token=bool(inner[0].token))]
+            one = _as_one(inner)
+            before[-count:] = [replace(one, multiple=True, multiple_token=bool(one.token))]
         elif count:
             one = _as_one(inner)
             before.append(replace(one, optional=True, multiple=repeats or one.multiple))

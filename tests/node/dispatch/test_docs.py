@@ -63,6 +63,16 @@ def test_every_syntax_line_parses_completely(table: CommandTable) -> None:
                 assert "" not in {argument.name for argument in arguments_of(each)}
 
 
+def test_only_arguments_with_a_token_repeat_it(table: CommandTable) -> None:
+    """redis-cli crashes while loading its hints if `multiple_token` comes without a token."""
+    for command in table.each():
+        pending = [*arguments_of(command)]
+        while pending:
+            argument = pending.pop()
+            assert argument.token or not argument.multiple_token, command.name
+            pending += argument.children
+
+
 def test_syntax_is_consistent_with_arity(table: CommandTable) -> None:
     for command in table:
         for each in (command, *subcommands_of(command)):
