@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import gc
-import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -30,6 +27,7 @@ from pyredis_cluster.recipes import (
     health,
     sender,
 )
+from pyredis_cluster.recipes.threads import start_thread
 from pyredis_cluster.testing import LocalCluster, LocalNode
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
@@ -50,14 +48,27 @@ def one_shard() -> Iterator[LocalCluster]:
         yield cluster
 
 
+_unfinished: set[object] = set()
+
+
+@pytest.fixture(autouse=True)
+def track_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    def start_tracked(function: Callable[[object], object], operation: object) -> None:
+        def run() -> None:
+            try:
+                function(operation)
+            finally:
+                _unfinished.discard(run)
+
+        _unfinished.add(run)
+        start_thread(run)
+
+    monkeypatch.setattr(drivers, "start_thread", start_tracked)
+
+
 def count_threads() -> int:
-    """Count the threads that drivers have started."""
-    gc.disable()  # Python 3.11 crashes if a finalizer lets a thread run while its frames are being read.
-    try:
-        stacks = [[*traceback.walk_stack(frame)] for frame in sys._current_frames().values()]
-    finally:
-        gc.enable()
-    return sum(stack[-1][0].f_code is drivers.BlockingDriver.run.__code__ for stack in stacks)
+    """Count the threads that drivers have started, including those that have not been scheduled yet."""
+    return len(_unfinished)
 
 
 async def check_policies(client: Any, timeout: float) -> None:
