@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 import logging
 from collections.abc import Callable
+from functools import partial
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
@@ -100,7 +101,7 @@ class PrimaryLink:
         self.client = self._replication.create_client()
         self.client.peer = f"{host}:{port}".encode()
         self.transfer: Transfer | None = None
-        self._stream = Replayer(self.client, self._report_divergence)
+        self._stream = Replayer(self.client, partial(_report_divergence, replication))
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
         self._connection: Outgoing | None = None
         self._line_buffer = bytearray()
@@ -398,26 +399,6 @@ class PrimaryLink:
             self._shard.on_stream_record(stream.records.pop(0))
         stream.records.clear()
 
-    def _report_divergence(self, reply: bytes, name: str) -> None:
-        """Report a command that succeeded on the primary but failed here (Redis: afterErrorReply)."""
-        log.critical(
-            "== CRITICAL == This replica is sending an error to its master: '%s' after processing the command '%s'",
-            user_data(reply[1:-2].decode(errors="replace")), name,
-        )  # fmt: skip
-        config = self._config
-        if config.propagation_error_behavior in ("panic", "panic-on-replicas") and config.replica_read_only:
-            log.critical("This replica panicked sending an error to its master after processing the command '%s'", name)
-            self._replication.stop_node(1)
-            return
-        if is_internal_error(reply):
-            raise PartialTransactionError(f"the replicated command '{name}' failed with an internal error")
-        if self._dispatcher.table.is_custom(name):  # It may have changed a value before it failed.
-            raise PartialTransactionError(f"the replicated command '{name}' failed: load the primary's module version")
-        is_read_only = config.replica_read_only or self._dispatcher.state.is_synchronous
-        if config.cluster_enabled and is_read_only and config.replica_ignore_maxmemory:
-            # Otherwise this replica would count as an exact copy, and a failover to it would lose the write.
-            raise ReplayError(f"the replicated command '{name}' failed, so a full sync is needed")
-
     def acknowledge(self) -> None:
         """Send REPLCONF ACK with the applied offset."""
         self._last_ack_ms = self._clock.monotonic_ms
@@ -504,3 +485,24 @@ class PrimaryLink:
             elif self.state is LinkState.TRANSFER and now_ms - self._last_ack_ms >= ACK_INTERVAL_MS:
                 self._last_ack_ms = now_ms
                 connection.send(b"\n")
+
+
+def _report_divergence(replication: Replication, reply: bytes, name: str) -> None:
+    """Report a command that succeeded on the primary but failed here (Redis: afterErrorReply)."""
+    log.critical(
+        "== CRITICAL == This replica is sending an error to its master: '%s' after processing the command '%s'",
+        user_data(reply[1:-2].decode(errors="replace")), name,
+    )  # fmt: skip
+    config = replication.dispatcher.config
+    if config.propagation_error_behavior in ("panic", "panic-on-replicas") and config.replica_read_only:
+        log.critical("This replica panicked sending an error to its master after processing the command '%s'", name)
+        replication.stop_node(1)
+        return
+    if is_internal_error(reply):
+        raise PartialTransactionError(f"the replicated command '{name}' failed with an internal error")
+    if replication.dispatcher.table.is_custom(name):  # It may have changed a value before it failed.
+        raise PartialTransactionError(f"the replicated command '{name}' failed: load the primary's module version")
+    is_read_only = config.replica_read_only or replication.dispatcher.state.is_synchronous
+    if config.cluster_enabled and is_read_only and config.replica_ignore_maxmemory:
+        # Otherwise this replica would count as an exact copy, and a failover to it would lose the write.
+        raise ReplayError(f"the replicated command '{name}' failed, so a full sync is needed")

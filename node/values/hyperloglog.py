@@ -8,6 +8,7 @@ per register. The sparse one has runs: 00xxxxxx (x+1 zeros), 01xxxxxx yyyyyyyy (
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from itertools import compress
 from math import inf, sqrt
@@ -38,6 +39,9 @@ _FACTOR = 0xC6A4A7935BD1E995
 _SPARSE_VALUE_MAX = 32
 _ZERO_RUN_MAX = 64
 _VALUE_RUN_MAX = 4
+_SPLIT_MAX_BYTES = 5
+"""The most bytes that splitting a run can produce, before neighboring runs are merged."""
+
 _MERGE_RUNS = 5
 """The number of runs that are checked for merging after a change."""
 
@@ -47,6 +51,7 @@ _ALPHA = 0.721347520444481703680
 
 
 _OCTAL = [f"{number:02o}" for number in range(64)]
+_RUNS = re.compile(rb"\0+|([^\0])\1{0,%d}" % (_VALUE_RUN_MAX - 1), re.DOTALL)
 
 
 class CorruptedError(CommandError):
@@ -161,6 +166,21 @@ def packed_registers(all_registers: bytes) -> bytes:
     """Pack one-byte registers into six bits each."""
     digits = "".join([_OCTAL[number] for number in reversed(all_registers)])
     return int(digits, 8).to_bytes(DENSE_BYTES - HEADER_BYTES, "little")
+
+
+def sparse(all_registers: bytes) -> bytearray | None:
+    """Encode registers as a sparse value, or return None if one is too large for that.
+
+    The bytes are the same as after setting the registers in ascending order.
+    """
+    result = bytearray(EMPTY[:HEADER_BYTES])
+    for run in _RUNS.finditer(all_registers):
+        first, stop = run.span()
+        number = all_registers[first]
+        if number > _SPARSE_VALUE_MAX:
+            return None
+        result += _values(number, stop - first) if number else _zeros(stop - first)
+    return result
 
 
 def _raise_dense(value: bytearray, register: int, number: int) -> bool:
@@ -279,6 +299,11 @@ def merge_registers(value: bytes | bytearray, all_registers: bytes, sparse_max_b
         result = bytearray(value[:HEADER_BYTES])
         result[_ENCODING_AT] = DENSE
         return result + packed_registers(all_registers)
+    if value[HEADER_BYTES:] == EMPTY[HEADER_BYTES:]:  # Setting the registers one by one takes quadratic time.
+        sparse_result = sparse(all_registers)
+        if sparse_result is not None and len(sparse_result) + _SPLIT_MAX_BYTES <= sparse_max_bytes:
+            sparse_result[:HEADER_BYTES] = value[:HEADER_BYTES]
+            return sparse_result
     result = bytearray(value)
     for register in _higher_registers(all_registers, registers(value)):
         raise_register(result, register, all_registers[register], sparse_max_bytes)
