@@ -181,7 +181,7 @@ def _parse_hash(rule: bytes) -> bytes:
 
 
 def _patterns(selector: Selector, wanted: Permission) -> Patterns:
-    if selector.allows_every_key(wanted):
+    if selector.all_keys:  # As in Redis, the `*` of a rule like `%R~*` does not match the empty key.
         return None
     return tuple(
         pattern

@@ -92,12 +92,12 @@ def test_permit_allows_nothing_that_the_rules_deny(rules: str) -> None:
     node, random, allowed = Node(), Random(5), set()
     node.ask("ACL", "SETUSER", "app", "on", "nopass", "+@all", *rules.split())
     node.ask("AUTH", "app", "x")
-    words = [b"a", b"b", b"1", b"2", b"GET", b"STORE", b"STREAMS", b"KEYS", b"DB"]
+    words = [b"a", b"b", b"1", b"2", b"GET", b"STORE", b"STREAMS", b"KEYS", b"DB", b""]
     for name, command in node.server.dispatcher.table.by_name.items():
         grant_permit(node.client, command, name)
         for _ in range(20):
             count = min(command.args_min + random.randrange(4), command.args_max)
-            args = [name, *random.choices(words, [8, 2, 3, 1, 1, 1, 1, 1, 1], k=count - 1)]
+            args = [name, *random.choices(words, [8, 2, 3, 1, 1, 1, 1, 1, 1, 1], k=count - 1)]
             if find_permit(node.client, args) is not None:
                 assert node.client.user.denial(command, args, 0) is None, args
                 allowed.add(command.name)
