@@ -103,8 +103,10 @@ class Replayer:
                         self._hold(self._open, args)
                     elif command is None:
                         self._apply_special(args)
-                    elif (reply := dispatcher.call(client, command, args)) and reply[0] == _ERROR:
-                        self._on_error_reply(reply, command.name)
+                    else:  # `_call` is inlined, because this runs for every write.
+                        client.last_command = command
+                        if (reply := dispatcher.call(client, command, args)) and reply[0] == _ERROR:
+                            self._on_error_reply(reply, command.name)
 
     def _resolve(self, requests: list[list[bytes]]) -> list[tuple[Command | None, list[bytes]]]:
         """Pair each request with its command, or with None if it is special or needs a full lookup."""
@@ -197,6 +199,7 @@ class Replayer:
         self._call(command, args)
 
     def _call(self, command: Command, args: list[bytes]) -> None:
+        self._client.last_command = command
         if (reply := self._dispatcher.call(self._client, command, args)) and reply[0] == _ERROR:
             self._on_error_reply(reply, command.name)
 

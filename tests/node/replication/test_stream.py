@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.client.protocol.resp import encode_commands
+from pyredis_cluster.node.dispatch.client_info import info_line
 from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.networking.outgoing import Outgoing
 from pyredis_cluster.node.process.internal_errors import run_logging_errors
@@ -263,3 +264,10 @@ def test_full_sync_fails_if_a_library_cannot_be_loaded(make_node: Any) -> None:
     link._on_received(b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (b"a" * 40, len(snapshot), snapshot))
     assert link.state is LinkState.DOWN
     assert (node.ask("GET", "k"), node.server.scripting.functions.codes) == (b"old", [library])
+
+
+def test_link_reports_its_last_command(make_node: Any) -> None:
+    _, link = replica(make_node)
+    for args in ([b"SET", b"k", b"v"], [b"SELECT", b"1"]):
+        link._on_received(encode_commands([args]))
+        assert b" cmd=%b " % args[0].lower() in info_line(link.client, None)
