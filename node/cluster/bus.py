@@ -207,9 +207,8 @@ class Bus(LocalReplication):
         return self._journal.epoch.position(self.offset())
 
     def loading(self) -> bool:
-        return (
-            not self._has_loaded or self.dispatcher.state.is_loading
-        )  # The first datagrams are sent before loading starts.
+        # The first datagrams are sent before loading starts.
+        return not self._has_loaded or self.dispatcher.state.is_loading
 
     def in_sync(self) -> bool:
         return self.replication.link_up

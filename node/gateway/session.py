@@ -319,7 +319,8 @@ class Session:
         client.running = True
         try:
             reply = self._dispatcher.call(client, command, args)
-            client.blocking.serve_after(client)
+            if client.db.keyspace.ready:
+                client.blocking.serve_after(client)
         finally:
             client.running = False
         if client.blocked is not None:

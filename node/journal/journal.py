@@ -120,6 +120,9 @@ class Journal:
 
     def append_all(self, database: int, commands: list[list[bytes]]) -> None:
         """Append commands as one transaction."""
+        if len(commands) == 1:
+            self.append(database, commands[0])
+            return
         self.begin()
         for args in commands:
             self.append(database, args)

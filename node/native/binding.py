@@ -74,7 +74,7 @@ def overridden_in_c(c_name: str) -> Callable[[_Function], _Function]:
     """Replace the decorated function or method with the C function `c_name`, if the extension is loaded.
 
     A function or class method is replaced immediately, and its Python body never runs. A method is replaced by `bind`.
-    Its C version handles the common case and calls the Python body for everything else. Other C code may call that
+    Its C version may handle only the common case and call the Python body otherwise. Other C code may call that
     version directly, bypassing subclasses and mocks. Either way, change both implementations together, and pass
     arguments by position.
     """

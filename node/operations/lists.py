@@ -15,9 +15,9 @@ from ..values.list import List
 from ..values.packed import (
     EMPTY_LIST,
     LIST_FORMATS,
-    SCANNED_MAX_BYTES,
     Packed,
     indexes_in,
+    is_readable,
     length_of,
     spliced,
     strings_of,
@@ -40,7 +40,7 @@ def lookup_write(db: Database, key: bytes) -> Found | None:
 
 
 def _readable(db: Database, key: bytes, value: Value | None) -> Found | None:
-    if type(value) is Packed and value[0] in LIST_FORMATS and len(value) <= SCANNED_MAX_BYTES:
+    if is_readable(value, LIST_FORMATS):
         return value
     return value if value is None or type(value) is List else db.unpack_for_write(key, value, List)
 

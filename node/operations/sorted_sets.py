@@ -14,11 +14,11 @@ from ..resp.doubles import format_double
 from ..values import geohash
 from ..values.packed import (
     EMPTY_SORTED_SET,
-    SCANNED_MAX_BYTES,
     SORTED_SET_FORMAT,
     Packed,
     count_before,
     find_in,
+    is_readable,
     length_of,
     ranked_in,
     unpacked,
@@ -62,7 +62,7 @@ def lookup_write(db: Database, key: bytes) -> Found:
 
 
 def _readable(db: Database, key: bytes, value: Value | None) -> Found:
-    if type(value) is Packed and value[0] == SORTED_SET_FORMAT and len(value) <= SCANNED_MAX_BYTES:
+    if is_readable(value, SORTED_SET_FORMAT):
         return value
     return EMPTY_SORTED_SET if value is None else db.unpack_for_write(key, value, SortedSet)
 

@@ -97,19 +97,11 @@ class CompileError(Exception):
 
 
 class ScriptError(Exception):
-    """A script failed.
+    """A library failed to load, or Lua is out of memory. `text` starts with the error code."""
 
-    Attributes:
-        text: The error message, starting with its error code.
-        counted: Whether the error came from a command, and is therefore already in the statistics.
-    """
-
-    def __init__(self, text: bytes, counted: bool = False, source: bytes = b"", line: int = 0) -> None:
+    def __init__(self, text: bytes) -> None:
         super().__init__(text)
         self.text = text
-        self.counted = counted
-        self.source = source
-        self.line = line
 
 
 def format_number(value: float) -> bytes:
@@ -139,7 +131,7 @@ LuaFunction = tuple[Any, int]
 """lupa's handle of a Lua function, and the number by which the C extension finds it."""
 
 Outcome = bytes | tuple[bytes, bool, bytes, int]
-"""The encoded reply of a script, or the arguments of a ScriptError."""
+"""The encoded reply of a script, or its error as (message, is already counted, source, line)."""
 
 
 class Engine:

@@ -201,7 +201,7 @@ class ScriptRunner:
         self.allows_oom = b"allow-oom" in names
 
     def _error_reply(self, caller: Client, message: bytes, counted: bool, source: bytes, line: int) -> bytes:
-        """Build and count the error reply for a ScriptError."""
+        """Build and count the error reply of a failed script."""
         if source:
             message += b" script: %b, on %b:%d." % (self.name, source, line)
         message = message.replace(b"\r", b" ").replace(b"\n", b" ")

@@ -170,6 +170,15 @@ static inline Slice slice_of(PyObject *bytes) {
     return (Slice){PyBytes_AS_STRING(bytes), PyBytes_GET_SIZE(bytes)};
 }
 
+/* Return a string as bytes. The object in `*cached` is reused if it is equal, and replaced otherwise. */
+static inline PyObject *native_reuse_bytes(PyObject **cached, Slice string) {
+    if (*cached == NULL || PyBytes_GET_SIZE(*cached) != string.size
+        || memcmp(PyBytes_AS_STRING(*cached), string.data, (size_t)string.size) != 0) {
+        store(cached, PyBytes_FromStringAndSize(string.data, string.size));
+    }
+    return Py_XNewRef(*cached);
+}
+
 /* The number of keys with a TTL among some keys, and a lower bound of their expiry times. */
 typedef struct {
     size_t count;
@@ -248,7 +257,9 @@ Entry native_compact_at(const CompactDict *dict, size_t at);
 /* Describe a key and a value as an entry, without taking references. */
 Entry native_entry_of(PyObject *key, PyObject *value);
 
-/* Insert or replace an entry. With `flat_only`, an existing value is kept, and the result is PUT_SKIPPED, unless it is flat or both are packed hashes with field TTLs. If `before` is not NULL, it receives a new reference to the replaced value. */
+/* Insert or replace an entry. With `flat_only`, an existing value is kept, and the result is PUT_SKIPPED, unless it
+   is flat or both are packed hashes with field TTLs. If `before` is not NULL, it receives a new reference to the
+   replaced value. */
 enum { PUT_FAILED = -1, PUT_REPLACED, PUT_ADDED, PUT_SKIPPED };
 int native_compact_store(CompactDict *dict, Py_hash_t hash, const Entry *entry, bool flat_only, PyObject **before);
 

@@ -568,7 +568,7 @@ local function run()
 end
 
 -- Run `body` and clean up. Return a string or number, or an encoded reply and true, or the four fields of a
--- ScriptError.
+-- failure (`Outcome` in engine.py).
 local function run_protected(body)
     -- The hook that stops a script fires on the next line, so it must be replaced on this same line.
     local ok, value, encoded = xpcall(body, locate) if interruption then sethook(count_hook, "", HOOK_INSTRUCTIONS) end

@@ -27,16 +27,7 @@ static bool is_within_limits(lua_State *L, int count) {
 
 static PyObject *cached_bytes(const char *text, size_t size) {
     static PyObject *texts[CACHE_SIZE];
-    PyObject **found = &texts[((uintptr_t)text >> 4) % CACHE_SIZE];
-    if (*found == NULL || (size_t)PyBytes_GET_SIZE(*found) != size
-        || memcmp(PyBytes_AS_STRING(*found), text, size) != 0) {
-        PyObject *created = PyBytes_FromStringAndSize(text, (Py_ssize_t)size);
-        if (created == NULL) {
-            return NULL;
-        }
-        store(found, created);
-    }
-    return Py_NewRef(*found);
+    return native_reuse_bytes(&texts[((uintptr_t)text >> 4) % CACHE_SIZE], (Slice){text, (Py_ssize_t)size});
 }
 
 /* Return the arguments as a list of bytes, or NULL unless all are strings or numbers. Never raises a Lua error. */

@@ -22,10 +22,7 @@
 static PyObject *make_name(const char *data, Py_ssize_t size) {
     static PyObject *names[CACHED_NAMES];
     PyObject **name = &names[(size_t)(data[0] * 31 + data[size / 2] * 7 + data[size - 1] + size * 67) % CACHED_NAMES];
-    if (*name == NULL || compare_slices(slice_of(*name), (Slice){data, size}) != 0) {
-        store(name, PyBytes_FromStringAndSize(data, size));
-    }
-    return Py_XNewRef(*name);
+    return native_reuse_bytes(name, (Slice){data, size});
 }
 
 static inline PyObject *make_argument(const char *data, Py_ssize_t size, PyObject *previous, Py_ssize_t place) {
