@@ -1,0 +1,43 @@
+"""Import the libraries of the `search` extra on first use."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import os
+from typing import Final
+
+from pyredis_cluster.modules import CommandError
+
+# The libraries read these as they load. Thread pools do not survive a fork, and would compete with the other nodes of
+# the machine. Huge pages make each write during a snapshot copy 2 MB.
+_ENVIRONMENT: Final = {
+    "OMP_NUM_THREADS": "1",
+    "OPENBLAS_NUM_THREADS": "1",
+    "MKL_NUM_THREADS": "1",
+    "VECLIB_MAXIMUM_THREADS": "1",
+    "NUMPY_MADVISE_HUGEPAGE": "0",
+}
+
+
+@functools.cache
+def require(*libraries: str) -> None:
+    """Load libraries such as "numpy", without thread pools. Call this before importing code that imports them.
+
+    Raises:
+        CommandError: If one is missing. The message says what to install.
+    """
+    previous = {name: os.environ[name] for name in _ENVIRONMENT if name in os.environ}
+    os.environ.update(_ENVIRONMENT)
+    try:
+        for library in libraries:
+            importlib.import_module(library)
+    except ImportError as error:
+        reason = str(error).strip().partition("\n")[0]
+        raise CommandError(
+            f"Search and vector sets need the 'search' extra ({reason}). Run: pip install 'pyredis-cluster[search]'"
+        ) from None
+    finally:
+        for name in _ENVIRONMENT:
+            del os.environ[name]
+        os.environ.update(previous)

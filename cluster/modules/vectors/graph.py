@@ -1,0 +1,175 @@
+"""An HNSW graph of faiss, with tombstones. It only proposes candidates, which `VectorIndex` ranks exactly.
+
+faiss keeps its own copy of each vector, so that copy has 8 bits per element wherever this is precise enough.
+"""
+
+from __future__ import annotations
+
+import importlib
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from .column import Column
+from .space import Array, VectorSpace
+
+faiss: Any = importlib.import_module("faiss")  # Its type stubs lack the low-level interface.
+
+BUFFER_MAX_BYTES = 48 << 20
+"""Limits a graph's size. faiss doubles a full buffer in one step, which copies at most half of this."""
+
+M_MAX: Final = 64
+EF_CONSTRUCTION_MAX: Final = 1024
+"""With larger parameters, linking a single vector would be a long pause."""
+
+_QUANTIZED_DIMENSION_MIN: Final = 64
+_RANGE_MARGIN: Final = 0.25
+"""How far a quantizer's range extends beyond that of its sample, on each side."""
+_ERROR_MAX: Final = 0.08
+"""The acceptable quantization error, relative to the distance between close vectors of the sample."""
+_PROBES: Final = 16
+_NODE_OVERHEAD_BYTES: Final = 24
+
+
+class HnswOptions(NamedTuple):
+    """The number of links per vector and layer, and the number of candidates from which they are chosen."""
+
+    m: int = 16
+    ef_construction: int = 200
+
+
+class Quantizer:
+    """An 8-bit encoding for points that resemble a sample."""
+
+    def __init__(self, sample: Array) -> None:
+        self.codec = faiss.ScalarQuantizer(sample.shape[1], faiss.ScalarQuantizer.QT_8bit)
+        self.codec.rangestat_arg = _RANGE_MARGIN
+        self.codec.train(sample)
+        gaps = sorted(_squared_gap(point, sample) for point in sample[:: max(1, len(sample) // _PROBES)])
+        self._squared_error_max = gaps[len(gaps) // 4] * _ERROR_MAX**2
+
+    @staticmethod
+    def is_useful(space: VectorSpace) -> bool:
+        return not space.is_binary and space.dimension >= _QUANTIZED_DIMENSION_MIN
+
+    def can_encode(self, points: Array) -> Array:
+        """Return whether each point is encoded precisely enough to tell it from its neighbors."""
+        errors = self.codec.decode(self.codec.compute_codes(points)) - points
+        result: Array = np.vecdot(errors, errors) <= self._squared_error_max
+        return result
+
+
+def _squared_gap(point: Array, sample: Array) -> float:
+    differences = sample - point
+    squares = np.vecdot(differences, differences)
+    return float(squares[squares > 0].min(initial=squares.max()))
+
+
+class Graph:
+    """Points with the IDs of their vectors. Each has a label, which is its position in the order of insertion.
+
+    Attributes:
+        size: The number of points, including tombstones.
+        live_count: The number without them.
+        capacity: The limit of `size`.
+    """
+
+    def __init__(self, space: VectorSpace, options: HnswOptions, quantizer: Quantizer | None) -> None:
+        faiss.omp_set_num_threads(1)  # Another module may have loaded faiss with threads.
+        m = min(max(options.m, 2), M_MAX)
+        self._index, codes, code_bytes = _create_index(space, m, quantizer)
+        self._index.hnsw.efConstruction = min(max(options.ef_construction, m), EF_CONSTRUCTION_MAX)
+        self._distance_type = np.int32 if space.is_binary else np.float32
+        self._parameters = faiss.SearchParametersHNSW()
+        self._ids = Column(np.uint32)
+        self._live = Column(np.uint8)
+        """A bitmap of the labels that are not tombstones."""
+        link_bytes = 8 * m + 8
+        self._node_bytes = code_bytes + link_bytes + _NODE_OVERHEAD_BYTES
+        self.size = self.live_count = 0
+        self.capacity = BUFFER_MAX_BYTES // max(code_bytes, 2 * link_bytes)
+        codes.resize((BUFFER_MAX_BYTES >> 8) + 2 * code_bytes)  # Doubling from here ends just above the limit.
+        codes.resize(0)
+
+    @property
+    def size_bytes(self) -> int:
+        return self.size * self._node_bytes
+
+    @property
+    def max_level(self) -> int:
+        return int(self._index.hnsw.max_level)
+
+    @property
+    def needs_compaction(self) -> bool:
+        return 3 * self.live_count < 2 * self.size
+
+    def add(self, ids: Array, points: Array) -> range:
+        """Link points into the graph, and return their labels."""
+        labels = range(self.size, self.size + len(ids))
+        self._ids.reserve(labels.stop)
+        self._live.reserve(labels.stop // 8 + 1)
+        self._index.add(points)
+        self._ids.array[labels.start : labels.stop] = ids
+        for label in labels:
+            self._live.array[label >> 3] |= 1 << (label & 7)
+        self.size += len(ids)
+        self.live_count += len(ids)
+        return labels
+
+    def remove(self, label: int) -> None:
+        """Make a point a tombstone, which searches pass through but do not return."""
+        self._live.array[label >> 3] ^= 1 << (label & 7)
+        self.live_count -= 1
+
+    def live_ids(self) -> Array:
+        is_live = np.unpackbits(self._live.array, count=self.size, bitorder="little").view(bool)
+        return self._ids.array[: self.size][is_live]
+
+    def search(self, point: Array, count: int, ef: int, allowed_labels: Array | None) -> Array:
+        """Return the IDs of at most `count` close points."""
+        selector = None
+        if allowed_labels is not None or self.live_count < self.size:
+            bitmap = self._live.array if allowed_labels is None else self._to_bitmap(allowed_labels)
+            selector = faiss.IDSelectorBitmap(len(bitmap), faiss.swig_ptr(bitmap))
+        parameters = faiss.SearchParametersHNSW(sel=selector) if selector else self._parameters
+        parameters.efSearch = ef
+        distances, labels = np.empty(count, self._distance_type), np.empty(count, np.int64)
+        pointer = faiss.swig_ptr
+        self._index.search_c(1, pointer(point), count, pointer(distances), pointer(labels), parameters)
+        return self._ids.array.take(labels if labels[-1] >= 0 else labels[labels >= 0])
+
+    def _to_bitmap(self, labels: Array) -> Array:
+        is_allowed = np.zeros(self.size, bool)
+        is_allowed[labels] = True
+        return np.packbits(is_allowed, bitorder="little")
+
+    def links(self, label: int) -> list[Array]:
+        """Return the IDs of a point's neighbors in each of its layers, from the top."""
+        hnsw = self._index.hnsw
+        start = hnsw.offsets.at(label)
+        layers = []
+        for level in reversed(range(hnsw.levels.at(label))):
+            positions = range(start + hnsw.cum_nb_neighbors(level), start + hnsw.cum_nb_neighbors(level + 1))
+            labels = [each for each in map(hnsw.neighbors.at, positions) if each >= 0 and self._is_live(each)]
+            layers.append(self._ids.array[labels])
+        return layers
+
+    def _is_live(self, label: int) -> bool:
+        return bool(self._live.array[label >> 3] >> (label & 7) & 1)
+
+
+def _create_index(space: VectorSpace, m: int, quantizer: Quantizer | None) -> tuple[Any, Any, int]:
+    """Return an empty index, its buffer of encoded points, and the size of one."""
+    if space.is_binary:
+        index = faiss.IndexBinaryHNSW(space.vector_bytes * 8, m)
+        return index, faiss.downcast_IndexBinary(index.storage).xb, space.vector_bytes
+    metric = faiss.METRIC_INNER_PRODUCT if space.metric == "IP" else faiss.METRIC_L2
+    if quantizer is None:
+        index = faiss.IndexHNSWFlat(space.dimension, m, metric)
+        storage = faiss.downcast_index(index.storage)
+    else:
+        index = faiss.IndexHNSWSQ(space.dimension, quantizer.codec.qtype, m, metric)
+        storage = faiss.downcast_index(index.storage)
+        storage.sq = quantizer.codec
+        index.is_trained = storage.is_trained = True
+    return index, storage.codes, storage.code_size
