@@ -114,7 +114,7 @@ $(BIN)/pip:
 	$(PYTHON) -m venv $(VENV)
 
 $(BIN)/.runtime: $(BUILD_INPUTS) constraints.txt | $(BIN)/pip
-	$(PIP) --constraint constraints.txt -e .
+	$(PIP) --constraint constraints.txt -e '.[all]'
 	$(BIN)/python scripts/check_extension.py
 	pwd -P > $@
 

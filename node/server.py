@@ -22,6 +22,7 @@ from pyredis_cluster.client.transport.tls_socket import TlsSocket
 from .clock import Clock
 from .cluster.bus import Bus
 from .cluster.cluster import Cluster
+from .cluster.shard_links import ShardLinks
 from .config.config import Config, ConfigFileError
 from .dispatch.client import (
     CLIENT_BLOCKED,
@@ -56,6 +57,9 @@ from .memory.reclaiming import Reclaimer, seconds_to_tick
 from .migration.migrations import Migrations
 from .modules.listeners import KeyspaceListeners
 from .modules.loader import Modules
+from .modules.observers import Observers
+from .modules.services import Services
+from .modules.tasks import Tasks
 from .native.binding import bind, describe_extension
 from .networking.handshakes import Handshakes
 from .networking.listeners import Listeners
@@ -294,6 +298,11 @@ class Server:
         """Called in order after the last command."""
 
     def _connect_modules(self) -> None:
+        tasks = Tasks(self.reactor, self.journal)
+        observers = Observers(self.keyspace, tasks, self.modules.observer_types)
+        self.dispatcher.module_services = self.module_services = Services(tasks, observers, self.users.log)
+        self.keyspace.check_metadata = self.modules.check_metadata
+        self.keyspace.on_metadata_changed = self._on_metadata_changed
         self.keyspace_listeners.reload()
         self.modules.on_change += [
             self.users.reapply_rules,
@@ -301,6 +310,11 @@ class Server:
             self.observation.reset_latencies,
             self.keyspace_listeners.reload,
         ]
+
+    def _on_metadata_changed(self, database: Database) -> None:
+        self.module_services.observers.on_metadata_changed(database)
+        if self.module_services.shards is not None:
+            self.module_services.shards.share_metadata()
 
     def _enable_cluster(self) -> None:
         bus = Bus(
@@ -332,13 +346,15 @@ class Server:
             self.modules,
         )
         self.pubsub.peers = peers = Peers(self.pubsub, bus.core, self.connector, self.blocking, self.run_id)
+        self.module_services.shards = links = ShardLinks(self.dispatcher, bus.core, self.connector)
+        bus.router.on_refresh.append(links.schedule_comparison)
         self.faults.cut_off_bus = bus.cut_off
         self.after_loading.append(lambda: bus.on_data_loaded(self.loader.loaded_aux))
         self.tasks += [bus.run, self.gateway.run]
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
         self.cron += [bus.unsharded_databases.expire_write_block, self.blocking.check_conditions]
-        self.cron += [self.gateway.cron, peers.cron]
-        self.at_exit.append(bus.close)
+        self.cron += [self.gateway.cron, peers.cron, links.cron]
+        self.at_exit += [links.close, bus.close]
 
     def _enable_migrations(self) -> None:
         self._migrations = Migrations(

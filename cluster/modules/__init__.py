@@ -20,18 +20,27 @@ from pyredis_cluster.node.arguments.numbers import parse_float, parse_integer
 from pyredis_cluster.node.errors import CommandError, WrongTypeError
 from pyredis_cluster.node.modules.context import Context
 from pyredis_cluster.node.modules.module import Directive, Module
+from pyredis_cluster.node.modules.observers import Database, Observer, ObserverType
 from pyredis_cluster.node.modules.replies import OK, Status
+from pyredis_cluster.node.modules.shard_functions import NotReadyError, ShardFunction
 from pyredis_cluster.node.modules.signature import Counted
 from pyredis_cluster.node.modules.values import Key, Value, WritableKey
+from pyredis_cluster.node.process.allocated import NativeMemory
 
 __all__ = [
     "OK",
     "CommandError",
     "Context",
     "Counted",
+    "Database",
     "Directive",
     "Key",
     "Module",
+    "NativeMemory",
+    "NotReadyError",
+    "Observer",
+    "ObserverType",
+    "ShardFunction",
     "Status",
     "Value",
     "WritableKey",

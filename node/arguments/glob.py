@@ -46,6 +46,12 @@ def matches(pattern: bytes, string: bytes, nocase: bool = False) -> bool:
     return bool(matcher(pattern, nocase)(string))
 
 
+def matches_all_with_prefix(pattern: bytes, prefix: bytes) -> bool:
+    """Return whether a pattern matches `prefix` and ends with a wildcard, so that anything may follow."""
+    # A final star may be escaped, or inside an unclosed class. Only a wildcard is translated to `.{n,}`.
+    return matches(pattern, prefix) and _translate(pattern, nocase=False).endswith(b",}")
+
+
 def literal_prefix(pattern: bytes) -> bytes:
     """Return a string with which every case-sensitive match of the pattern starts."""
     special = _SPECIAL.search(pattern)

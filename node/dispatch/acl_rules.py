@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from enum import IntEnum, IntFlag
 from functools import lru_cache
 
-from ..arguments.glob import matches
+from ..arguments.glob import matches, matches_all_with_prefix
 from ..resp.quoting import split_args
 from .categories import acl_categories, all_categories
 from .command import WRITING_KEY_FLAGS, Command, CommandTable, KeyAccess
@@ -277,6 +277,13 @@ class Selector:
     def allows_every_key(self, wanted: Permission) -> bool:
         """Return whether the selector grants `wanted` on all keys."""
         return self.all_keys or self.patterns.get(b"*", Permission.NONE) & wanted == wanted
+
+    def allows_prefix(self, prefix: bytes, wanted: Permission) -> bool:
+        """Return whether one pattern grants `wanted` on all keys that start with `prefix`."""
+        return self.allows_every_key(wanted) or any(
+            permission & wanted == wanted and matches_all_with_prefix(pattern, prefix)
+            for pattern, permission in self.patterns.items()
+        )
 
     def allows_channel(self, name: bytes, *, is_pattern: bool) -> bool:
         """Return whether the channel is allowed. A pattern must equal one of the allowed patterns."""

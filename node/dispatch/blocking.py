@@ -140,6 +140,19 @@ class Blocking:
         self._conditions[client] = condition
         return NO_REPLY
 
+    def defer(
+        self,
+        client: Client,
+        args: list[bytes],
+        timeout_ms: int,
+        resume: Callable[[], None],
+        on_timeout: Callable[[Client], bytes],
+    ) -> None:
+        """Block the client while its command is running elsewhere. Only `complete` or the timeout ends that."""
+        self.block(client, args, [], timeout_ms, on_timeout, kind="deferred")
+        assert client.blocked is not None
+        client.blocked.resume = resume
+
     def check_conditions(self) -> None:
         """Complete the waits whose condition now holds."""
         for client in [*self._conditions]:
@@ -208,7 +221,7 @@ class Blocking:
     def unblock(self, client: Client, with_error: bool) -> bool:
         """End a blocked command with a timeout or an error (CLIENT UNBLOCK). Return whether there was one."""
         blocked = client.blocked
-        if blocked is None or blocked.kind == "pause":
+        if blocked is None or blocked.kind in ("pause", "deferred"):
             return False
         dispatcher = self._dispatcher
         dispatcher.count_unblocked(client, blocked)
@@ -220,7 +233,7 @@ class Blocking:
         """Fail the commands of all blocked clients except those for which `keep` is true."""
         for client in [*self.clients]:
             blocked = client.blocked
-            if blocked is not None and blocked.kind not in ("pause", "shutdown") and not keep(client):
+            if blocked is not None and blocked.kind not in ("pause", "shutdown", "deferred") and not keep(client):
                 self._dispatcher.count_unblocked(client, blocked)
                 self.complete(client, self._dispatcher.fail(blocked.command, error))
 
@@ -281,7 +294,10 @@ class Blocking:
                 self._rerun(client, blocked)
 
     def _rerun(self, client: Client, blocked: BlockedState) -> None:
-        if self.pauses.active and self._is_paused(client, blocked.command):
+        if blocked.resume is not None:
+            blocked.resume()
+            return
+        if self.pauses.active and self.is_paused(client, blocked.command):
             self._postponed_keys.update({(blocked.database.index, key): None for key in blocked.keys})
             return
         client.running = True  # so that pushes are queued after the reply
@@ -356,13 +372,14 @@ class Blocking:
             self._reactor.continue_later(self)
         for client in [*self._postponed]:
             blocked = client.blocked
-            if blocked is not None and not self._is_paused(
+            if blocked is not None and not self.is_paused(
                 client, blocked.command.with_effective_flags(client, blocked.args)
             ):
                 self.release(client)
                 client.resume([blocked.args])
 
-    def _is_paused(self, client: Client, command: Command) -> bool:
+    def is_paused(self, client: Client, command: Command) -> bool:
+        """Return whether a pause applies to the command."""
         pauses = self.pauses
         if self.pauses_reads and ("readonly" in command.flags or command.name in ("exec", "watch")):
             return pauses.active
@@ -377,7 +394,7 @@ class Blocking:
         elif self._delay_ms and command.is_data_command:
             self._block_for_pause(client, command, args, self._clock.monotonic_ms + self._delay_ms)
             return True
-        if not self._is_paused(client, command.with_effective_flags(client, args)) or command.name in _NEVER_PAUSED:
+        if not self.is_paused(client, command.with_effective_flags(client, args)) or command.name in _NEVER_PAUSED:
             return False
         self._block_for_pause(client, command, args, None)
         self._postponed[client] = None

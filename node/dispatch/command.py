@@ -193,6 +193,8 @@ class Command:
     """The arguments for COMMAND DOCS, or None to derive them from the syntax line."""
     calls_commands: bool = False
     """Whether it is a module's command that can call others, and so use keys besides its arguments."""
+    is_cluster_wide: bool = False
+    """Whether it is a module's command that runs on all shards."""
     components: tuple[str, ...] = ()
     """The names of the handler's parameters before `client`. See `CommandTable.bind`."""
 

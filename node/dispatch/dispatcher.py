@@ -47,6 +47,7 @@ from .command import NO_MULTI, Command, CommandTable
 from .cross_protocol import HTTP_WORDS, HttpRequests
 from .partial_writes import journal_written_keys
 from .permits import find_permit, grant_permit
+from .scope import SPANS_SHARDS, serves_database
 
 log = logging.getLogger("pyredis")
 
@@ -59,6 +60,9 @@ class Router(Protocol):
     @property
     def served_slots(self) -> int:
         """The bitmap of the slots whose keys are all here and may be used now."""
+
+    def is_in_shard(self, slot: int) -> bool:
+        """Return whether this node or its primary owns `slot`."""
 
     def update_replicated_slots(self) -> None:
         """Handle a CLUSTER SETSLOT entry that has been replayed."""
@@ -131,6 +135,7 @@ class Dispatcher:
         "expiry_rule",
         "journal",
         "keyspace",
+        "module_services",
         "observers",
         "on_exec_rejected",
         "on_replica_reply",
@@ -177,6 +182,7 @@ class Dispatcher:
         self.observers: tuple[Observer, ...] = ()
 
         # The layers above provide these.
+        self.module_services: object = None
         self.admit_growth: Callable[[Client, int, int], None] = lambda client, size_bytes, more_bytes: None
         """Raises OOM unless a value may grow by `more_bytes` to `size_bytes`."""
         self.on_slow_command: Callable[[Client, Command, list[bytes], int, int], None] = lambda *_: None
@@ -295,6 +301,7 @@ class Dispatcher:
             return self.reject(client, command, rejection)
         if client.transaction is not None and command.name not in NO_MULTI:
             queue = self._queue_select if command.name == "select" else Client.queue
+            queue = self._queue_cluster_wide if command.is_cluster_wide else queue
             grant_permit(client, command, args[0], queue)
             return queue(client, command, args)
         grant_permit(client, command, args[0], self._route_exec if command.name == "exec" and self.router else None)
@@ -306,6 +313,9 @@ class Dispatcher:
         if transaction is not None and index is not None and 0 <= index < len(self.keyspace.databases):
             client.db = transaction.selections[len(transaction.commands)] = self.keyspace.databases[index]
         return client.queue(command, args)
+
+    def _queue_cluster_wide(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        return client.queue(command, args) if serves_database(client) else self.reject(client, command, SPANS_SHARDS)
 
     def _route_exec(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """Call EXEC if the keys of its queued commands, which no permit describes, are served here."""
@@ -443,11 +453,11 @@ class Dispatcher:
         rejection = self.check_admission(client, command, args)
         return self.call(client, command, args) if rejection is None else self.reject(client, command, rejection)
 
-    def count_unblocked(self, client: Client, blocked: BlockedState) -> None:
+    def count_unblocked(self, client: Client, blocked: BlockedState, took_ns: int = 0, reply_bytes: int = 0) -> None:
         """Count a blocked command that ends without being retried."""
-        blocked.command.count(0)
-        if self.slow_ns <= 0:
-            self.on_slow_command(client, blocked.command, blocked.args, 0, 0)
+        blocked.command.count(took_ns)
+        if took_ns >= self.slow_ns or reply_bytes > self.reply_max_bytes:
+            self.on_slow_command(client, blocked.command, blocked.args, took_ns, reply_bytes)
 
     # Errors
 

@@ -213,6 +213,8 @@ class Replayer:
                 self.records.append(value)
 
     def _on_error_reply(self, reply: bytes, name: str) -> None:
-        if name == "select":  # Keys would end up in another database.
-            raise ReplayError(f"a replicated SELECT failed: {reply[1:-2].decode(errors='replace')}")
+        if name in ("select", "metadata|update"):  # Later entries depend on them.
+            raise ReplayError(
+                f"a replicated {name.upper().replace('|', ' ')} failed: {reply[1:-2].decode(errors='replace')}"
+            )
         self._on_error(reply, name)

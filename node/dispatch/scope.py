@@ -23,10 +23,23 @@ from .client import Client
 _SEED_TAG = hash(b"cursor") % 23_000
 _POSITIONS = CURSOR_UNIT << DEPTH_MAX
 
+SPANS_SHARDS = CommandError("A command that needs other shards is not supported in a transaction or a script")
+
 
 def database_slots(pinned_slot: int | None) -> int:
     """Return the bitmap of slots that can hold a database's keys. `pinned_slot` is None for a sharded database."""
     return slot_set.ALL_SLOTS if pinned_slot is None else 1 << pinned_slot
+
+
+def served_slots(client: Client) -> int:
+    """Return the bitmap of the selected database's slots whose keys are all on this node and may be used now."""
+    router, slots = client.dispatcher.router, database_slots(client.db.pinned_slot)
+    return slots if router is None else slots & router.served_slots
+
+
+def serves_database(client: Client) -> bool:
+    """Return whether a command on the whole selected database needs no other node."""
+    return served_slots(client) == database_slots(client.db.pinned_slot)
 
 
 def check_script_scope(client: Client, pinned_slot: int | None) -> None:

@@ -133,6 +133,10 @@ class User:
         """Whether a client must authenticate to act as this user."""
         return not (self.enabled and self.nopass)
 
+    def credentials_digest(self) -> bytes:
+        """Return a hash of everything that decides whether a login as this user succeeds."""
+        return sha256(b"%d%d%b" % (self.enabled, self.nopass, b"".join(sorted(self.passwords)))).digest()
+
     def denial(self, command: Command, args: list[bytes], database: int) -> Denial | None:
         """Return why the command is denied in `database`, or None if it is allowed. O(keys * patterns)."""
         limits_keys = command.has_keys and not all(selector.all_keys for selector in self.selectors)
@@ -150,6 +154,14 @@ class User:
         accesses = command.key_accesses(args)
         return any(
             selector.allows_every_key(Permission.READ) and selector.denial(command, args, accesses, database) is None
+            for selector in self.selectors
+        )
+
+    def allows_prefix(self, command: Command, args: list[bytes], database: int, prefix: bytes, *, write: bool) -> bool:
+        """Return whether one selector allows both the command and reading, or also writing, all keys with a prefix."""
+        return any(
+            selector.allows_prefix(prefix, _FULL if write else Permission.READ)
+            and selector.denial(command, args, (), database) is None
             for selector in self.selectors
         )
 

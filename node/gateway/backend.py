@@ -95,8 +95,9 @@ class Backend:
                 if client.flags & CLIENT_CLOSING:
                     self._send(Frame.CLOSING)  # END may not have been read yet, and now never will be.
                 elif client.blocked is not None:
-                    # The short pauses of migrations and failovers do not count as blocking.
-                    if client.blocked.kind != "pause" or self._dispatcher.blocking.pauses.has(PausePurpose.CLIENT):
+                    # The short pauses of migrations and failovers do not count as blocking, nor does a fan-out.
+                    is_short = client.blocked.kind in ("pause", "deferred")
+                    if not is_short or self._dispatcher.blocking.pauses.has(PausePurpose.CLIENT):
                         self._send(Frame.BLOCKED)
                     break
         return done

@@ -11,7 +11,7 @@ from ..errors import as_text
 from ..process.logging import user_data
 from ..resp.reply import RESP2
 from .effects import Batch, Disconnect, Wait
-from .identity import credentials_digest, node_credentials
+from .identity import node_credentials
 from .protocol import Args, Frame, Handshake, control
 from .session import Session
 from .upstream import Upstream
@@ -185,7 +185,7 @@ class Frontend:
         return self._upstreams.get(node)
 
     def _credentials(self) -> Args:
-        return [self._client.user.name, self._password, credentials_digest(self._client.user)]
+        return [self._client.user.name, self._password, self._client.user.credentials_digest()]
 
     def on_login(self, password: bytes) -> None:
         """Switch the upstream connections to the user as whom the client has just logged in."""

@@ -25,11 +25,6 @@ def node_credentials(config: Config) -> tuple[bytes, bytes]:
     return name or DEFAULT_USER, password
 
 
-def credentials_digest(user: User) -> bytes:
-    """Return a hash of everything that decides whether a login as `user` succeeds."""
-    return sha256(b"%d%d%b" % (user.enabled, user.nopass, b"".join(sorted(user.passwords)))).digest()
-
-
 def rules_digest(user: User) -> bytes:
     """Return a hash of the user's permissions."""
     return sha256(b"\n".join(selector.describe() for selector in user.selectors)).digest()
@@ -46,12 +41,18 @@ def can_vouch(client: Client) -> bool:
     return user.denial(setuser, [b"ACL", b"SETUSER", user.name], client.db.index) is None
 
 
+def require_node(client: Client) -> None:
+    """Raise CommandError unless `can_vouch` holds, for commands that act on behalf of other users."""
+    if not can_vouch(client):
+        raise CommandError("Only other nodes may run this command", "NOPERM")
+
+
 def needs_password(users: Users, client: Client, name: bytes, digest: bytes, *, is_trusted: bool) -> bool:
     """Return whether `log_in` will check the password, so that the limit on failed logins applies."""
     user = users.get(name)
     if user is None:
         return True
-    return user.needs_password and not (is_trusted and hmac.compare_digest(digest, credentials_digest(user)))
+    return user.needs_password and not (is_trusted and hmac.compare_digest(digest, user.credentials_digest()))
 
 
 def log_in(users: Users, client: Client, name: bytes, password: bytes, digest: bytes, *, is_trusted: bool) -> None:

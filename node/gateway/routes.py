@@ -110,7 +110,8 @@ class Routes:
 
 def _can_repeat(command: Command) -> bool:
     is_read = "readonly" in command.flags or command.name in ("ping", "echo", "time", "info")
-    return is_read and "blocking" not in command.flags  # XREAD would resolve `$` again and skip entries.
+    # XREAD would resolve `$` again and skip entries. A cluster-wide command may advance a cursor.
+    return is_read and "blocking" not in command.flags and not command.is_cluster_wide
 
 
 def _can_write(command: Command) -> bool:

@@ -93,7 +93,7 @@ class Session:
     @property
     def _default_slot(self) -> int:
         """The slot whose owner answers commands without keys."""
-        return self._client.db.pinned_slot or 0
+        return self._client.db.home_slot
 
     def _run_pipelined(self) -> Operation[bool]:
         """Send the queue's leading data commands for one node as a batch. Return False if there are none."""
@@ -268,7 +268,7 @@ class Session:
     def _queue(self, transaction: Transaction, command: Command, args: Args, route: Route) -> bytes:
         pinned_slot, topology = self._client.db.pinned_slot, self._topology
         slots = self._queued_slots | slots_of(command, args, pinned_slot)
-        if route is Route.KEYSPACE:
+        if route is Route.KEYSPACE or command.is_cluster_wide:
             runs_on_one_node = not self._keyspace_slots(command) & ~topology.slots(topology.owner(self._default_slot))
             if pinned_slot is not None:
                 slots.add(pinned_slot)
@@ -287,7 +287,7 @@ class Session:
         slot, commands = self._only_slot(slots), {command for command, _ in transaction.commands}
         required = 0
         for command in commands:
-            if route_of(command) is Route.KEYSPACE:
+            if route_of(command) is Route.KEYSPACE or command.is_cluster_wide:
                 required |= self._keyspace_slots(command)
         queued = [scope(required, required), *self._rules_for(commands), control(b"MULTI")]
         queued += [control(b"QUEUE", *each) for _, each in transaction.commands]

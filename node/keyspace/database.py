@@ -33,6 +33,7 @@ from ..values.stream.stream import Stream
 from ..values.table import CompactDict, Mapping, Table, scan_keys
 from .accesses import Accesses
 from .expiry_rule import ExpiryPolicy
+from .metadata import Metadata
 from .observer import Event
 from .slots import AllKeys, Keys, key_slot, random_key, scan_slots
 from .unpacked import PackingQueue
@@ -78,6 +79,7 @@ class Database:
         "keyspace",
         "large_slots",
         "listener",
+        "metadata",
         "pinned_slot",
         "served",
         "size",
@@ -106,6 +108,7 @@ class Database:
         """For each hash with field TTLs, the earliest time at which a field may expire."""
         self.unpacked = PackingQueue()
         self.size = 0
+        self.metadata = Metadata()
         self.watched: dict[bytes, list[Watch]] = {}
         self.blocked: dict[bytes, dict[Any, None]] = {}
         """The clients that are blocked on each key, in order of arrival."""
@@ -391,7 +394,7 @@ class Database:
             yield
 
     def swap_contents(self, other: Database) -> None:
-        """Exchange the keys of two databases. WATCH fails for keys that exist in either."""
+        """Exchange the keys and metadata of two databases. WATCH fails for keys that exist in either."""
         for database, replacement in ((self, other), (other, self)):
             for key, watches in database.watched.items():
                 for watch in watches:
@@ -403,10 +406,12 @@ class Database:
         self.unpacked, other.unpacked = other.unpacked, self.unpacked
         self.access_metadata, other.access_metadata = other.access_metadata, self.access_metadata
         self.size, other.size = other.size, self.size
+        self.metadata, other.metadata = other.metadata, self.metadata
         self.keyspace.dirty += 1
         for database in (self, other):
             for observer in database.keyspace.observers:
                 observer.on_db_emptied(database)
+            database.keyspace.on_metadata_changed(database)
             for key in database.blocked:
                 self.keyspace.ready[database.index, key] = None
 
@@ -496,6 +501,11 @@ class Database:
     def slot_of(self, key: bytes) -> int:
         """Return the cluster slot of a key."""
         return key_slot(key) if self.pinned_slot is None else self.pinned_slot
+
+    @property
+    def home_slot(self) -> int:
+        """The slot whose owner answers for the database as a whole."""
+        return self.pinned_slot or 0
 
     def keys_in_slot(self, slot: int) -> Keys:
         """Return a read-only view of a slot's keys, whose `len` is O(1)."""

@@ -13,6 +13,7 @@ from ..config.config import Config
 from .accesses import Accesses
 from .database import Database
 from .expiry_rule import ExpiryPolicy
+from .metadata import Changes
 from .observer import Observer
 
 
@@ -20,6 +21,7 @@ class Keyspace:
     """All databases, with their shared clock, statistics, expiry policy and hooks."""
 
     __slots__ = (
+        "check_metadata",
         "clock",
         "databases",
         "dirty",
@@ -37,6 +39,7 @@ class Keyspace:
         "observers",
         "on_expired",
         "on_flush",
+        "on_metadata_changed",
         "on_miss",
         "publish_event",
         "ready",
@@ -77,6 +80,9 @@ class Keyspace:
         """Publish a keyspace event without notifying the observers."""
         self.free_later: Callable[[object, int], None] | None = None
         """If set, called to free a removed value in the background, with the number of objects it counts as."""
+        self.check_metadata: Callable[[Changes], None] = lambda changes: None
+        """Raises CommandError unless the modules accept new metadata."""
+        self.on_metadata_changed: Callable[[Database], None] = lambda database: None
         self.observers: tuple[Observer, ...] = ()
         self.databases = [Database(self, config, index) for index in range(database_count)]
         self.set_unsharded(frozenset(unsharded))

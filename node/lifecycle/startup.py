@@ -18,6 +18,7 @@ from ..dispatch.command import CHECK_NOT_LOADING, Command
 from ..dispatch.dispatcher import Dispatcher
 from ..encodings.errors import LoadError, RdbFormatError
 from ..errors import CommandError
+from ..keyspace import metadata
 from ..networking.reactor import Reactor
 from ..persistence.aof.load import AofLoad
 from ..persistence.aof.manager import AppendOnlyFile
@@ -181,6 +182,7 @@ class Loader:
         try:
             self.dispatcher.keyspace.flush()
             self.functions.flush()
+            metadata.load_aux(self.dispatcher.keyspace, {})
             for _ in load.steps():
                 pass
         except LoadError as error:

@@ -19,6 +19,7 @@ from pyredis_cluster.gossip.model.slots import slot_ranges
 from ..cluster.bus import STALE_EPOCH
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
+from ..keyspace.metadata import offer_command
 from ..networking.outgoing import Address, DisconnectReason
 from ..process.allocated import buffer_bytes
 from ..process.logging import user_data
@@ -266,15 +267,18 @@ class SlotExport:
 
     def _advance_handoff(self) -> None:
         job, now_ms = self.job, self._clock.monotonic_ms
-        behind_bytes = self._behind_bytes
-        is_near = job.state is JobState.STREAMING and behind_bytes < HANDOFF_BACKLOG_BYTES and not self._is_rate_limited
+        is_streaming = job.state is JobState.STREAMING and not self._is_rate_limited
+        is_near = is_streaming and self._behind_bytes < HANDOFF_BACKLOG_BYTES
         self._ready_since_ms = (self._ready_since_ms or now_ms) if is_near else 0
         if is_near and self._reserve_epoch():
             job.transition(JobState.PAUSED, self._clock.unix_ms)
             self._paused_since_ms = now_ms
             self._migrations.pause_writes(job)
+            for database in self._dispatcher.keyspace.databases:
+                if database.metadata.version:
+                    self._send_command(*offer_command(database))
         # Losing slots under an epoch that is not confirmed yet would disconnect the clients with held replies.
-        if job.state is JobState.PAUSED and not behind_bytes and self._cluster.is_claim_confirmed():
+        if job.state is JobState.PAUSED and not self._behind_bytes and self._cluster.is_claim_confirmed():
             if not self._cluster.owns_all(job.slots):
                 self.fail("this node does not own the slots any more")
             elif self._cluster.has_open_slots(job.slots):

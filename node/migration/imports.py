@@ -40,7 +40,7 @@ REPLICA_SILENCE_MS = 2_500
 CLAIM_TIMEOUT_MS = 1_000
 """How long FINISH waits for another handoff to end. The source waits longer (HANDOFF_TIMEOUT_MS)."""
 
-CONTROL_COMMANDS = frozenset({"cluster|syncslots", "cluster|restorebatch", "function|load", "select"})
+CONTROL_COMMANDS = frozenset({"cluster|syncslots", "cluster|restorebatch", "function|load", "metadata|offer", "select"})
 """The commands that the source may send besides writes to keys. CLUSTER RESTOREBATCH checks its own slots."""
 
 RELEASE_WAIT_MS = 500

@@ -1,16 +1,28 @@
-"""The `Context` through which a module calls other commands."""
+"""The `Context` through which a module's command reaches the node and the cluster."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
+from ..dispatch.acl_rules import Reason
 from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRACKING, CLIENT_TRUSTED, Client
 from ..dispatch.command import CHECK_DENYOOM, Command
+from ..dispatch.scope import served_slots, serves_database
 from ..errors import CommandError
 from ..resp.doubles import format_double
 from ..resp.reply import RESP3
 from .replies import decode_reply, encode_text
+from .services import Services
+from .tasks import Task
 from .values import Key, check_is_running
+
+if TYPE_CHECKING:
+    from .shard_functions import ShardFunction
+
+A = TypeVar("A")
+R = TypeVar("R")
 
 Argument = bytes | bytearray | str | int | float | Key[Any]
 
@@ -45,6 +57,84 @@ class Context:
     def user(self) -> bytes:
         """The name of the caller's ACL user."""
         return self._caller.user.name
+
+    @property
+    def metadata(self) -> Mapping[bytes, bytes]:
+        """The module's metadata in the selected database. Outside a cluster-wide command, it may lag behind."""
+        return MappingProxyType(self._caller.db.metadata.entries.get(self._command.module, {}))
+
+    @property
+    def slots(self) -> int:
+        """The bitmap of the hash slots to answer for. During a migration, a node also has keys of other slots."""
+        return served_slots(self._caller)
+
+    @property
+    def local_slot(self) -> int:
+        """A hash slot that this node serves, or 0 if it serves none."""
+        return max(0, served_slots(self._caller).bit_length() - 1)
+
+    @property
+    def is_local(self) -> bool:
+        """Whether this node serves the whole database now."""
+        return serves_database(self._caller)
+
+    @property
+    def can_wait(self) -> bool:
+        """Whether `NotReadyError` leads to a retry, which it does not in a transaction or a script."""
+        return self._caller.may_block
+
+    @property
+    def _command(self) -> Command:
+        if self._caller.command is None:
+            raise RuntimeError("This is available only to a running command")
+        return self._caller.command
+
+    @property
+    def _services(self) -> Services:
+        return services_of(self._caller)
+
+    def can_access_prefix(self, prefix: bytes, *, write: bool = False) -> bool:
+        """Return whether the caller may read every key that starts with `prefix` and, with `write`, change it."""
+        user = self._caller.user
+        return user.is_unrestricted or user.allows_prefix(self._command, self._args, self.database, prefix, write=write)
+
+    def check_prefix(self, prefix: bytes, *, write: bool = False) -> None:
+        """Raise a `CommandError` with the code NOPERM, and add to the ACL log, unless `can_access_prefix` holds."""
+        if not self.can_access_prefix(prefix, write=write):
+            self._services.acl_log.add(self._caller, self._command, Reason.KEY, prefix + b"*", self.user)
+            raise CommandError("No permissions to access a key", "NOPERM")
+
+    def start_task(self, task: Task) -> None:
+        """Advance a generator between commands until it ends. It must not use the context, or change stored data.
+
+        Clients wait during each step, so yield at least every few milliseconds.
+        """
+        self._services.tasks.start(task, self._command.module)
+
+    async def fan_out(self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None) -> list[R]:
+        """Call a shard function on the primaries until each slot of the database is covered exactly once.
+
+        Args:
+            argument: Data that MessagePack can encode, like the results. On this node, neither is copied.
+            slot: Call it only for this slot.
+
+        Returns:
+            The results in any order. A node may contribute several, for different slots.
+
+        Raises:
+            CommandError: If the function raises it, or a shard rejects the command.
+        """
+        raise RuntimeError("Only a cluster-wide command can fan out")
+
+    async def update_metadata(self, changes: Mapping[bytes, bytes | None]) -> None:
+        """Atomically set entries of the module's metadata on all shards. None deletes one. Await nothing after this.
+
+        If the metadata has changed since the command began, the command starts again instead.
+
+        Raises:
+            CommandError: If the metadata would exceed 16 MB, or a shard rejects the command.
+        """
+        raise RuntimeError("Only a cluster-wide command can change metadata")
 
     def check_memory(self, size_bytes: int, *, existing_bytes: int = 0) -> None:
         """Check that `maxmemory` allows an allocation that may be much larger than the request.
@@ -92,15 +182,13 @@ class Context:
 
     def _check_admission(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Check what the admission of the module's command has not covered."""
-        dispatcher, running = client.dispatcher, self._caller.command
+        dispatcher = client.dispatcher
         if not command.takes(len(args)):
             return command.arity_error()
         if "noscript" in command.flags or command.name == "select":
             return CommandError(f"A module cannot call '{command.name}'")
-        if running is not None and not running.calls_commands:
-            return CommandError("An in-place command cannot call other commands")
-        if running is not None and command.may_write and not running.is_write:
-            return CommandError(f"'{running.name}' is read-only, so it cannot call '{command.name}'")
+        if (error := self._check_nesting(command)) is not None:
+            return error
         if _call_depth(client) > CALL_DEPTH_MAX:
             return CommandError("Calls between module commands are nested too deeply")
         if (denial := dispatcher.check_permissions(client, command, args)) is not None:
@@ -111,6 +199,18 @@ class Context:
         if command.check_mask & CHECK_DENYOOM:
             dispatcher.admit_growth(client, sum(map(len, args)), 0)
         return None
+
+    def _check_nesting(self, command: Command) -> CommandError | None:
+        running = self._caller.command
+        if running is not None and not running.calls_commands:
+            return CommandError("An in-place command cannot call other commands")
+        if running is not None and command.may_write and not running.is_write:
+            return CommandError(f"'{running.name}' is read-only, so it cannot call '{command.name}'")
+        return None
+
+
+def services_of(client: Client) -> Services:
+    return cast(Services, client.dispatcher.module_services)
 
 
 def _call_depth(client: Client) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from ..dispatch.client import Client
-from ..dispatch.command import Function
+from ..dispatch.command import Command, Function
 from ..dispatch.partial_writes import journal_written_keys
 from ..errors import TEMPORARY_CODES, CommandError, InternalError
 from .replies import encode_reply
@@ -24,12 +24,12 @@ def replicating_effects(signature: Signature) -> Function:
         try:
             result = signature.call(client, args)
             return (
-                _reply_to_exception(client, result)
+                reply_to_exception(client, result)
                 if isinstance(result, CommandError)
                 else encode_reply(result, client.resp)
             )
         except BaseException as error:  # Even `sys.exit` in a module must not stop the node.
-            return _reply_to_exception(client, error)
+            return reply_to_exception(client, error)
         finally:
             journal.commit()
             if keyspace.dirty != dirty:
@@ -59,17 +59,19 @@ def _fail_in_place(client: Client, args: list[bytes], error: BaseException, dirt
     assert client.command is not None
     if client.command.is_write and (not isinstance(error, CommandError) or client.db.keyspace.dirty != dirty):
         journal_written_keys(client, client.command, args)
-    return _reply_to_exception(client, error)
+    return reply_to_exception(client, error)
 
 
-def _reply_to_exception(client: Client, error: BaseException) -> bytes:
+def reply_to_exception(client: Client, error: BaseException) -> bytes:
     """Return an error reply. It is not raised, because the dispatcher assumes that a failed command had no effect."""
-    command = client.command
-    assert command is not None
+    assert client.command is not None
+    return client.dispatcher.fail(client.command, to_command_error(client.command, error))
+
+
+def to_command_error(command: Command, error: BaseException) -> CommandError:
+    """Convert what a module has raised to an error that no client retries. Log it if it is a bug."""
     if not isinstance(error, CommandError):
         log.error("The command %s of the module %s raised", command.name, command.module, exc_info=error)
-        error = InternalError(f"'{command.name}' raised {type(error).__name__}")
+        return InternalError(f"'{command.name}' raised {type(error).__name__}")
     error.__traceback__ = None  # A shared error object would otherwise accumulate frames.
-    if str(error).partition(" ")[0] in TEMPORARY_CODES:
-        error = CommandError(str(error))
-    return client.dispatcher.fail(command, error)
+    return CommandError(str(error)) if str(error).partition(" ")[0] in TEMPORARY_CODES else error

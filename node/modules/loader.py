@@ -11,10 +11,15 @@ from ..config.config import Config, ConfigFileError
 from ..config.kinds import ConfigError
 from ..dispatch.categories import add_category
 from ..dispatch.client import Client
-from ..dispatch.command import CommandTable
+from ..dispatch.command import Command, CommandTable
+from ..errors import CommandError
+from ..keyspace.metadata import Changes
+from . import shard_functions
 from .importing import BUILT_IN, ModuleError, forget, import_module
 from .module import Directive, Listener, Module
+from .observers import ObserverType
 from .replies import encode_reply
+from .shard_functions import ShardFunction
 
 log = logging.getLogger("pyredis")
 
@@ -57,6 +62,30 @@ class Modules:
     @property
     def has_custom_in_place_commands(self) -> bool:
         return any(each.module._has_in_place_commands and not each.is_built_in for each in self)
+
+    def observer_types(self) -> list[ObserverType[Any]]:
+        return [kind for each in self for kind in each.module._observer_types]
+
+    def find_shard_function(self, command: Command, name: str) -> ShardFunction[Any, Any] | None:
+        """Return a shard function that a command may call, or None."""
+        loaded = self.find(command.module)
+        return shard_functions.BUILT_IN.get(name) or (loaded.module._shard_functions.get(name) if loaded else None)
+
+    def check_metadata(self, changes: Changes) -> None:
+        """Raise CommandError unless a loaded module accepts each new entry."""
+        for module, changed in changes.items():
+            loaded = self.find(module)
+            for name, value in changed.items():
+                if value is None:
+                    continue
+                if loaded is None:
+                    raise CommandError(f"the metadata needs the module {module}, which is not loaded")
+                try:
+                    if loaded.module._check_metadata is not None:
+                        loaded.module._check_metadata(name, value)
+                except Exception as error:
+                    reason = error.message if isinstance(error, CommandError) else repr(error)
+                    raise CommandError(f"the module {module} rejects its metadata: {reason}") from None
 
     def load_configured(self) -> None:
         """Load the modules of the `loadmodule` lines, and apply their directives, or raise ConfigFileError."""

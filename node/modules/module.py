@@ -5,19 +5,26 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from ..config import kinds
 from ..datatypes.module import GROUP, ModuleType
-from ..dispatch.command import WRITING_KEY_FLAGS, Command
+from ..dispatch.command import WRITING_KEY_FLAGS, Command, Function
 from ..dispatch.syntax import format_syntax
 from .context import Context
 from .execution import in_place as run_in_place
 from .execution import replicating_effects
+from .fan_out import run_cluster_wide
+from .observers import Database, Observer, ObserverType
 from .replies import encode_text
+from .shard_functions import ShardFunction
 from .signature import Signature
 from .values import Value
 
+A = TypeVar("A")
+R = TypeVar("R")
+S = TypeVar("S", bound=Observer)
 F = TypeVar("F", bound=Callable[..., Any])
 V = TypeVar("V", bound=Value)
 T = TypeVar("T", bool, int, str)
@@ -58,9 +65,13 @@ class Module:
     Args:
         name: The name in MODULE LIST.
         version: The version in MODULE LIST. `pyredis-cluster check` reports nodes on which it differs.
+        check_metadata: Receives the name and value of each new entry of the module's metadata, also from a file or
+            another node. Any exception rejects the entry, and so stops a load.
     """
 
-    def __init__(self, name: str, version: int = 1) -> None:
+    def __init__(
+        self, name: str, version: int = 1, *, check_metadata: Callable[[bytes, bytes], object] | None = None
+    ) -> None:
         _check_name(name, _NAME, "module", "a word such as 'counters'")
         self.name = name
         self.version = version
@@ -69,6 +80,9 @@ class Module:
         self._value_types: list[ModuleType] = []
         self._directives: list[Directive[Any]] = []
         self._listeners: list[Listener] = []
+        self._check_metadata = check_metadata
+        self._observer_types: list[ObserverType[Any]] = []
+        self._shard_functions: dict[str, ShardFunction[Any, Any]] = {}
 
     def install_value_types(self) -> None:
         """Make the value types known to this process, or raise ValueError if a name is taken. For internal use."""
@@ -90,7 +104,8 @@ class Module:
         """Register the decorated function as a command.
 
         Its signature defines the arguments, and its docstring is the summary in COMMAND DOCS. A line of the docstring
-        that starts with `Complexity:` is reported as such.
+        that starts with `Complexity:` is reported as such. An `async` function is a cluster-wide command, which has no
+        keys and can await `Context.fan_out` and `Context.update_metadata`.
 
         Args:
             name: A name such as "counter.add", or "counter.debug help" for a subcommand.
@@ -116,10 +131,9 @@ class Module:
         full_name = name.lower().replace(" ", "|")
 
         def register(function: F) -> F:
-            if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
-                raise TypeError(f"Invalid command {name!r}: commands run atomically, so they cannot await or yield")
             try:
                 signature = Signature(function, full_name, is_in_place=in_place, precheck=precheck)
+                handler = _create_handler(function, signature, in_place=in_place)
             except TypeError as error:
                 raise TypeError(f"Invalid command {name!r}: {error}") from None
             key_flags = {flag for spec in signature.key_specs for flag in spec.flags.split()}
@@ -127,7 +141,7 @@ class Module:
             flags = {"write": is_write, "readonly": not is_write, "denyoom": is_write and not allow_oom}
             flags |= {"fast": fast, "admin": admin, "module": True}
             arguments = signature.arguments
-            handler = (run_in_place if in_place else replicating_effects)(signature)
+            is_cluster_wide = inspect.iscoroutinefunction(function)
             handler.__doc__ = f"{format_syntax(name.upper(), arguments)}\n\n{function.__doc__ or ''}"
             self._has_in_place_commands |= in_place
             self._commands.append(
@@ -143,7 +157,8 @@ class Module:
                     event=full_name.replace("|", "-").encode(),
                     module=self.name,
                     arguments=arguments,
-                    calls_commands=signature.takes_context and not in_place,
+                    calls_commands=signature.takes_context and not (in_place or is_cluster_wide),
+                    is_cluster_wide=is_cluster_wide,
                 )
             )
             return function
@@ -223,6 +238,48 @@ class Module:
             return function
 
         return register
+
+    def observer(self, factory: Callable[[Database], S]) -> ObserverType[S]:
+        """Register a factory of observers, and return the handle with which commands get them.
+
+        A database has one while it has metadata of this module, or once a command has asked for it. When its keys are
+        replaced, as by a flush, SWAPDB or a full sync, the observer is closed and a new one takes its place.
+        """
+        self._observer_types.append(kind := ObserverType(self.name, factory))
+        return kind
+
+    def shard_function(
+        self, *, write: bool = False, repeatable: bool = True
+    ) -> Callable[[Callable[[Context, A], R]], ShardFunction[A, R]]:
+        """Register the decorated function for `Context.fan_out`.
+
+        It runs atomically on a shard, as the command's caller, and must answer only for `Context.slots`.
+
+        Args:
+            write: Whether it may call commands that write. It is then never repeated.
+            repeatable: Whether it may be called again if its answer is lost, or if the command starts again.
+
+        Raises:
+            ValueError: If the module has another shard function with the same name.
+        """
+
+        def register(function: Callable[[Context, A], R]) -> ShardFunction[A, R]:
+            if (name := function.__name__) in self._shard_functions:
+                raise ValueError(f"The shard function {name} exists already")
+            self._shard_functions[name] = ShardFunction(name, function, write, repeatable and not write)
+            return self._shard_functions[name]
+
+        return register
+
+
+def _create_handler(function: Callable[..., Any], signature: Signature, *, in_place: bool) -> Function:
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError("commands cannot yield")
+    if not inspect.iscoroutinefunction(function):
+        return (run_in_place if in_place else replicating_effects)(signature)
+    if in_place or signature.key_specs or not signature.takes_context:
+        raise TypeError("only a cluster-wide command can await: it takes a Context and no keys, and is not in-place")
+    return lambda client, args: run_cluster_wide(client, args, partial(signature.convert_and_call, client, args))
 
 
 def _check_name(name: str, pattern: re.Pattern[str], noun: str, expected: str) -> str:

@@ -81,7 +81,7 @@ def decode_reply(reply: bytes) -> Any:
     Raises:
         CommandError: If the reply has a number beyond the range of a signed 64-bit integer or a double.
     """
-    reader = hiredis.Reader(replyError=_parse_error)
+    reader = hiredis.Reader(replyError=parse_error)
     reader.feed(reply)
     try:
         return reader.gets()
@@ -89,6 +89,6 @@ def decode_reply(reply: bytes) -> Any:
         raise CommandError(f"The command ran, but the module cannot decode its reply: {error}") from None
 
 
-def _parse_error(line: str) -> CommandError:
+def parse_error(line: str) -> CommandError:
     code, _, message = line.partition(" ")
     return CommandError(message, code)

@@ -194,12 +194,13 @@ class Signature:
             if self.takes_context:
                 return self._function(Context(client, args), self._read_key(client, args[1]), *args[2:])
             return self._function(self._read_key(client, args[1]), *args[2:])
-        return self._convert_and_call(client, args)
+        return self.convert_and_call(client, args)
 
-    def _convert_and_call(self, client: Client, args: list[bytes]) -> Any:
+    def convert_and_call(self, client: Client, args: list[bytes], context: Context | None = None) -> Any:
+        """Like `call`, without its shortcut, and optionally with a given context."""
         if self._precheck is not None:
             self._precheck(args)
-        values: list[Any] = [Context(client, args)] if self.takes_context else []
+        values: list[Any] = [context or Context(client, args)] if self.takes_context else []
         options: dict[str, Any] = {}
         at = self._first
         for number, parameter in enumerate(self._positional):

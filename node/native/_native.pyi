@@ -100,6 +100,9 @@ def key_slot(key: bytes) -> int:
 def install_allocator() -> bool:
     """Serve Python's allocations for the rest of the process. Return False if no address space could be reserved."""
 
+def add_allocated(size_bytes: int, /) -> None:
+    """Count memory of another allocator in `allocated`. The size may be negative."""
+
 def allocated() -> int:
     """Return the net number of bytes allocated since `install_allocator`."""
 

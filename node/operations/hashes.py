@@ -28,8 +28,10 @@ from ..values.packed import (
     find_in,
     has_field_ttls,
     is_readable,
+    kind_of,
     length_of,
     strings_of,
+    unpacked,
     with_entries,
     with_expiry,
     without_entries,
@@ -123,6 +125,27 @@ def get_column(db: Database, key: bytes, *, values: bool) -> list[bytes]:
         return strings_of(value, 0, 2 * length_of(value))[values::2]
     fields = _unexpired(db, value)
     return [*(fields.values() if values else fields)]
+
+
+def copy_fields(value: Value, now_ms: int) -> dict[bytes, bytes]:
+    """Return the unexpired fields of a stored value, without side effects. Other types have none."""
+    if is_readable(value, HASH_FORMATS, now_ms):
+        strings = iter(strings_of(value, 0, 2 * length_of(value)))
+        return dict(zip(strings, strings, strict=True))
+    if kind_of(value) is not Hash:
+        return {}
+    found: Hash = unpacked(value)
+    if found.expiries is None:
+        return dict(found.fields.items())
+    return {field: string for field, string in found.fields.items() if not 0 <= found.expiry_ms(field) <= now_ms}
+
+
+def next_expiry_ms(value: Value, now_ms: int) -> int | None:
+    """Return the first time after `now_ms` at which a field of a stored value expires, or None. O(n)."""
+    if not has_field_ttls(value):
+        return None
+    found: Hash = unpacked(value)
+    return min((when_ms for when_ms in map(found.expiry_ms, found.expiries or ()) if when_ms > now_ms), default=None)
 
 
 def _unexpired(db: Database, value: Hash) -> Mapping[bytes]:

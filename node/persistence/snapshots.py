@@ -23,6 +23,7 @@ from ..dispatch.dispatcher import Dispatcher
 from ..encodings import lzf
 from ..errors import CommandError
 from ..files import temporary_rdb_path, write_all, write_snapshot_file
+from ..keyspace import metadata
 from ..networking.reactor import Reactor
 from ..platform import IS_FORK_SAFE
 from ..process import oom_score
@@ -150,6 +151,7 @@ class Persistence:
             stream_database=max(0, self.dispatcher.journal.database) if database is None else database,
         )
         aux |= {**self.dispatcher.journal.to_aux(), **self.cluster_aux(), **more_aux}
+        aux |= metadata.to_aux(self._keyspace) if slots is None else {}
         checksum = self._config.rdbchecksum
         functions = self.functions.codes if with_functions else ()
         return write_snapshot(

@@ -88,6 +88,24 @@ def block_bytes(size_bytes: int) -> int:
     return size_bytes if native is None else native.block_bytes(size_bytes)
 
 
+class NativeMemory:
+    """Memory that a library takes from malloc, such as a NumPy array's. It counts for as long as this object exists."""
+
+    __slots__ = ("_size_bytes",)
+
+    def __init__(self) -> None:
+        self._size_bytes = 0
+
+    def resize(self, size_bytes: int) -> None:
+        """Set how much this adds to `used_memory`."""
+        if native is not None:  # Without its allocator, malloc's own statistics include this memory.
+            native.add_allocated(size_bytes - self._size_bytes)
+        self._size_bytes = size_bytes
+
+    def __del__(self) -> None:
+        self.resize(0)
+
+
 def _has_debug_allocator() -> bool:
     """Return whether Python was started with a debugging allocator, which must not be replaced."""
     return bool(sys.flags.dev_mode or os.environ.get("PYTHONMALLOC") or os.environ.get("PYTHONTRACEMALLOC"))

@@ -9,6 +9,7 @@ import logging
 
 from ..config.config import Config
 from ..encodings.errors import RdbFormatError
+from ..keyspace import metadata
 from ..keyspace.keyspace import Keyspace
 from ..persistence.rdb.load import load_entries
 from ..persistence.rdb.reader import SnapshotReader
@@ -40,6 +41,7 @@ class Transfer:
         self._database_count = len(keyspace.databases)
         self.staging = Keyspace(config, self._database_count, keyspace.clock, keyspace.rng)
         self.staging.free_later = keyspace.free_later
+        self.staging.check_metadata = keyspace.check_metadata
         self._reader = SnapshotReader(config, self._database_count)
         self._header = b""
         self._marker = b""
@@ -121,6 +123,8 @@ class Transfer:
             entries = self._reader.feed(data)
             self.keys_loaded += len(entries)
             load_entries(self.staging, entries)
+            if self._reader.finished:
+                metadata.load_aux(self.staging, self.aux)
         except RdbFormatError as error:
             raise TransferError(str(error)) from error
 

@@ -17,6 +17,7 @@ from ...dispatch.client import CLIENT_ASKING, CLIENT_READONLY, Client
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
 from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
+from ...keyspace import metadata
 from ...resp.reply import OK, bulk_array, integer, simple
 from ...server import Server
 
@@ -155,6 +156,9 @@ def reset(server: Server, client: Client, args: list[bytes]) -> bytes:
     hard, has_keys = mode == b"hard", _has_keys(client)
     cluster.bus.operate(lambda: admin.require_spare_replica(cluster.core))
     cluster.bus.operate(lambda: admin.reset(cluster.core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
+    for database in server.keyspace.databases:
+        if database.metadata.version:  # It could otherwise replace that of the next cluster.
+            metadata.replace(database, metadata.Metadata(), server.journal)
     return OK
 
 
@@ -260,6 +264,9 @@ def flush_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     cluster = server.cluster
     has_keys = _has_keys(client)
     cluster.bus.operate(lambda: admin.flush_slots(cluster.core, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
+    for database in server.keyspace.databases:
+        if database.metadata.version:  # It could otherwise replace that of the next cluster.
+            metadata.replace(database, metadata.Metadata(), server.journal)
     return OK
 
 

@@ -20,6 +20,7 @@ from ...errors import CommandError, SyntaxError_
 from ...keyspace.database import Database
 from ...persistence.snapshots import Persistence
 from ...resp.reply import OK, bulk_array, integer
+from .metadata import clear_metadata
 
 
 @command(
@@ -139,6 +140,7 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
     check_script_scope(client, client.db.pinned_slot)
     if not client.db.flush(lazily=True, counted=_counts_as_lazy(client, args)):
         client.db.keyspace.dirty += 1  # propagate anyway: a replica may still have keys
+    clear_metadata(client, [client.db])
     return OK
 
 
@@ -160,6 +162,7 @@ def flushall(persistence: Persistence, client: Client, args: list[bytes]) -> byt
     check_script_scope(client, None)
     if not client.db.keyspace.flush(lazily=True, counted=_counts_as_lazy(client, args)):
         client.db.keyspace.dirty += 1  # propagate anyway: a replica may still have keys
+    clear_metadata(client, client.db.keyspace.databases)
     persistence.on_flushall()
     return OK
 

@@ -32,6 +32,7 @@ from ...reporting.sections import LRU_CLOCK_MASK
 from ...resp.reply import OK, array, bulk, help_lines, integer, simple
 from ...security.protected import NOT_ALLOWED, is_allowed
 from ...server import Server
+from .metadata import clear_metadata
 
 log = logging.getLogger("pyredis")
 
@@ -451,6 +452,7 @@ def _elapse(server: Server, client: Client, args: list[bytes]) -> bytes:
     elapsed_ms = parse_non_negative(args[2])
     for database in client.db.keyspace.databases:
         shift_expiry_times(database, -elapsed_ms)
+        server.module_services.observers.on_db_emptied(database)  # They have noted the old times.
     return OK
 
 
@@ -484,6 +486,7 @@ def _empty(server: Server, client: Client, args: list[bytes]) -> bytes:
     before = keyspace.dirty
     propagated = [[b"FLUSHALL"]]
     keyspace.flush(lazily=True)
+    clear_metadata(client, keyspace.databases)
     if server.config.dbfilename:
         server.persistence.rdb_path.unlink(missing_ok=True)
     server.persistence.on_flushall()

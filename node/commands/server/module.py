@@ -87,9 +87,13 @@ def module_unload(server: Server, client: Client, args: list[bytes]) -> bytes:
             raise ModuleError("no such module with that name")
         if server.users.has_rule_for(loaded.module.name):
             raise ModuleError("one or more ACL users reference commands from this module")
+        if any(loaded.module.name in database.metadata.entries for database in server.keyspace.databases):
+            raise ModuleError("the module has metadata")
         server.modules.unload(loaded)
     except ModuleError as error:
         raise CommandError(f"Error unloading module: {error}") from None
+    server.module_services.observers.close_module(loaded.module.name)
+    server.module_services.tasks.cancel(loaded.module.name)
     for other in server.clients.values():
         if (queued := other.transaction) is not None:
             queued.aborted |= any(each.module == loaded.module.name for each, _ in queued.commands)

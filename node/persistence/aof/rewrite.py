@@ -16,6 +16,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...datatypes.rewrite import rewrite_key
 from ...files import temporary_rdb_path, write_snapshot_file
+from ...keyspace import metadata
 from ..fork import Child, Report
 from ..rdb.writer import Progress
 
@@ -64,8 +65,9 @@ class AofRewriter:
     def base(self, progress: Progress | None = None) -> Iterator[bytes]:
         """Return the chunks of a base file: an RDB snapshot, or commands with `aof-use-rdb-preamble no`."""
         journal = self._dispatcher.journal
-        # Only a snapshot can record these marks. Loading goes by a file's content, not by its name.
-        if self._config.aof_use_rdb_preamble or journal.has_partial_transaction or journal.has_local_writes:
+        # Only a snapshot records these. Loading goes by a file's content, not by its name.
+        has_marks = journal.has_partial_transaction or journal.has_local_writes
+        if self._config.aof_use_rdb_preamble or has_marks or metadata.to_aux(self._dispatcher.keyspace):
             return self._file.persistence.snapshot(progress, more_aux={b"aof-base": b"1"})
         return self._commands(progress or Progress())
 

@@ -9,6 +9,7 @@ from typing import BinaryIO, Final
 
 from ...datatypes.base import Limits
 from ...encodings.errors import RdbFormatError
+from ...keyspace import metadata
 from ...keyspace.keyspace import Keyspace
 from ...native.binding import native
 from ...process.logging import user_data
@@ -105,6 +106,7 @@ class FileLoad:
             self.keys_loaded += len(entries) - len(expired)
             self.expired += expired
             yield len(entries)
+        metadata.load_aux(self._keyspace, self.aux)
 
     def run(self) -> None:
         """Load the whole file at once."""

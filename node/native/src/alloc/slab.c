@@ -255,6 +255,15 @@ static PyObject *allocated(PyObject *module, PyObject *ignored) {
     return PyLong_FromLongLong((long long)allocated_bytes + __atomic_load_n(&raw_bytes, __ATOMIC_RELAXED));
 }
 
+static PyObject *add_allocated(PyObject *module, PyObject *size_bytes) {
+    long long size = PyLong_AsLongLong(size_bytes);
+    if (PyErr_Occurred()) {
+        return NULL;
+    }
+    __atomic_add_fetch(&raw_bytes, size, __ATOMIC_RELAXED);
+    Py_RETURN_NONE;
+}
+
 static PyObject *allocator_stats(PyObject *module, PyObject *ignored) {
     return Py_BuildValue("nnnnn", (Py_ssize_t)(native_pages.active_bytes - allocated_bytes),
                          (Py_ssize_t)native_pages.dirty_bytes, (Py_ssize_t)hits, (Py_ssize_t)misses,
@@ -281,6 +290,7 @@ static PyObject *purge(PyObject *module, PyObject *size_bytes) {
 PyMethodDef native_slab_functions[] = {
     {"install_allocator", install_allocator, METH_NOARGS},
     {"allocated", allocated, METH_NOARGS},
+    {"add_allocated", add_allocated, METH_O},
     {"allocator_stats", allocator_stats, METH_NOARGS},
     {"block_bytes", block_bytes, METH_O},
     {"purge", purge, METH_O},

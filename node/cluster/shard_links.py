@@ -1,0 +1,186 @@
+"""Connections to the other primaries, for the cluster-wide commands and the metadata of modules.
+
+All clients share them. A node that has never had metadata or coordinated a command opens none.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from functools import partial
+from typing import Final
+
+import hiredis
+from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.member import Node
+
+from ..dispatch.dispatcher import Dispatcher
+from ..errors import CommandError
+from ..keyspace.metadata import offer_command
+from ..modules.replies import parse_error
+from ..modules.services import OnReply
+from ..modules.shard_functions import RETRIED_CODES
+from ..networking.outgoing import Connector, DisconnectReason
+from ..resp.reply import bulk_array
+
+log = logging.getLogger("pyredis")
+
+UNSENT_MAX_BYTES: Final = 64 << 20
+OFFER_RETRY_MS: Final = 1000
+
+
+class _Link:
+    """A connection on which requests are pipelined. Once lost, it is replaced."""
+
+    def __init__(self, connector: Connector, node: Node) -> None:
+        tls = connector.config.tls_cluster
+        address = node.known_ip, node.record.client_port(tls)
+        self.connection = connector.create(self, address, tls=tls, output_max_bytes=UNSENT_MAX_BYTES)
+        self.is_lost = False
+        self.pending: deque[OnReply] = deque()
+        self._name = "{}:{}".format(*address)
+        self._clock = connector.clock
+        self._reader = hiredis.Reader(replyError=parse_error)
+        self._unsent: list[bytes] | None = []
+        """The requests that wait for the connection, or None once it has been established."""
+
+    def send(self, args: list[bytes], on_reply: OnReply) -> None:
+        if not self.pending:
+            self.connection.last_received_ms = self._clock.monotonic_ms
+        self.pending.append(on_reply)
+        if self._unsent is None:
+            self.connection.send(bulk_array(args))
+            return
+        self._unsent.append(bulk_array(args))
+        if len(self._unsent) == 1:
+            self.connection.connect()
+
+    def on_connected(self) -> None:
+        unsent, self._unsent = self._unsent, None
+        self.connection.send(b"".join(unsent or ()))
+
+    def on_data(self, data: bytes) -> None:
+        self._reader.feed(data)
+        while self.pending and (reply := self._reader.gets()) is not False:
+            if isinstance(reply, CommandError) and reply.code not in RETRIED_CODES:
+                reply = self._explain(str(reply))
+            self.pending.popleft()(reply)
+
+    def _explain(self, error: str) -> CommandError:
+        hint = " (check masteruser and masterauth)" if error.startswith(("NOAUTH", "NOPERM", "WRONGPASS")) else ""
+        return CommandError(f"The node {self._name} rejected a request of this node{hint}: {error}")
+
+    def on_drained(self) -> None:
+        return None
+
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
+        if self.is_lost:
+            return
+        self.is_lost, reply = True, None
+        del self.connection  # Break the reference cycle.
+        if why is DisconnectReason.AUTH_FAILED:
+            reply = self._explain(detail.removeprefix("-"))
+        elif self._unsent is not None:
+            reply = CommandError(f"The node {self._name} cannot be reached", "TRYAGAIN")
+        while self.pending:
+            self.pending.popleft()(reply)
+
+    def on_fault(self) -> None:
+        self.on_lost(DisconnectReason.CLOSED, "")
+
+
+class ShardLinks:
+    """The `Shards` of a cluster node.
+
+    A primary compares its metadata with each other primary's, and offers what is newer. It does so again when the
+    metadata or the other's epoch changes, when their link is lost, and when a command has found a difference.
+    """
+
+    def __init__(self, dispatcher: Dispatcher, core: ClusterCore, connector: Connector) -> None:
+        self._dispatcher = dispatcher
+        self._databases = dispatcher.keyspace.databases
+        self._core = core
+        self._connector = connector
+        self._links: dict[str, _Link] = {}
+        self._has_metadata = False
+        self._compared: dict[str, int] = {}
+        """The epoch that each primary had at the last comparison."""
+        self._comparing: set[str] = set()
+        self._failures: dict[str, tuple[int, str]] = {}
+        """For each primary whose last comparison or offer failed: when to try again, and why."""
+
+    def split(self, slots: int) -> dict[str, int]:
+        return {node.id: node.owned & slots for node in self._other_primaries() if node.owned & slots}
+
+    def _other_primaries(self) -> list[Node]:
+        nodes, myself = self._core.nodes.values(), self._core.myself
+        return [each for each in nodes if each.is_primary and not (each is myself or each.failed or each.is_witness)]
+
+    def send(self, node_id: str, args: list[bytes], on_reply: OnReply) -> None:
+        if node_id in self._links and self._links[node_id].is_lost:
+            self._forget(node_id)
+        if node_id not in self._links:
+            self._links[node_id] = _Link(self._connector, self._core.nodes[node_id])
+        self._links[node_id].send(args, on_reply)
+
+    def _forget(self, node_id: str) -> None:
+        del self._links[node_id]
+        self._compared.pop(node_id, None)
+
+    def cron(self) -> None:
+        for node_id in [*self._links]:
+            link, node = self._links[node_id], self._core.nodes.get(node_id)
+            if link.is_lost:
+                self._forget(node_id)
+            elif node is None or node.failed or not (node.is_primary or link.pending):
+                link.connection.disconnect()
+            elif link.pending:
+                link.connection.expire(self._dispatcher.config.fan_out_timeout_ms)
+        self.on_time_slice()
+
+    def close(self) -> None:
+        for link in self._links.values():
+            if not link.is_lost:
+                link.connection.close()
+
+    # Metadata
+
+    def share_metadata(self) -> None:
+        self._has_metadata = any(database.metadata.version for database in self._databases)
+        self._compared.clear()
+        self.schedule_comparison()
+
+    def schedule_comparison(self) -> None:
+        """Start the comparisons that are due, after the running command."""
+        if self._has_metadata:
+            self._connector.reactor.continue_later(self)
+
+    def on_time_slice(self) -> None:
+        state, now_ms = self._dispatcher.state, self._dispatcher.clock.monotonic_ms
+        if not self._has_metadata or state.is_replica or state.is_loading or self._core.health.may_be_replaced:
+            return
+        for node in self._other_primaries():
+            is_due = self._compared.get(node.id) != node.config_epoch and node.id not in self._comparing
+            if is_due and (node.id not in self._failures or now_ms >= self._failures[node.id][0]):
+                self._compared[node.id] = node.config_epoch
+                self._comparing.add(node.id)
+                self.send(node.id, [b"METADATA", b"VERSIONS"], partial(self._on_versions, node.id))
+
+    def _on_versions(self, node_id: str, reply: object) -> None:
+        """Offer the first database in which the other node is behind. The reply lists its versions again."""
+        if isinstance(reply, list):
+            for database, version in zip(self._databases, reply, strict=False):
+                if version < database.metadata.version:
+                    self.send(node_id, offer_command(database), partial(self._on_versions, node_id))
+                    return
+            self._failures.pop(node_id, None)
+        else:
+            self._compared.pop(node_id, None)
+            if isinstance(reply, CommandError) and reply.code not in RETRIED_CODES:
+                if self._failures.get(node_id, (0, ""))[1] != reply.message:
+                    log.warning("Cannot share the metadata of modules. %s", reply.message)
+                self._failures[node_id] = self._dispatcher.clock.monotonic_ms + OFFER_RETRY_MS, reply.message
+        self._comparing.discard(node_id)
+
+    def on_fault(self) -> None:
+        return None

@@ -1,0 +1,114 @@
+"""METADATA subcommands, which move the metadata of modules between nodes. See `keyspace.metadata`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ...arguments.numbers import parse_integer_between
+from ...dispatch.client import CLIENT_PRIMARY, Client
+from ...dispatch.command import command
+from ...dispatch.docs import container_help
+from ...errors import READONLY, CommandError, SyntaxError_, as_text
+from ...gateway.identity import require_node
+from ...keyspace import metadata
+from ...keyspace.database import Database
+from ...keyspace.metadata import Changes, Metadata
+from ...modules import replies
+from ...modules.fan_out import Coordinator, run_cluster_wide
+from ...resp.reply import OK, array, integer
+
+_WRITE = "write admin noscript no_multi"
+_VERSION_MAX = 1 << 62
+
+
+def clear_metadata(client: Client, databases: Iterable[Database]) -> None:
+    """Delete the metadata of flushed databases, if this node is the primary that owns their home slots."""
+    dispatcher = client.dispatcher
+    if client.flags & CLIENT_PRIMARY or dispatcher.state.is_replica:
+        return
+    for database in databases:
+        if database.metadata.entries and (
+            dispatcher.router is None or dispatcher.router.is_in_shard(database.home_slot)
+        ):
+            metadata.replace(database, Metadata(metadata.next_version(database)), dispatcher.journal)
+
+
+def _parse(client: Client, args: list[bytes]) -> tuple[Database, int, Changes]:
+    databases = client.db.keyspace.databases
+    index = parse_integer_between(args[2], 0, len(databases) - 1, "DB index is out of range")
+    version = parse_integer_between(args[3], 0, _VERSION_MAX, "Invalid version")
+    return databases[index], version, metadata.decode_changes(args[4])
+
+
+@command("metadata|versions", arity=2, flags="admin noscript", since="9.0.0", group="server")
+def metadata_versions(client: Client, args: list[bytes]) -> bytes:
+    """METADATA VERSIONS -> array of integers
+
+    Returns the version of the modules' metadata in each database.
+    Complexity: O(N) where N is the number of databases
+    """
+    return array([integer(database.metadata.version) for database in client.db.keyspace.databases])
+
+
+@command("metadata|offer", arity=5, flags=_WRITE, since="9.0.0", group="server")
+def metadata_offer(client: Client, args: list[bytes]) -> bytes:
+    """METADATA OFFER index version entries -> array of integers
+
+    An internal command that replaces a database's metadata if the version is higher. Replies as METADATA VERSIONS does.
+    Complexity: O(N) where N is the size of the metadata
+    """
+    require_node(client)
+    if client.dispatcher.state.is_replica:
+        raise CommandError(READONLY.message, READONLY.code)
+    database, version, entries = _parse(client, args)
+    if version > database.metadata.version:
+        metadata.replace(database, Metadata().apply(entries, version), client.dispatcher.journal)
+        client.propagate_as()
+    return metadata_versions(client, args)
+
+
+@command("metadata|update", arity=5, flags=_WRITE, since="9.0.0", group="server")
+def metadata_update(client: Client, args: list[bytes]) -> bytes:
+    """METADATA UPDATE index version changes -> OK
+
+    An internal command that records a change of a database's metadata for replicas and the AOF.
+    Complexity: O(N) where N is the size of the metadata
+    """
+    if not client.flags & CLIENT_PRIMARY:
+        raise CommandError("METADATA UPDATE is valid only in a replication stream or an AOF")
+    database, version, changes = _parse(client, args)
+    metadata.replace(database, database.metadata.apply(changes, version), None)
+    return OK
+
+
+@command("metadata|restore", arity=-3, flags=f"{_WRITE} denyoom", since="9.0.0", group="server")
+def metadata_restore(client: Client, args: list[bytes]) -> bytes:
+    """METADATA RESTORE entries [REPLACE] -> OK
+
+    An internal command that adds metadata from a backup to the selected database, on all shards.
+    Complexity: O(N) where N is the size of the metadata
+    """
+    if [word.upper() for word in args[3:]] not in ([], [b"REPLACE"]):
+        raise SyntaxError_
+    changes = metadata.decode_changes(args[2])
+
+    async def restore(context: Coordinator) -> replies.Status:
+        context.check_prefix(b"", write=True)
+        for module, existing in () if args[3:] else client.db.metadata.entries.items():
+            for name, value in changes.get(module, {}).items():
+                if existing.get(name, value) != value:
+                    raise CommandError(f"The module {module} already has a different '{as_text(name)}'", "BUSYKEY")
+        await context.apply_changes(changes)
+        return replies.OK
+
+    return run_cluster_wide(client, args, restore)
+
+
+@command("metadata|help", arity=2, flags="loading stale", since="9.0.0", group="server")
+def metadata_help(client: Client, args: list[bytes]) -> bytes:
+    """METADATA HELP -> array
+
+    Returns helpful text about the different subcommands.
+    Complexity: O(1)
+    """
+    return container_help(client)

@@ -1,0 +1,305 @@
+"""Cluster-wide commands: coroutines that call functions on the owners of a database's slots.
+
+The node that receives the command coordinates it. Each request names the slots that are still missing, and each answer
+those that it covers, so a slot counts exactly once however slots move. Each request also carries the version of the
+coordinator's metadata. If a shard has another, the command starts again.
+"""
+
+from __future__ import annotations
+
+import types
+from collections.abc import Callable, Coroutine, Generator, Mapping
+from time import perf_counter_ns
+from typing import Any, Final, NamedTuple, TypeVar
+
+import msgpack
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+
+from ..dispatch.client import Client
+from ..dispatch.command import Command
+from ..dispatch.scope import SPANS_SHARDS, database_slots, served_slots
+from ..errors import CommandError
+from ..keyspace.metadata import Changes
+from ..resp.reply import NO_REPLY
+from . import shard_functions
+from .context import Context, services_of
+from .execution import reply_to_exception
+from .replies import encode_reply
+from .shard_functions import COMPARE_METADATA, NOT_SERVED, UPDATE_METADATA, Answer, Outcome, ShardFunction
+
+A = TypeVar("A")
+R = TypeVar("R")
+
+RETRY_DELAY_MAX_MS: Final = 64
+_UNANSWERED: Final = "A shard has not answered"
+_METADATA_DIFFERS: Final = "The nodes' metadata differs. Check their logs, and that they have the same modules."
+
+
+class Request(NamedTuple):
+    """The payload of CLUSTER FANOUT. `args` is as much of the client's request as ACL rules can refer to."""
+
+    user: bytes
+    credentials: bytes
+    database: int
+    protocol: int
+    command: str
+    args: list[bytes]
+    version: int
+    function: str
+    argument: Any
+
+
+def pack(message: object) -> bytes:
+    packed: bytes = msgpack.packb(message, unicode_errors="surrogatepass")
+    return packed
+
+
+def unpack(data: bytes) -> Any:
+    return msgpack.unpackb(data, strict_map_key=False, unicode_errors="surrogatepass")
+
+
+class _Wait(NamedTuple):
+    """What a coordinator yields: requests by node ID, whose replies it receives, or else a delay."""
+
+    requests: Mapping[str, list[bytes]]
+    delay_ms: int = 0
+
+
+@types.coroutine
+def _wait(wait: _Wait) -> Generator[_Wait, list[object], list[object]]:
+    return (yield wait)
+
+
+class _Restart(BaseException):
+    """Unwinds the module's coroutine, which has seen outdated metadata."""
+
+
+class _GiveUp(BaseException):
+    """Unwinds the module's coroutine, because the command can neither finish nor start again."""
+
+
+class Coordinator(Context):
+    """The context of a cluster-wide command."""
+
+    __slots__ = ("_delay_ms", "_has_effects", "_is_validated", "_metadata", "_obstacle", "_was_replica")
+
+    def __init__(self, caller: Client, args: list[bytes]) -> None:
+        caller.module_calls += 1
+        super().__init__(caller, args)
+        self._delay_ms = 1
+        self._obstacle = _UNANSWERED
+        self._has_effects = False
+        """Whether a function that must not be repeated may have run."""
+
+    async def run(self, start: Callable[[Coordinator], Coroutine[Any, Any, Any]]) -> Any:
+        """Return the result of the first attempt whose metadata proves to be current."""
+        while True:
+            self._metadata, self._is_validated = self._caller.db.metadata, self.is_local
+            self._was_replica = self._caller.dispatcher.state.is_replica
+            try:
+                try:
+                    result = await start(self)
+                except CommandError:
+                    await self._validate_metadata()  # "No such index" may be outdated too.
+                    raise
+                await self._validate_metadata()
+                return result
+            except _Restart:
+                if self._has_effects:
+                    raise _GiveUp from None
+            await self._back_off()
+
+    def explain_failure(self) -> CommandError:
+        """Return the error for a command that ends unfinished."""
+        if self._has_effects:
+            return CommandError(f"The command may have run in part: {self._obstacle}")
+        return CommandError(self._obstacle, "TRYAGAIN" if self.can_wait else "ERR")
+
+    @property
+    def metadata(self) -> Mapping[bytes, bytes]:
+        return types.MappingProxyType(self._metadata.entries.get(self._command.module, {}))
+
+    async def update_metadata(self, changes: Mapping[bytes, bytes | None]) -> None:
+        await self.apply_changes({self._command.module: dict(changes)})
+
+    async def apply_changes(self, changes: Changes) -> None:
+        """Change the metadata of any modules."""
+        await self._validate_metadata()
+        await self.fan_out(UPDATE_METADATA, pack(changes), slot=self._caller.db.home_slot)
+
+    async def _validate_metadata(self) -> None:
+        if not (self._is_validated or self._has_effects):
+            await self.fan_out(COMPARE_METADATA, None)
+
+    async def fan_out(self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None) -> list[R]:
+        if function.is_write and not self._command.is_write:
+            raise TypeError(f"'{self._command.name}' is read-only, so it cannot {function.name}")
+        if function.is_write:
+            await self._validate_metadata()  # Every shard must admit the command before any runs it.
+        pinned_slot = self._caller.db.pinned_slot
+        missing = database_slots(pinned_slot) if slot is None or pinned_slot is not None else 1 << slot % SLOT_COUNT
+        results = []
+        while True:
+            answers = await self._ask_owners(function, argument, missing)
+            self._obstacle = NOT_SERVED
+            for answer in sorted(answers, key=lambda each: -each.outcome):
+                if answer.outcome is Outcome.STALE:
+                    self._obstacle = _METADATA_DIFFERS
+                    if self._services.shards is not None:
+                        self._services.shards.share_metadata()
+                    raise _Restart
+                if answer.outcome is Outcome.FAILED:
+                    raise CommandError(*answer.value)
+                if answer.outcome is Outcome.RETRY:
+                    self._obstacle = answer.value
+                else:
+                    results.append(answer.value)
+                    missing &= ~answer.slots
+            if not missing:
+                self._is_validated |= slot is None
+                return results
+            await self._back_off()
+
+    async def _ask_owners(self, function: ShardFunction[A, Any], argument: A, slots: int) -> list[Answer]:
+        client, shards, had_effects = self._caller, self._services.shards, self._has_effects
+        is_unrepeatable = not function.is_repeatable
+        self._has_effects |= is_unrepeatable
+        answers = []
+        if local := slots & served_slots(client):
+            rejection = None if client.blocked is None else shard_functions.check_admission(client, self._args)
+            version = self._metadata.version
+            answers.append(rejection or shard_functions.call(client, self._args, function, argument, local, version))
+        if shards is not None and slots != local and (by_owner := shards.split(slots & ~local)):
+            head = [b"CLUSTER", b"FANOUT", self._encode_request(function.name, argument)]
+            replies = await _wait(_Wait({node: [*head, slot_set.encode(each)] for node, each in by_owner.items()}))
+            if is_unrepeatable and None in replies:
+                self._obstacle = _UNANSWERED
+                raise _GiveUp
+            answers += map(_decode_answer, replies)
+        if all(answer.outcome in (Outcome.RETRY, Outcome.STALE) for answer in answers):
+            self._has_effects = had_effects
+        if client.dispatcher.state.is_replica and not self._was_replica:
+            self._obstacle = "This node has become a replica"  # Its own results may never be committed.
+            raise _Restart
+        return answers
+
+    def _encode_request(self, function: str, argument: object) -> bytes:
+        user, name, version = self._caller.user, self._command.name, self._metadata.version
+        caller = user.name, user.credentials_digest(), self.database, self.protocol
+        return pack(Request(*caller, name, self._args[:2], version, function, argument))
+
+    async def _back_off(self) -> None:
+        self._delay_ms = min(2 * self._delay_ms, RETRY_DELAY_MAX_MS)
+        await _wait(_Wait({}, self._delay_ms))
+
+    def _check_nesting(self, command: Command) -> CommandError | None:
+        return CommandError("A cluster-wide command can call other commands only in its shard functions")
+
+
+def encode_answer(answer: Answer) -> bytes:
+    return pack((answer.outcome, answer.value, slot_set.encode(answer.slots)))
+
+
+def _decode_answer(reply: object) -> Answer:
+    if isinstance(reply, CommandError):
+        return shard_functions.answer_rejection(reply)
+    if not isinstance(reply, bytes):
+        return Answer(Outcome.RETRY, _UNANSWERED)
+    outcome, value, slots = unpack(reply)
+    return Answer(Outcome(outcome), value, slot_set.decode(slots))
+
+
+def run_cluster_wide(
+    client: Client, args: list[bytes], start: Callable[[Coordinator], Coroutine[Any, Any, Any]]
+) -> bytes:
+    """Run a cluster-wide command and return its reply, or block the client. `start` begins one attempt."""
+    coordinator, dirty = Coordinator(client, args), client.db.keyspace.dirty
+    if not (client.may_block or coordinator.is_local):
+        raise CommandError(SPANS_SHARDS.message)
+    reply = _Driver(client, args, coordinator, coordinator.run(start)).advance(None)
+    if client.db.keyspace.dirty != dirty:
+        client.propagate_as()
+    return reply
+
+
+class _Driver:
+    """Carries out a coordinator's waits. The blocked client and the pending requests keep it alive."""
+
+    def __init__(
+        self, client: Client, args: list[bytes], coordinator: Coordinator, steps: Coroutine[Any, Any, Any]
+    ) -> None:
+        self._client = client
+        self._args = args
+        self._coordinator = coordinator
+        self._steps = steps
+        self._command = coordinator._command
+        self._replies: list[object] = []
+        self._expected = self._spent_ns = 0
+
+    def advance(self, replies: list[object] | None) -> bytes:
+        """Run the coroutine until it ends or must wait. Return the reply or NO_REPLY."""
+        client, began_ns = self._client, perf_counter_ns()
+        try:
+            while True:
+                try:
+                    wait = self._steps.send(replies)
+                except StopIteration as stop:
+                    if isinstance(stop.value, CommandError):
+                        return reply_to_exception(client, stop.value)
+                    return encode_reply(stop.value, client.resp)
+                if (replies := self._begin(wait)) is None:
+                    return NO_REPLY
+        except _GiveUp:
+            return self._give_up(client)
+        except BaseException as error:
+            return reply_to_exception(client, error)
+        finally:
+            self._spent_ns += perf_counter_ns() - began_ns
+
+    def _begin(self, wait: object) -> list[object] | None:
+        """Block the client, or return the replies if all requests have failed at once."""
+        client, shards = self._client, services_of(self._client).shards
+        if not isinstance(wait, _Wait):
+            raise TypeError("A command can await only Context.fan_out and Context.update_metadata")
+        if not client.may_block:
+            raise _GiveUp
+        self._replies, self._expected = [], 0
+        for node_id, request in wait.requests.items():
+            assert shards is not None
+            shards.send(node_id, request, self._on_reply)
+        self._expected = len(wait.requests)
+        if 0 < self._expected == len(self._replies):
+            return self._replies
+        client.blocking.defer(client, self._args, client.config.fan_out_timeout_ms, self._resume, self._give_up)
+        if wait.delay_ms:
+            client.blocking.run_again_at(client, client.clock.monotonic_ms + wait.delay_ms)
+        return None
+
+    def _on_reply(self, reply: object) -> None:
+        self._replies.append(reply)
+        blocked = self._client.blocked
+        if len(self._replies) == self._expected and blocked is not None and blocked.resume == self._resume:
+            self._resume()
+
+    def _resume(self) -> None:
+        client, dispatcher = self._client, self._client.dispatcher
+        if dispatcher.caller is not None:  # Another client's command has closed a link.
+            client.blocking.run_again_at(client, client.clock.monotonic_ms)
+            return
+        offset = dispatcher.journal.offset
+        dispatcher.caller, client.command, client.running = client, self._command, True
+        try:
+            reply = self.advance(self._replies)
+        finally:
+            dispatcher.caller, client.running = None, False
+        if dispatcher.journal.offset != offset:
+            client.waiting_offset = dispatcher.journal.offset
+        if reply and client.blocked is not None:
+            dispatcher.count_unblocked(client, client.blocked, self._spent_ns, len(reply))
+            client.blocking.complete(client, reply)
+        if dispatcher.keyspace.ready:
+            client.blocking.serve_ready()
+
+    def _give_up(self, client: Client) -> bytes:
+        return client.dispatcher.fail(self._command, self._coordinator.explain_failure())

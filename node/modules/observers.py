@@ -1,0 +1,186 @@
+"""Observers, with which a module derives state such as an index from a database's keys.
+
+Derived state is never saved or replicated. Whenever it may be wrong, the observer is discarded and a new one starts.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+
+from ..keyspace import database as stored
+from ..keyspace.keyspace import Keyspace
+from ..keyspace.observer import Event
+from ..operations import hashes
+from .tasks import Task, Tasks
+from .values import Value
+
+if TYPE_CHECKING:
+    from .context import Context
+
+log = logging.getLogger("pyredis")
+
+
+class Observer:
+    """The base class of state that is derived from one database. Register a factory with `Module.observer`.
+
+    Its methods are called in the middle of a command. If one raises, the observer is closed.
+    """
+
+    def on_key_changed(self, key: bytes) -> None:
+        """Note that a key, or one of its TTLs, is being created, changed or deleted. Read it later."""
+
+    def on_metadata_changed(self) -> None:
+        """Handle a possible change of the module's metadata."""
+
+    def close(self) -> None:
+        """Release resources. The observer gets no more calls, and its tasks have ended."""
+
+
+V = TypeVar("V", bound=Value)
+S = TypeVar("S", bound=Observer)
+
+
+class Database:
+    """An observer's view of this node's part of a database. Reads have no side effects and check no permissions."""
+
+    def __init__(self, database: stored.Database, module: str, start_task: Callable[[Task], None]) -> None:
+        self._database = database
+        self._module = module
+        self._start_task = start_task
+
+    def __len__(self) -> int:
+        return len(self._database)
+
+    @property
+    def metadata(self) -> Mapping[bytes, bytes]:
+        """This node's copy of the module's metadata."""
+        return MappingProxyType(self._database.metadata.entries.get(self._module, {}))
+
+    @property
+    def now_ms(self) -> int:
+        """The Unix time by which keys expire."""
+        return self._database.keyspace.clock.unix_ms
+
+    def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
+        """Return the next cursor, which is 0 at the end, and about `count` keys, with the guarantees of SCAN."""
+        return self._database.scan(cursor, count)
+
+    def slot_of(self, key: bytes) -> int:
+        """Return a key's hash slot, to compare with `Context.slots`."""
+        return self._database.slot_of(key)
+
+    def read_hash(self, key: bytes) -> dict[bytes, bytes] | None:
+        """Return a copy of a hash without its expired fields, or None if the key holds no hash."""
+        return hashes.copy_fields(self._read(key), self.now_ms) or None
+
+    def read_value(self, key: bytes, cls: type[V]) -> V | None:
+        """Return the stored value, which must not be changed, or None if the key holds none of this type."""
+        box = self._read(key)
+        return box.value if type(box) is cls._type.box else None
+
+    def next_expiry_ms(self, key: bytes) -> int | None:
+        """Return the Unix time at which the key or one of its fields next expires, or None.
+
+        `on_key_changed` is called only when the node deletes it, which may be much later.
+        """
+        if (value := self._read(key)) is None:
+            return None
+        times_ms = self._database.expiry_ms(key), hashes.next_expiry_ms(value, self.now_ms)
+        return min(filter(None, times_ms), default=None)
+
+    def start_task(self, task: Task) -> None:
+        """Like `Context.start_task`. The task ends with the observer, and closes the observer if it raises."""
+        self._start_task(task)
+
+    def _read(self, key: bytes) -> Any:
+        database = self._database
+        return None if database.expires.count and database.is_expired(key) else database.get_raw(key)
+
+
+class ObserverType(NamedTuple, Generic[S]):
+    """The result of `Module.observer`."""
+
+    module: str
+    factory: Callable[[Database], S]
+
+    def get(self, context: Context) -> S:
+        """Return the observer of the caller's database, and create it if there is none."""
+        return context._services.observers.get(context._caller.db, self)
+
+
+class Observers:
+    """The observers of all databases. The keyspace reports changes only while there is one.
+
+    Args:
+        types: Returns the observer types of the loaded modules.
+    """
+
+    def __init__(self, keyspace: Keyspace, tasks: Tasks, types: Callable[[], Iterable[ObserverType[Any]]]) -> None:
+        self._keyspace = keyspace
+        self._tasks = tasks
+        self._types = types
+        self._open: dict[stored.Database, Mapping[ObserverType[Any], Any]] = dict.fromkeys(keyspace.databases, {})  # noqa: RUF024
+        """The inner mappings are replaced instead of changed, because an observer may be closed during a loop."""
+
+    def get(self, database: stored.Database, kind: ObserverType[S]) -> S:
+        if kind not in self._open[database]:
+            owner = database, kind
+            start_task = partial(self._tasks.start, owner=owner, on_failure=partial(self._close, *owner))
+            self._open[database] = {
+                **self._open[database],
+                kind: kind.factory(Database(database, kind.module, start_task)),
+            }
+            self._keyspace.observe(self, wanted=True)
+        observer: S = self._open[database][kind]
+        return observer
+
+    def on_key_changed(self, database: stored.Database, key: bytes, created: bool, event: Event) -> None:
+        for kind, observer in self._open[database].items():
+            try:
+                observer.on_key_changed(key)
+            except BaseException:
+                self._on_exception(database, kind)
+
+    def on_db_emptied(self, database: stored.Database) -> None:
+        """Replace a database's observers."""
+        for kind in self._open[database]:
+            self._close(database, kind)
+        self.on_metadata_changed(database)
+
+    def on_metadata_changed(self, database: stored.Database) -> None:
+        """Notify or create the observers of the modules that have metadata, and close the others."""
+        for kind in self._types():
+            try:
+                if kind.module not in database.metadata.entries:
+                    self._close(database, kind)
+                elif kind in self._open[database]:
+                    self._open[database][kind].on_metadata_changed()
+                else:
+                    self.get(database, kind)
+            except BaseException:
+                self._on_exception(database, kind)
+
+    def close_module(self, module: str) -> None:
+        """Close the observers of a module that is being unloaded."""
+        for database, observers in self._open.items():
+            for kind in observers:
+                if kind.module == module:
+                    self._close(database, kind)
+
+    def _on_exception(self, database: stored.Database, kind: ObserverType[Any]) -> None:
+        log.exception("An observer of the module %s raised, and is discarded", kind.module)
+        self._close(database, kind)
+
+    def _close(self, database: stored.Database, kind: ObserverType[Any]) -> None:
+        self._tasks.cancel((database, kind))
+        self._open[database] = remaining = {**self._open[database]}
+        if (observer := remaining.pop(kind, None)) is not None:
+            self._keyspace.observe(self, wanted=any(self._open.values()))
+            try:
+                observer.close()
+            except BaseException:
+                log.exception("An observer of the module %s raised while it was closed", kind.module)

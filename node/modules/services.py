@@ -1,0 +1,37 @@
+"""The parts of a node that a module reaches through its `Context`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from ..security.acl_log import AclLog
+from .observers import Observers
+from .tasks import Tasks
+
+OnReply = Callable[[object], None]
+"""Receives a decoded reply, a `CommandError` if the request has not run, or None if that is unknown."""
+
+
+class Shards(Protocol):
+    """The other nodes of a cluster. Sets of slots are bitmaps."""
+
+    def split(self, slots: int) -> dict[str, int]:
+        """Group slots by the IDs of their owners. Those of this node and of failed nodes are left out."""
+
+    def send(self, node_id: str, args: list[bytes], on_reply: OnReply) -> None:
+        """Send a command as this node. `on_reply` is called once, possibly before this returns."""
+
+    def share_metadata(self) -> None:
+        """Make sure that no other primary has older metadata than this one."""
+
+
+@dataclass(eq=False)
+class Services:
+    """The value of `Dispatcher.module_services`. `shards` is None outside a cluster."""
+
+    tasks: Tasks
+    observers: Observers
+    acl_log: AclLog
+    shards: Shards | None = None

@@ -1,0 +1,124 @@
+"""The shard's side of a cluster-wide command. `fan_out` has the coordinator's side."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+from ..dispatch.client import Client
+from ..dispatch.command import Command
+from ..dispatch.scope import served_slots
+from ..errors import READONLY, TEMPORARY_CODES, CommandError
+from ..keyspace import metadata
+from .context import Context
+
+A = TypeVar("A")
+R = TypeVar("R")
+
+RETRIED_CODES: Final = TEMPORARY_CODES | {"BUSY"}
+NOT_SERVED: Final = "A hash slot is not served, or is being migrated"
+
+
+class NotReadyError(Exception):
+    """A shard function has changed nothing, and asks to be called again soon. The message says why."""
+
+
+class ShardFunction(NamedTuple, Generic[A, R]):
+    """The result of `Module.shard_function`."""
+
+    name: str
+    function: Callable[[Context, A], R]
+    is_write: bool = False
+    is_repeatable: bool = True
+
+
+class Outcome(enum.IntEnum):
+    """The outcomes of a call, with the value that each has."""
+
+    DONE = 0  # The function's result
+    FAILED = 1  # The message and the code of an error
+    RETRY = 2  # Why nothing has run
+    STALE = 3  # None: the coordinator and the shard have different metadata
+
+
+class Answer(NamedTuple):
+    """A shard's answer. `slots` is the bitmap of those that its result covers."""
+
+    outcome: Outcome
+    value: Any = None
+    slots: int = 0
+
+
+class ShardContext(Context):
+    """The context of a shard function."""
+
+    __slots__ = ("_is_write", "_slots")
+
+    def __init__(self, caller: Client, args: list[bytes], slots: int, *, is_write: bool) -> None:
+        super().__init__(caller, args)
+        self._slots = slots
+        self._is_write = is_write
+
+    @property
+    def slots(self) -> int:
+        return self._slots
+
+    def _check_nesting(self, command: Command) -> CommandError | None:
+        if command.may_write and not self._is_write:
+            return CommandError(f"The shard function is read-only, so it cannot call '{command.name}'")
+        return None
+
+
+def check_admission(client: Client, args: list[bytes]) -> Answer | None:
+    """Return why the client's command may not run on this node now, or None if it may."""
+    command = client.command
+    assert command is not None
+    if (error := client.dispatcher.check_admission(client, command, args)) is not None:
+        return answer_rejection(error)
+    return Answer(Outcome.RETRY, "A shard is paused") if client.blocking.is_paused(client, command) else None
+
+
+def answer_rejection(error: CommandError) -> Answer:
+    """Return the answer for a call that has not run."""
+    if error.code in RETRIED_CODES:
+        return Answer(Outcome.RETRY, error.message)
+    return Answer(Outcome.FAILED, (error.message, error.code))
+
+
+def call(
+    client: Client, args: list[bytes], function: ShardFunction[A, Any], argument: A, slots: int, version: int
+) -> Answer:
+    """Run a function for those of `slots` that this node serves, if its metadata has this version."""
+    if not (slots := slots & served_slots(client)):
+        return Answer(Outcome.RETRY, NOT_SERVED)
+    if version != client.db.metadata.version:
+        return Answer(Outcome.STALE)
+    journal = client.dispatcher.journal
+    journal.begin()
+    try:
+        result = function.function(ShardContext(client, args, slots, is_write=function.is_write), argument)
+        return Answer(Outcome.DONE, result, slots)
+    except NotReadyError as reason:
+        return Answer(Outcome.RETRY, str(reason))
+    except CommandError as error:
+        error.__traceback__ = None  # A shared error object would otherwise accumulate frames.
+        return Answer(Outcome.FAILED, (error.message, error.code))
+    finally:
+        journal.commit()
+
+
+def _update_metadata(context: Context, payload: bytes) -> None:
+    database, dispatcher = context._caller.db, context._caller.dispatcher
+    if dispatcher.state.is_replica:  # Even a writable one: its primary sends only differences.
+        raise CommandError(READONLY.message)
+    changed = database.metadata.apply(metadata.decode_changes(payload), metadata.next_version(database))
+    metadata.replace(database, changed, dispatcher.journal)
+
+
+COMPARE_METADATA: Final = ShardFunction[None, None]("compare metadata", lambda context, argument: None)
+UPDATE_METADATA: Final = ShardFunction("update metadata", _update_metadata, is_write=True, is_repeatable=False)
+BUILT_IN: Final[dict[str, ShardFunction[Any, None]]] = {
+    COMPARE_METADATA.name: COMPARE_METADATA,
+    UPDATE_METADATA.name: UPDATE_METADATA,
+}

@@ -1,0 +1,62 @@
+"""The background tasks of modules, which run between commands."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from time import perf_counter_ns
+from typing import Final
+
+from ..journal.journal import Journal
+from ..networking.reactor import Reactor
+
+log = logging.getLogger("pyredis")
+
+TIME_SLICE_NS: Final = 2_000_000
+
+Task = Iterator[object]
+"""A generator that yields after each short step."""
+
+
+class Tasks:
+    """Advances each task at least once per event-loop iteration, and further while the time slice lasts."""
+
+    def __init__(self, reactor: Reactor, journal: Journal) -> None:
+        self._reactor = reactor
+        self._journal = journal
+        self._running: dict[Task, tuple[object, Callable[[], None]]] = {}
+
+    def __len__(self) -> int:
+        return len(self._running)
+
+    def start(self, task: Task, owner: object, on_failure: Callable[[], None] = lambda: None) -> None:
+        self._running[task] = owner, on_failure
+        self._reactor.continue_later(self)
+
+    def cancel(self, owner: object) -> None:
+        """Drop the tasks of an owner."""
+        self._running = {task: each for task, each in self._running.items() if each[0] != owner}
+
+    def on_time_slice(self) -> None:
+        ends_ns = perf_counter_ns() + TIME_SLICE_NS
+        while self._running and self._journal.held is None:  # A busy script lets the reactor run.
+            for task in [*self._running]:
+                if task in self._running:
+                    self._step(task)
+            if perf_counter_ns() >= ends_ns:
+                break
+        if self._running:
+            self._reactor.continue_later(self)
+
+    def _step(self, task: Task) -> None:
+        try:
+            next(task)
+        except StopIteration:
+            del self._running[task]
+        except BaseException:
+            log.exception("The background task %r of a module raised", task)
+            _, on_failure = self._running.pop(task)
+            on_failure()
+
+    def on_fault(self) -> None:
+        return None

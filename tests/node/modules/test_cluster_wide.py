@@ -1,0 +1,257 @@
+"""Metadata, observers, background tasks and fan-out, on real nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+from pyredis_cluster.errors import NodeRefused
+from pyredis_cluster.testing import LocalCluster, LocalNode
+
+from tests.support.processes import wait_until
+
+TALLY = str(Path(__file__).with_name("tally.py"))
+KEYS = [f"t:{number}" for number in range(30)]
+
+
+@pytest.fixture(scope="module")
+def shared_cluster() -> Iterator[LocalCluster]:
+    users = {"reader": "+@all -@admin %R~t:*", "stranger": "+@all -@admin ~t:1*", "writer": "+@write +cluster ~x"}
+    with LocalCluster(modules=[TALLY], password="secret", users=users) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: LocalCluster) -> LocalCluster:
+    shared_cluster.reset()
+    fill(shared_cluster)
+    return shared_cluster
+
+
+def fill(cluster: LocalCluster) -> None:
+    with redis.RedisCluster.from_url(cluster.url) as client:
+        for key in KEYS:
+            client.hset(key, "n", 1)
+    cluster.primary_for("t:0", 0).call("TALLY.CREATE", "all", "t:")
+
+
+def connect(url: str, database: int = 0) -> closing[redis.Redis]:
+    client = redis.Redis.from_url(url, single_connection_client=True, retry=None)
+    client.execute_command("SELECT", database)
+    return closing(client)
+
+
+def sums(cluster: LocalCluster) -> set[int]:
+    return {node.call("TALLY.SUM", "all") for node in cluster.nodes if node.responsive}
+
+
+def test_every_node_answers_for_the_whole_cluster(cluster: LocalCluster) -> None:
+    assert sums(cluster) == {30}
+    assert cluster.nodes[2].call("TALLY.DROP", "all") == 30
+    assert [node.call("TALLY.LIST") for node in cluster.nodes] == [[]] * 6
+    wait_until(lambda: not any(node.call("DBSIZE") for node in cluster.nodes), "the deletions")
+
+
+def test_pipeline_through_the_gateway_sees_its_own_writes(cluster: LocalCluster) -> None:
+    with connect(cluster.gateway_url) as client:
+        connection = client.connection
+        for key in KEYS:
+            connection.send_packed_command(connection.pack_commands([("HINCRBY", key, "n", 1), ("TALLY.SUM", "all")]))
+        assert [connection.read_response() for _ in KEYS * 2][1::2] == [*range(31, 61)]
+
+
+def test_concurrent_updates_have_one_winner_and_lose_nothing(cluster: LocalCluster) -> None:
+    def create_all(index: int) -> list[Any]:
+        with connect(cluster.nodes[index].url) as client:
+            pipeline = client.pipeline(transaction=False)
+            for key in KEYS:
+                pipeline.execute_command("TALLY.CREATE", key, index).execute_command(
+                    "TALLY.CREATE", f"{key}/{index}", ""
+                )
+            return pipeline.execute(raise_on_error=False)
+
+    with ThreadPoolExecutor() as pool:
+        replies = [*pool.map(create_all, range(3))]
+    assert [each.count(b"OK") for each in zip(*replies, strict=True)] == [1, 3] * 30
+    assert len(cluster.nodes[5].call("TALLY.LIST")) == 121
+
+
+def test_only_a_flush_of_the_home_slot_clears_metadata(cluster: LocalCluster) -> None:
+    flushed = cluster.nodes[1].call("DBSIZE")
+    cluster.nodes[1].call("FLUSHALL")
+    assert sums(cluster) == {30 - flushed}
+    cluster.nodes[0].call("FLUSHDB")
+    assert [node.call("TALLY.LIST") for node in reversed(cluster.nodes)] == [[]] * 6
+
+
+@pytest.mark.parametrize("through_gateway", [False, True])
+def test_transaction_that_needs_other_shards_is_aborted(cluster: LocalCluster, through_gateway: bool) -> None:
+    with connect(cluster.gateway_url if through_gateway else cluster.primary_for("t:0", 0).url) as client:
+        client.execute_command("MULTI")
+        client.execute_command("HINCRBY", "t:0", "n", 5)
+        with pytest.raises(redis.ResponseError, match="not supported in a transaction"):
+            client.execute_command("TALLY.SUM", "all")
+        with pytest.raises(redis.exceptions.ExecAbortError):
+            client.execute_command("EXEC")
+        with pytest.raises(redis.ResponseError, match="needs other shards"):
+            client.eval("return redis.call('TALLY.SUM', 'all')", 0)
+    assert sums(cluster) == {30}
+
+
+def test_transaction_in_an_unsharded_database_sees_its_writes(cluster: LocalCluster) -> None:
+    with connect(cluster.gateway_url, 1) as client:
+        transaction = client.pipeline().execute_command("TALLY.CREATE", "all", "").hset("a", "n", 2).hset("b", "n", 3)
+        assert transaction.execute_command("TALLY.SUM", "all").execute()[-1] == 5
+    for node in cluster.nodes:
+        with connect(node.url, 1) as client:
+            assert client.execute_command("TALLY.SUM", "all") == 5
+
+
+def test_caller_needs_permission_on_every_shard(cluster: LocalCluster) -> None:
+    with connect(cluster.url_for("stranger")) as client, pytest.raises(redis.exceptions.NoPermissionError):
+        client.execute_command("TALLY.SUM", "all")
+    with connect(cluster.url_for("reader")) as client:
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            client.execute_command("TALLY.DROP", "all")
+        assert client.execute_command("TALLY.SUM", "all") == 30
+        for rules in (["-tally.sum"], ["+tally.sum", "resetkeys"]):
+            cluster.nodes[2].call("ACL", "SETUSER", "reader", *rules)
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                client.execute_command("TALLY.SUM", "all")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("CLUSTER", "FANOUT", "", ""),
+        ("METADATA", "OFFER", 0, 1 << 62, b"\x80"),
+        ("METADATA", "UPDATE", 0, 1 << 62, b"\x80"),
+        ("METADATA", "RESTORE", b"\x80"),
+    ],
+)
+def test_ordinary_user_cannot_act_as_a_node(cluster: LocalCluster, command: tuple[Any, ...]) -> None:
+    with redis.Redis.from_url(cluster.url_for("writer")) as client:
+        with pytest.raises(redis.ResponseError, match=r"Only other nodes|only in a replication|to access a key"):
+            client.execute_command(*command)
+        assert sums(cluster) == {30}
+
+
+def test_fan_out_leaves_no_reference_cycles(cluster: LocalCluster) -> None:
+    def count_garbage() -> list[int]:
+        for node in cluster.nodes[:3]:
+            node.call("CLIENT", "KILL", "TYPE", "normal")
+            node.call("TALLY.CREATE", "other", "x")
+            node.call("TALLY.DROP", "other")
+            for command in ("TALLY.DROP", "TALLY.SUM"):
+                with pytest.raises(NodeRefused, match="no such tally"):
+                    node.call(command, "other")
+        return [node.call("DEBUG", "COLLECT-GARBAGE") for node in cluster.nodes[:3]]
+
+    count_garbage()
+    assert count_garbage() == [0, 0, 0]
+
+
+def test_incomplete_result_is_an_error(cluster: LocalCluster) -> None:
+    first, second, third = cluster.nodes[:3]
+    assert sums(cluster) == {30}
+    first.call("CONFIG", "SET", "fan-out-timeout-ms", 200)
+    second.call("CONFIG", "SET", "tally.ready", "no")
+    with pytest.raises(NodeRefused, match="TRYAGAIN"):
+        first.call("TALLY.SUM", "all")
+    with connect(third.url) as client:
+        client.connection.send_command("TALLY.SUM", "all")
+        wait_until(lambda: b"blocked_clients:1" in third.call("INFO", "clients"), "the query to wait")
+        second.call("CONFIG", "SET", "tally.ready", "yes")
+        assert client.connection.read_response() == 30
+    target = second if cluster.primary_for("t:0", 0) is third else third
+    with cluster.moving_slot("t:0", target, 0), pytest.raises(NodeRefused, match="TRYAGAIN"):
+        first.call("TALLY.SUM", "all")
+    third.freeze()
+    with pytest.raises(NodeRefused, match="TRYAGAIN"):
+        first.call("TALLY.SUM", "all")
+
+
+def test_query_waits_for_a_failover_in_sync_mode_under_tls() -> None:
+    with LocalCluster(modules=[TALLY], durability="sync", tls=True, replicas=2, shards=2) as cluster:
+        fill(cluster)
+        cluster.nodes[0].kill()
+        assert cluster.nodes[1].call("TALLY.SUM", "all") == 30
+
+
+# A single node
+
+
+@pytest.fixture
+def single() -> Iterator[LocalNode]:
+    with LocalNode(modules=[TALLY], settings={"appendonly": "yes", "aof-use-rdb-preamble": "no"}) as node:
+        node.call("HSET", "t:1", "n", 1)
+        node.call("TALLY.CREATE", "all", "t:")
+        node.call("HSET", "t:2", "n", 2)
+        yield node
+
+
+def test_metadata_survives_every_kind_of_load(single: LocalNode) -> None:
+    for command in (["DEBUG", "LOADAOF"], ["DEBUG", "RELOAD"], ["BGREWRITEAOF"], ["DEBUG", "LOADAOF"]):
+        single.call(*command)
+        wait_until(lambda: b"aof_rewrite_in_progress:0" in single.call("INFO", "persistence"), "the rewrite")
+        assert single.call("TALLY.SUM", "all") == 3
+    single.call("SWAPDB", 0, 1)
+    assert single.call("TALLY.LIST") == []
+    with LocalNode(modules=[TALLY]) as replica:
+        replica.call("REPLICAOF", single.host, single.port)
+        wait_until(lambda: b"master_link_status:up" in replica.call("INFO", "replication"), "the sync")
+        single.call("SWAPDB", 0, 1)
+        wait_until(lambda: replica.call("TALLY.UNREAD") == 2, "the scan")
+        assert replica.call("TALLY.SUM", "all") == 3
+        single.call("FLUSHALL")
+        wait_until(lambda: replica.call("TALLY.LIST") == [], "the flush")
+
+
+@pytest.mark.parametrize("is_in_snapshot", [False, True])
+def test_replica_without_the_module_does_not_skip_metadata(single: LocalNode, is_in_snapshot: bool) -> None:
+    if not is_in_snapshot:
+        single.call("FLUSHALL")
+    with LocalNode() as replica:
+        replica.call("REPLICAOF", single.host, single.port)
+        if not is_in_snapshot:
+            wait_until(lambda: b"master_link_status:up" in replica.call("INFO", "replication"), "the sync")
+            single.call("TALLY.CREATE", "all", "t:")
+            single.call("SET", "later", 1)
+        wait_until(lambda: "needs the module tally" in replica.log, "the error")
+        assert replica.call("DBSIZE") == 0
+
+
+def test_module_can_reject_metadata(single: LocalNode) -> None:
+    with pytest.raises(NodeRefused, match="invalid prefix"):
+        single.call("TALLY.CREATE", "other", "invalid")
+    assert single.call("TALLY.LIST") == [b"all"]
+
+
+def test_expired_keys_and_fields_are_absent_before_they_are_deleted(single: LocalNode) -> None:
+    single.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    single.call("PEXPIRE", "t:1", 50)
+    single.call("HPEXPIRE", "t:2", 50, "FIELDS", 1, "n")
+    wait_until(lambda: single.call("TALLY.SUM", "all") == 0, "the expiry")
+    assert single.call("DBSIZE") == 2
+
+
+def test_observer_that_raises_is_replaced(single: LocalNode) -> None:
+    single.call("SET", "poison", 1)
+    single.call("HSET", "t:3", "n", 4)
+    assert single.call("TALLY.SUM", "all") == 7
+    assert "poisoned" in single.log
+
+
+@pytest.mark.c_extension
+def test_native_memory_counts_until_it_is_freed(single: LocalNode) -> None:
+    single.call("TALLY.RESERVE", 1 << 30)
+    single.call("CONFIG", "SET", "maxmemory", "512mb")
+    with pytest.raises(NodeRefused, match="OOM"):
+        single.call("SET", "a", 1)
+    single.call("FLUSHALL")
+    assert single.call("SET", "a", 1) == b"OK"
