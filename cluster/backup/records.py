@@ -14,6 +14,7 @@ from pyredis_cluster.node.datatypes.base import Commands
 from pyredis_cluster.node.datatypes.rewrite import rewrite_key
 from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.journal.optional import unwrap_optional
+from pyredis_cluster.node.keyspace import metadata
 from pyredis_cluster.node.keyspace.slots import key_slot, slot_flags
 from pyredis_cluster.node.persistence.rdb.batch import encode_batches
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
@@ -166,6 +167,13 @@ class Snapshot:
                 f"{self.name} has more data after the end of its snapshot, at offset {reader.offset}. "
                 "If it is an append-only file, start a server on it and import that server."
             )
+
+    def read_metadata(self) -> dict[int, metadata.Metadata]:
+        """Return the metadata of modules by target database, once the file has been read."""
+        try:
+            return {self.databases[index]: each for index, each in metadata.from_aux(self.aux).items() if each.entries}
+        except RdbFormatError as error:
+            raise OperatorError(f"{self.name}: {error}") from error
 
     def _group(self, entries: list[Entry], *, is_first: bool, is_last: bool) -> Iterator[KeyGroup]:
         for database, run in groupby(entries, itemgetter(0)):

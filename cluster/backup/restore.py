@@ -9,12 +9,14 @@ from __future__ import annotations
 import hashlib
 import itertools
 import secrets
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+import msgpack
 from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.node.keyspace.metadata import Metadata
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
 from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, parse_shebang
 
@@ -62,8 +64,8 @@ def check_files(directory: Path, shards: Sequence[ShardFile]) -> None:
 
 def restore(
     seeds: Sequence[Address], access: Access, directory: Path, *, replace: bool, on_progress: ProgressCallback
-) -> None:
-    """Load a backup's keys and functions. Raise OperatorError if a file is damaged, or as `load_snapshots` does."""
+) -> list[str]:
+    """Load a backup as `load_snapshots` does. Also raise OperatorError if a file is damaged."""
     manifest = read_manifest(directory)
     check_files(directory, manifest.shards)
     with ExitStack() as stack:
@@ -77,13 +79,13 @@ def restore(
             )
             for shard in manifest.shards
         ]
-        load_snapshots(snapshots, Servers(seeds, access), replace=replace, on_progress=on_progress)
+        return load_snapshots(snapshots, Servers(seeds, access), replace=replace, on_progress=on_progress)
 
 
 def load_snapshots(
     snapshots: Sequence[Snapshot], target: Servers, *, replace: bool, on_progress: ProgressCallback
-) -> None:
-    """Load the keys and functions of RDB files.
+) -> list[str]:
+    """Load the keys, functions and module metadata of RDB files, and return warnings about what was left out.
 
     Raises:
         OperatorError: Before any write, if a file is invalid, the target has keys and `replace` is false, or a primary
@@ -96,9 +98,30 @@ def load_snapshots(
             raise OperatorError("the cluster has keys. Use --replace to overwrite existing keys. Other keys are kept.")
         check_replicas(layout)
         check_memory(layout, sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter()))
+        warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
         if not replace:
             _check_evictions(layout)
+    return warnings
+
+
+def _restore_metadata(snapshots: Sequence[Snapshot], primary: Member, *, replace: bool) -> list[str]:
+    """Add the metadata of files that have been read, such as index definitions. Where they differ, the newest wins."""
+    merged: defaultdict[int, Metadata] = defaultdict(Metadata)
+    copies = [copy for snapshot in snapshots for copy in snapshot.read_metadata().items()]
+    for database, copy in sorted(copies, key=lambda each: each[1].version):
+        merged[database] = merged[database].apply(copy.entries, copy.version)
+    if not primary.is_pyredis:
+        return [
+            f"The target cannot load {name.decode(errors='replace')!r} of the module {module}. Create it again there."
+            for each in merged.values()
+            for module, entries in each.entries.items()
+            for name in entries
+        ]
+    for database, each in merged.items():
+        primary.link.call("SELECT", database)
+        primary.link.call("METADATA", "RESTORE", msgpack.packb(each.entries), *["REPLACE"] * replace)
+    return []
 
 
 def check_replicas(layout: Layout) -> None:

@@ -103,7 +103,11 @@ def restore(operator: Operator, target: Target, path: Path, replace: bool) -> No
     chosen = newest_backup(path)
     size = sum(shard.bytes for shard in read_manifest(chosen).shards)
     with loading_bar(operator, size, f"restored from {chosen}") as on_progress:
-        restore_backup(target.running_seeds(), target.access, chosen, replace=replace, on_progress=on_progress)
+        warnings = restore_backup(
+            target.running_seeds(), target.access, chosen, replace=replace, on_progress=on_progress
+        )
+    for warning in warnings:
+        operator.console.print(warning, style="yellow", markup=False)
 
 
 @contextmanager

@@ -155,7 +155,9 @@ def import_command(
 def _load(operator: Operator, snapshots: Sequence[Snapshot], cluster: Servers, *, replace: bool) -> None:
     size_bytes = sum(snapshot.file.seek(0, os.SEEK_END) for snapshot in snapshots)
     with loading_bar(operator, size_bytes, "imported") as on_progress:
-        load_snapshots(snapshots, cluster, replace=replace, on_progress=on_progress)
+        warnings = load_snapshots(snapshots, cluster, replace=replace, on_progress=on_progress)
+    for warning in warnings:
+        operator.console.print(warning, style="yellow", markup=False)
 
 
 def _replicate(
