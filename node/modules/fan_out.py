@@ -123,6 +123,13 @@ class Coordinator(Context):
     async def update_metadata(self, changes: Mapping[bytes, bytes | None]) -> None:
         await self.apply_changes({self._command.module: dict(changes)})
 
+    async def pause(self) -> None:
+        client = self._caller
+        if client.blocked is not None:
+            client.blocked.deadline_ms = client.clock.monotonic_ms + client.config.fan_out_timeout_ms
+        if self.can_wait:
+            await _wait(_Wait({}, 1))
+
     async def apply_changes(self, changes: Changes) -> None:
         """Change the metadata of any modules."""
         await self._validate_metadata()
