@@ -13,7 +13,11 @@ from typing import Final
 
 from .module import Module
 
-BUILT_IN: Final = ("pyredis_cluster.modules.json", "pyredis_cluster.modules.probabilistic")
+BUILT_IN: Final = (
+    "pyredis_cluster.modules.json",
+    "pyredis_cluster.modules.probabilistic",
+    "pyredis_cluster.modules.search",
+)
 """The modules that every node loads."""
 
 

@@ -1,0 +1,1 @@
+"""The indexes of one node, which are derived from its keys."""

@@ -1,0 +1,149 @@
+"""A parsed query, whose fields and parameters have been resolved. Nodes are compared by identity."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+
+class Pattern(NamedTuple):
+    """An `fnmatch` pattern, or with a `distance`, a word and the number of edits that are allowed."""
+
+    text: str
+    distance: int = 0
+
+
+class Node:
+    """A clause. Its `weight` multiplies its score."""
+
+    weight = 1.0
+
+
+class Everything(Node):
+    """Matches all documents."""
+
+
+@dataclass(eq=False)
+class Lookup(Node):
+    """Matches any of some terms and patterns in any of some fields."""
+
+    fields: Sequence[bytes]
+    terms: Sequence[str] = ()
+    patterns: Sequence[Pattern] = ()
+
+
+class Words(Lookup):
+    """A lookup in TEXT fields: one pattern, or a word followed by its stem and synonyms."""
+
+
+class Tags(Lookup):
+    """A lookup in a TAG field."""
+
+
+@dataclass(eq=False)
+class Group(Node):
+    children: Sequence[Node]
+
+
+@dataclass(eq=False)
+class Intersection(Group):
+    """Matches all children. Unless `slop` is -1, it limits the number of other words between their words."""
+
+    slop: int = -1
+    is_ordered: bool = False
+
+
+class Union(Group):
+    """Matches any child, so nothing if it has none."""
+
+
+class Not(Group):
+    """Matches what its only child does not."""
+
+
+class Optional(Group):
+    """Matches everything, and adds the score of its only child."""
+
+
+@dataclass(eq=False)
+class NumericRange(Node):
+    field: bytes
+    low: float
+    high: float
+    excludes_low: bool = False
+    excludes_high: bool = False
+
+
+@dataclass(eq=False)
+class GeoRadius(Node):
+    field: bytes
+    longitude: float
+    latitude: float
+    radius_m: float
+
+
+@dataclass(eq=False)
+class Missing(Node):
+    field: bytes
+
+
+@dataclass(eq=False)
+class Keys(Node):
+    keys: Sequence[bytes]
+
+
+@dataclass(eq=False)
+class VectorRange(Node):
+    field: bytes
+    vector: bytes
+    radius: float
+    epsilon: float
+    distance_name: bytes | None = None
+
+
+@dataclass
+class Knn:
+    """Keeps the `count` matches that are nearest to a vector."""
+
+    field: bytes
+    vector: bytes
+    count: int
+    distance_name: bytes
+    ef: int
+    is_exact: bool = False
+
+
+class Plan:
+    """A whole query.
+
+    Attributes:
+        knn: If set, each shard finds its own nearest matches. The coordinator must keep only the `knn.count` with the
+            smallest distance and key.
+        words: The text clauses that count toward scores.
+        expanding: The clauses that have patterns.
+        ranges: The vector ranges that yield their distances.
+        distance_names: The names of all distances that the query yields.
+    """
+
+    def __init__(self, root: Node, knn: Knn | None) -> None:
+        nodes = [*walk(root)]
+        self.root = root
+        self.knn = knn
+        self.words = find_words(root)
+        self.expanding = [node for node in nodes if isinstance(node, Lookup) and node.patterns]
+        self.ranges = [node for node in nodes if isinstance(node, VectorRange) and node.distance_name]
+        self.distance_names = [node.distance_name for node in (knn, *self.ranges) if node and node.distance_name]
+
+
+def walk(node: Node) -> Iterator[Node]:
+    """Yield a node and its descendants."""
+    yield node
+    if isinstance(node, Group):
+        for child in node.children:
+            yield from walk(child)
+
+
+def find_words(node: Node) -> list[Words]:
+    """Return the text clauses in a node that are not negated."""
+    if isinstance(node, Group) and not isinstance(node, Not):
+        return [words for child in node.children for words in find_words(child)]
+    return [node] if isinstance(node, Words) else []
