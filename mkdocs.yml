@@ -36,6 +36,7 @@ nav:
       - json.md
       - probabilistic.md
       - modules.md
+      - cluster-wide-modules.md
       - gateway.md
       - sentinel.md
       - importing.md

@@ -61,7 +61,7 @@ class Block:
         match self.language, self.page:
             case "python", "docs/recipes.md":
                 return Runner.RECIPES
-            case "python" | "redis", "docs/modules.md":
+            case "python" | "redis", "docs/modules.md" | "docs/cluster-wide-modules.md":
                 return Runner.MODULE
             case "python", _:
                 return Runner.PYTEST if "def test_" in self.code else Runner.PROGRAM

@@ -1,4 +1,4 @@
-"""The module in docs/modules.md gives the documented replies."""
+"""The modules in the guides give the documented replies."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from tests.support.processes import Processes
 
 
 @pytest.mark.requires("redis-cli")
-def test_tutorial_gives_the_documented_replies(processes: Processes, tmp_path: Path) -> None:
-    blocks = blocks_for(Runner.MODULE)
+@pytest.mark.parametrize("page", ["docs/modules.md", "docs/cluster-wide-modules.md"])
+def test_tutorial_gives_the_documented_replies(processes: Processes, tmp_path: Path, page: str) -> None:
+    blocks = [each for each in blocks_for(Runner.MODULE) if each.page == page]
     (path := tmp_path / "ratings.py").write_text("\n".join(each.code for each in blocks if each.language == "python"))
     node = processes.node(loadmodule=str(path))
     lines = [line for each in blocks if each.language == "redis" for line in each.code.splitlines()]
