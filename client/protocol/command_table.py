@@ -285,7 +285,8 @@ def spec_from_info(entry: Any) -> CommandSpec | None:
         keys = Keys.ASK
     else:
         keys = Keys.AT if position > 0 else Keys.NONE
-    spec = CommandSpec(keys, position, replica=readonly, repeatable=readonly)
+    may_advance_cursor = "module" in flags and keys is Keys.NONE  # as FT.CURSOR READ does
+    spec = CommandSpec(keys, position, replica=readonly, repeatable=readonly and not may_advance_cursor)
     if keys is Keys.AT and "movablekeys" in flags:
         return replace(spec, last=None)
     return spec if int(entry[4]) == position else replace(spec, last=int(entry[4]), step=max(int(entry[5]), 1))

@@ -90,6 +90,8 @@ def test_spec_is_built_from_command_info() -> None:
     assert movable is not None
     assert (movable.keys, movable.replica, movable.repeatable) == (Keys.ASK, False, False)
     assert spec_from_info(None) is None
+    cursor = spec_from_info([b"ft.cursor", -2, [b"readonly", b"module"], 0, 0, 0])
+    assert cursor is not None and not cursor.repeatable
 
 
 def rows_of(reply: Any) -> Any:
