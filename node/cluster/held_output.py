@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from pyredis_cluster.gossip.durability.leadership import Leadership
 
 from ..dispatch.admission import Admission
-from ..dispatch.client import CLIENT_JOINING, CLIENT_MONITOR, CLIENT_RECEIVES_PUSHES, CLIENT_REPLICA, Client
+from ..dispatch.client import CLIENT_JOINING, CLIENT_RECEIVES_PUSHES, CLIENT_REPLICA, Client
 from ..dispatch.command import CHECK_STATUS, Command
 from ..dispatch.connection import Connection
 from ..dispatch.dispatcher import Dispatcher
@@ -27,8 +27,6 @@ CONNECTION_MAX_BYTES: Final = 1 << 20
 """A client's commands wait while more of its output than this is held."""
 UNCOMMITTED_MAX_BYTES: Final = 4 << 20
 """The commands of every client with held output wait while more of the journal than this is uncommitted."""
-
-_OBSERVES_WRITES: Final = CLIENT_RECEIVES_PUSHES | CLIENT_MONITOR
 
 
 class _Batch(NamedTuple):
@@ -212,7 +210,7 @@ def _is_exempt(connection: Connection, *, is_busy: bool) -> bool:
     client = connection.client
     if client.flags & (CLIENT_REPLICA | CLIENT_JOINING):
         return True
-    if client.flags & _OBSERVES_WRITES or connection.held_bytes:
+    if client.flags & CLIENT_RECEIVES_PUSHES or connection.held_bytes:
         return False
     # A gateway's replies come from other connections, which have passed the barrier.
     return client.frontend is not None or (is_busy and not client.running)

@@ -41,7 +41,7 @@ CLIENT_FORWARDING = 1 << 17
 CLIENT_SCOPED = 1 << 18
 CLIENT_JOINING = 1 << 19
 CLIENT_NO_LISTENERS = 1 << 20
-CLIENT_RECEIVES_PUSHES = CLIENT_PUBSUB | CLIENT_TRACKING
+CLIENT_RECEIVES_PUSHES = CLIENT_PUBSUB | CLIENT_TRACKING | CLIENT_MONITOR
 CLIENT_TRUSTED = CLIENT_PRIMARY | CLIENT_IMPORT
 """The bits of `Client.flags`, which must stay below `permits.DATABASE_SHIFT`.
 
@@ -324,7 +324,7 @@ class Client:
             self.connection.resume(first)
 
     def stop_pushes(self, flag: int) -> None:
-        """Clear CLIENT_PUBSUB or CLIENT_TRACKING, keeping unsent messages ahead of later replies."""
+        """Clear a flag of CLIENT_RECEIVES_PUSHES, keeping unsent messages ahead of later replies."""
         self.flags &= ~flag
         if self.connection is not None:
             self.connection.merge_messages()

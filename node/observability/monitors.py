@@ -38,7 +38,7 @@ class Monitors:
         """Take the client out of MONITOR mode, if it is in it."""
         if client in self._clients:
             del self._clients[client]
-            client.flags &= ~CLIENT_MONITOR
+            client.stop_pushes(CLIENT_MONITOR)
             if not self._clients:
                 self._observation.unwatch(self)
 

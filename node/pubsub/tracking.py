@@ -60,8 +60,8 @@ class Tracking:
         self._keys_max = 0
         self._eviction_slot = 0
         """The slot to evict keys from next."""
-        self._emptied = False
-        """Whether a database was flushed in this event-loop iteration."""
+        self._are_caches_empty = False
+        """Whether everything was invalidated in this event-loop iteration, and no tracking client has read since."""
         self._apply_limit()
         self._config.on_change("tracking-table-max-keys", self._apply_limit)
 
@@ -124,7 +124,7 @@ class Tracking:
 
     def remember(self, client: Client, command: Command, args: list[bytes]) -> None:
         """Track the keys that a read command has accessed, subject to the client's options. O(keys)."""
-        tracked = client.tracking
+        tracked, self._are_caches_empty = client.tracking, False
         if tracked is None or tracked.is_broadcast or not command.reads_keys:
             return
         if (tracked.opt_in and not tracked.caching) or (tracked.opt_out and tracked.caching):
@@ -191,14 +191,14 @@ class Tracking:
 
     def on_db_emptied(self, database: Database) -> None:
         self._forget_all()
-        self._emptied = True
-        self._reactor.schedule(self)
+        if not self._are_caches_empty:  # FLUSHALL reports each database.
+            self._are_caches_empty = True
+            self._invalidate_all(self._recipients(self._clients))
+            self._reactor.schedule(self)
 
     def flush(self) -> None:
         """Send queued invalidations at the end of an event-loop iteration, before output is flushed."""
-        if self._emptied:
-            self._emptied = False
-            self._invalidate_all(self._recipients(self._clients))
+        self._are_caches_empty = False
         for prefix in self._prefixes.values():
             changed, prefix.changed = prefix.changed, {}
             everything = bulk_array([*changed]) if changed else b""

@@ -62,7 +62,7 @@ LONG_CALL_NS = 5_000_000
 
 _INHERITED_FLAGS = CLIENT_READONLY | CLIENT_ASKING | CLIENT_TRUSTED | CLIENT_TRACKING
 LOAD_TIMEOUT_NS = 500_000_000
-_KILLED = b"ERR Error running script: Script killed by user with %b."
+_KILLED = b"ERR Script killed by user with %b..."
 _SENT_BY_PRIMARY = CommandError(
     "The busy script was sent by a master instance in the context of replication and cannot be killed.", "UNKILLABLE"
 )
@@ -296,10 +296,11 @@ class ScriptRunner:
             raise _Rejected("Wrong number of args calling Redis command from script")
         if "noscript" in command.flags and not self._dispatcher.state.allows_noscript:
             raise _Rejected("This Redis command is not allowed from script")
-        if self._client.flags & CLIENT_NO_WRITES and command.may_write:
-            raise _Rejected("Write commands are not allowed from read-only scripts.")
         rejection: CommandError | None
-        if not self._wrote or not command.is_write:
+        if self._client.flags & CLIENT_NO_WRITES and command.may_write:
+            if (rejection := dispatcher.check_permissions(self._client, command, args)) is None:
+                raise _Rejected("Write commands are not allowed from read-only scripts.")
+        elif not self._wrote or not command.is_write:
             rejection = dispatcher.check_admission(self._client, command, args)
         else:
             rejection = dispatcher.check_permissions(self._client, command, args)

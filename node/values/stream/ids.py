@@ -16,7 +16,7 @@ from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entry
 from .groups import Group
 
 _ID_MAX_CHARS: Final = 127
-_ID = re.compile(rb"\+?(\d+)(?:-\+?(\d+))?")
+_ID = re.compile(rb"\s*\+?(\d+)(?:-\s*\+?(\d+))?")
 
 INVALID: Final = CommandError("Invalid stream ID specified as stream command argument")
 

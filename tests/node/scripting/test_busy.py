@@ -58,7 +58,7 @@ def test_other_clients_get_busy_and_can_kill_the_script(node: ServerProcess) -> 
     with pytest.raises(ResponseError, match=r"BUSY .*SCRIPT KILL"):
         node.call("FUNCTION", "KILL")
     assert node.call("SCRIPT", "KILL") == b"OK"
-    assert "Script killed by user with SCRIPT KILL" in running.end()
+    assert "Script killed by user with SCRIPT KILL... script: " in running.end()
     assert node.call("PING") == b"PONG"
 
 

@@ -9,7 +9,7 @@ from pyredis_cluster.node.networking.reactor import Reactor
 
 pytestmark = pytest.mark.slow
 
-KILLED = "Script killed by user with SCRIPT KILL."
+KILLED = "Script killed by user with SCRIPT KILL..."
 LIMIT_BYTES = 8 << 20
 
 
@@ -77,7 +77,7 @@ def test_every_script_can_be_killed(killing_node: Any, script: str) -> None:
 def test_slow_library_calls_can_be_killed(
     node: Any, monkeypatch: pytest.MonkeyPatch, preparation: str, work: str
 ) -> None:
-    """Lua calls no hook inside a C function, so a slow one would delay SCRIPT KILL."""
+    """Lua calls no hook inside a C function, so a slow one would delay SCRIPT KILL..."""
     node.server.config.set({"busy-reply-threshold": "1"})
     monkeypatch.setattr(
         Reactor, "serve_others", lambda reactor, busy: node.server.journal.held and node.server.scripting.evals.kill()

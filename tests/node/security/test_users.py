@@ -83,6 +83,7 @@ def test_script_has_its_callers_permissions_even_after_a_write(node: Any) -> Non
     assert said(node, client, "EVAL", "return 1", "1", "b") == NO_KEY
     refused = "ACL failure in script: No permissions to access a key"
     assert refused in said(node, client, "EVAL", "redis.call('set', 'a', 1) redis.call('set', 'b', 1)", "0")
+    assert refused in said(node, client, "EVAL_RO", "redis.call('set', 'b', 1)", "0")
     assert said(node, client, "EVAL", "return redis.acl_check_cmd('get', 'b')", "0") == "None"
     assert node.ask("ACL", "LOG")[0][5] == b"lua"
 

@@ -60,8 +60,11 @@ static PyObject *stream_id_text(PyObject *module, PyObject *number) {
     return read_id(number, &id) ? PyBytes_FromStringAndSize(string, put_id(string, &id) - string) : NULL;
 }
 
-/* Parse an optional plus sign and a decimal number that fits in 64 bits, and advance. */
+/* Parse optional spaces, an optional plus sign and a decimal number that fits in 64 bits, and advance. */
 static bool take_digits(const char **at, const char *end, uint64_t *number) {
+    while (*at < end && Py_ISSPACE(**at)) {
+        ++*at;
+    }
     const char *start = *at += *at < end && **at == '+';
     for (*number = 0; *at < end && **at >= '0' && **at <= '9'; ++*at) {
         if (__builtin_mul_overflow(*number, 10, number) || __builtin_add_overflow(*number, **at - '0', number)) {

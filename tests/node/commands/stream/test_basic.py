@@ -331,3 +331,7 @@ def test_claim_counts_one_keyspace_hit(node: Node, name: str) -> None:
     hits = node.server.keyspace.hits
     node.ask(name, "claimed", "group", "consumer", 0, "1-1")
     assert node.server.keyspace.hits == hits + 1
+
+
+def test_numbers_of_an_id_may_have_leading_spaces(node: Node) -> None:
+    assert node.ask("XADD", "spaced", " 3-\t1", "f", "v") == b"3-1"
