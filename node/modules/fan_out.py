@@ -32,7 +32,7 @@ A = TypeVar("A")
 R = TypeVar("R")
 
 RETRY_DELAY_MAX_MS: Final = 64
-_UNANSWERED: Final = "A shard has not answered"
+_LOST: Final = Answer(Outcome.RETRY, "A shard has not answered")
 _METADATA_DIFFERS: Final = "The nodes' metadata differs. Check their logs, and that they have the same modules."
 
 
@@ -82,15 +82,16 @@ class _GiveUp(BaseException):
 class Coordinator(Context):
     """The context of a cluster-wide command."""
 
-    __slots__ = ("_delay_ms", "_has_effects", "_is_validated", "_metadata", "_obstacle", "_was_replica")
+    __slots__ = ("_delay_ms", "_has_effects", "_is_validated", "_may_restart", "_metadata", "_obstacle", "_was_replica")
 
     def __init__(self, caller: Client, args: list[bytes]) -> None:
         caller.module_calls += 1
         super().__init__(caller, args)
         self._delay_ms = 1
-        self._obstacle = _UNANSWERED
+        self._obstacle = _LOST.value
         self._has_effects = False
-        """Whether a function that must not be repeated may have run."""
+        """Whether a function that writes, or that must not be repeated, may have run."""
+        self._may_restart = True
 
     async def run(self, start: Callable[[Coordinator], Coroutine[Any, Any, Any]]) -> Any:
         """Return the result of the first attempt whose metadata proves to be current."""
@@ -106,7 +107,7 @@ class Coordinator(Context):
                 await self._validate_metadata()
                 return result
             except _Restart:
-                if self._has_effects:
+                if not self._may_restart:
                     raise _GiveUp from None
             await self._back_off()
 
@@ -136,7 +137,7 @@ class Coordinator(Context):
         await self.fan_out(UPDATE_METADATA, pack(changes), slot=self._caller.db.home_slot)
 
     async def _validate_metadata(self) -> None:
-        if not (self._is_validated or self._has_effects):
+        if self._may_restart and not self._is_validated:
             await self.fan_out(COMPARE_METADATA, None)
 
     async def fan_out(self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None) -> list[R]:
@@ -169,9 +170,10 @@ class Coordinator(Context):
             await self._back_off()
 
     async def _ask_owners(self, function: ShardFunction[A, Any], argument: A, slots: int) -> list[Answer]:
-        client, shards, had_effects = self._caller, self._services.shards, self._has_effects
-        is_unrepeatable = not function.is_repeatable
-        self._has_effects |= is_unrepeatable
+        client, shards = self._caller, self._services.shards
+        before = self._has_effects, self._may_restart
+        self._has_effects |= function.is_write or not function.is_repeatable
+        self._may_restart &= function.is_repeatable
         answers = []
         if local := slots & served_slots(client):
             rejection = None if client.blocked is None else shard_functions.check_admission(client, self._args)
@@ -180,12 +182,12 @@ class Coordinator(Context):
         if shards is not None and slots != local and (by_owner := shards.split(slots & ~local)):
             head = [b"CLUSTER", b"FANOUT", self._encode_request(function.name, argument)]
             replies = await _wait(_Wait({node: [*head, slot_set.encode(each)] for node, each in by_owner.items()}))
-            if is_unrepeatable and None in replies:
-                self._obstacle = _UNANSWERED
-                raise _GiveUp
             answers += map(_decode_answer, replies)
-        if all(answer.outcome in (Outcome.RETRY, Outcome.STALE) for answer in answers):
-            self._has_effects = had_effects
+        if _LOST not in answers and all(answer.outcome in (Outcome.RETRY, Outcome.STALE) for answer in answers):
+            self._has_effects, self._may_restart = before
+        elif _LOST in answers and not function.is_repeatable:
+            self._obstacle = _LOST.value
+            raise _GiveUp
         if client.dispatcher.state.is_replica and not self._was_replica:
             self._obstacle = "This node has become a replica"  # Its own results may never be committed.
             raise _Restart
@@ -212,7 +214,7 @@ def _decode_answer(reply: object) -> Answer:
     if isinstance(reply, CommandError):
         return shard_functions.answer_rejection(reply)
     if not isinstance(reply, bytes):
-        return Answer(Outcome.RETRY, _UNANSWERED)
+        return _LOST
     outcome, value, slots = unpack(reply)
     return Answer(Outcome(outcome), value, slot_set.decode(slots))
 
@@ -268,7 +270,7 @@ class _Driver:
         """Block the client, or return the replies if all requests have failed at once."""
         client, shards = self._client, services_of(self._client).shards
         if not isinstance(wait, _Wait):
-            raise TypeError("A command can await only Context.fan_out and Context.update_metadata")
+            raise TypeError("A command can await only the methods of its Context")
         if not client.may_block:
             raise _GiveUp
         self._replies, self._expected = [], 0

@@ -256,7 +256,7 @@ class Module:
         It runs atomically on a shard, as the command's caller, and must answer only for `Context.slots`.
 
         Args:
-            write: Whether it may call commands that write. It is then never repeated.
+            write: Whether it may call commands that write.
             repeatable: Whether it may be called again if its answer is lost, or if the command starts again.
 
         Raises:
@@ -266,7 +266,7 @@ class Module:
         def register(function: Callable[[Context, A], R]) -> ShardFunction[A, R]:
             if (name := function.__name__) in self._shard_functions:
                 raise ValueError(f"The shard function {name} exists already")
-            self._shard_functions[name] = ShardFunction(name, function, write, repeatable and not write)
+            self._shard_functions[name] = ShardFunction(name, function, write, repeatable)
             return self._shard_functions[name]
 
         return register

@@ -81,6 +81,18 @@ def test_concurrent_updates_have_one_winner_and_lose_nothing(cluster: LocalClust
     assert len(cluster.nodes[5].call("TALLY.LIST")) == 121
 
 
+def test_repeatable_write_survives_concurrent_updates(cluster: LocalCluster) -> None:
+    def create_and_drop(index: int) -> None:
+        with connect(cluster.nodes[index].url) as client:
+            for _ in range(20):
+                client.execute_command("TALLY.CREATE", index, "none:")
+                client.execute_command("TALLY.DROP", index)
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(create_and_drop, range(3)))
+    assert cluster.nodes[0].call("TALLY.LIST") == [b"all"]
+
+
 def test_only_a_flush_of_the_home_slot_clears_metadata(cluster: LocalCluster) -> None:
     flushed = cluster.nodes[1].call("DBSIZE")
     cluster.nodes[1].call("FLUSHALL")
