@@ -301,6 +301,7 @@ class Server:
         tasks = Tasks(self.reactor, self.journal)
         observers = Observers(self.keyspace, tasks, self.modules.observer_types)
         self.dispatcher.module_services = self.module_services = Services(tasks, observers, self.users.log)
+        self.cron.append(observers.cron)
         self.keyspace.check_metadata = self.modules.check_metadata
         self.keyspace.on_metadata_changed = self._on_metadata_changed
         self.keyspace_listeners.reload()

@@ -72,6 +72,7 @@ PREVIEWS = {
     "PyBloom": Preview(b"BF.INFO", _SUMMARY),
     "PyCuckoo": Preview(b"CF.INFO", _SUMMARY),
     "PyCMS": Preview(b"CMS.INFO", _SUMMARY),
+    "PySuggest": Preview(b"FT.SUGLEN", "The number of suggestions."),
     "PyTDigest": Preview(b"TDIGEST.INFO", _SUMMARY),
     "PyTopK": Preview(b"TOPK.LIST WITHCOUNT", reads_whole_value=True),
 }

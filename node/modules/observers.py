@@ -36,6 +36,9 @@ class Observer:
     def on_metadata_changed(self) -> None:
         """Handle a possible change of the module's metadata."""
 
+    def on_tick(self) -> None:
+        """Do a little periodic work, such as checking timeouts. It is called between commands, ten times a second."""
+
     def close(self) -> None:
         """Release resources. The observer gets no more calls, and its tasks have ended."""
 
@@ -64,6 +67,11 @@ class Database:
     def now_ms(self) -> int:
         """The Unix time by which keys expire."""
         return self._database.keyspace.clock.unix_ms
+
+    @property
+    def monotonic_ms(self) -> int:
+        """The clock for timeouts."""
+        return self._database.keyspace.clock.monotonic_ms
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """Return the next cursor, which is 0 at the end, and about `count` keys, with the guarantees of SCAN."""
@@ -163,6 +171,14 @@ class Observers:
                     self.get(database, kind)
             except BaseException:
                 self._on_exception(database, kind)
+
+    def cron(self) -> None:
+        for database, observers in self._open.items():
+            for kind, observer in observers.items():
+                try:
+                    observer.on_tick()
+                except BaseException:
+                    self._on_exception(database, kind)
 
     def close_module(self, module: str) -> None:
         """Close the observers of a module that is being unloaded."""

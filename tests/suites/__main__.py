@@ -23,6 +23,7 @@ from .servers import SIDES, Server, running
 HERE = Path(__file__).parent
 NO_OPTIONS = ("-o", "addopts=", "-o", "asyncio_default_fixture_loop_scope=function")
 """Overrides the suite's own pytest options, which require coverage and containers."""
+_REDIS_OM_ENVIRONMENT = {"REDIS_OM_URL": "redis://localhost:6380?decode_responses=True"}
 
 
 @dataclass(frozen=True)
@@ -92,6 +93,11 @@ SUITES = {
         (Server(6379),),
         ("node",),
     ),
+    "redisvl": Suite(("tests/integration",), (Server(6380),), ("node",), plugin="no_containers"),
+    "redis-om": Suite(
+        ("tests", "--ignore=tests/test_benchmarks.py"), (Server(6380),), ("node",), _REDIS_OM_ENVIRONMENT
+    ),
+    "langgraph-redis": Suite(("tests",), (Server(6380),), ("node",), plugin="no_containers"),
     "limits": Suite(
         (*NO_OPTIONS, "-m", "(redis or redis_cluster or valkey or valkey_cluster) and not benchmark"),
         (

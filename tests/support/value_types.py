@@ -14,6 +14,7 @@ GROW: dict[bytes, str] = {
     b"PyCMS": "CMS.INCRBY key element-{n} 1",
     b"PyTopK": "TOPK.ADD key element-{n}",
     b"PyTDigest": "TDIGEST.ADD key {n}",
+    b"PySuggest": "FT.SUGADD key element-{n} 1",
     b"Tally": "TALLY.INCR key",
 }
 """For each type, a command that creates or changes a value. A new type needs an entry here."""

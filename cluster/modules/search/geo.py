@@ -9,7 +9,7 @@ from pyredis_cluster.modules.vectors import Array
 
 METERS_PER_UNIT: Final = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
 
-_EARTH_RADIUS_M: Final = 6372797.560856
+EARTH_RADIUS_M: Final = 6372797.560856
 _LATITUDE_MAX: Final = 85.05112878
 
 
@@ -28,7 +28,7 @@ def parse_point(text: bytes) -> tuple[float, float]:
 
 def select_within(points: Array, longitude: float, latitude: float, radius_m: float) -> Array:
     """Return the positions of the points that are in a circle."""
-    angle = min(radius_m / _EARTH_RADIUS_M, math.pi)
+    angle = min(radius_m / EARTH_RADIUS_M, math.pi)
     rows = np.flatnonzero(abs(points[:, 1] - latitude) <= math.degrees(angle))
     longitudes, latitudes = np.radians(points[rows]).T
     x, y = math.radians(longitude), math.radians(latitude)

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache
+from functools import cache, lru_cache
 from typing import Final, NamedTuple
 
 from lark import Lark, Token, Tree, UnexpectedInput
@@ -70,13 +70,18 @@ def compile_expression(source: bytes, parameters: Mapping[bytes, bytes] | None =
     if len(source) > SOURCE_MAX_BYTES:
         raise CommandError(f"The expression is longer than {SOURCE_MAX_BYTES} bytes")
     try:
-        tree = _create_parser().parse(source.decode("latin-1"))
+        tree = _parse(source)
     except UnexpectedInput as error:
         offset = error.pos_in_stream or 0
         near = source[offset : offset + 20].decode(errors="replace")
         raise CommandError(f"Syntax error at offset {offset} near '{near}'") from None
     compiler = _Compiler(parameters or {})
     return Expression(compiler.compile(tree, 0), tuple(compiler.properties))
+
+
+@lru_cache(16)
+def _parse(source: bytes) -> _Node:
+    return _create_parser().parse(source.decode("latin-1"))
 
 
 @cache

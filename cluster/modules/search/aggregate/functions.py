@@ -15,6 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from pyredis_cluster.modules import CommandError
 
+from ..arguments import decode, encode
+from ..geo import EARTH_RADIUS_M
 from .values import Value, format_number, order_key, to_number
 
 STRING_MAX_BYTES: Final = 1 << 20
@@ -22,7 +24,6 @@ STRING_MAX_BYTES: Final = 1 << 20
 
 _TIME_FORMAT_MAX_BYTES: Final = 256
 _TIME_SHORTHANDS: Final = {"%F": "%Y-%m-%d", "%T": "%H:%M:%S", "%D": "%m/%d/%y", "%R": "%H:%M", "%e": "%d", "%h": "%b"}
-_EARTH_RADIUS_M: Final = 6372797.560856
 
 
 class Function(NamedTuple):
@@ -43,14 +44,6 @@ def _require_string(value: Value, function: str) -> bytes:
     if not isinstance(value, bytes):
         raise CommandError(f"Invalid type for an argument of function '{function}': expected a string")
     return value
-
-
-def _decode(string: bytes) -> str:
-    return string.decode("utf-8", "surrogateescape")
-
-
-def _encode(string: str) -> bytes:
-    return string.encode("utf-8", "surrogateescape")
 
 
 def _calculate(function: Callable[[float, float], float], left: Value, right: Value) -> float:
@@ -120,7 +113,7 @@ def _numeric(function: Callable[[float], float]) -> Function:
 
 
 def _change_case(function: Callable[[str], str], value: Value) -> Value:
-    return _encode(function(_decode(value))) if isinstance(value, bytes) else None
+    return encode(function(decode(value))) if isinstance(value, bytes) else None
 
 
 def _starts_with(string: Value, prefix: Value) -> float:
@@ -171,11 +164,11 @@ def _format(template: Value, *values: Value) -> bytes:
 def _split(value: Value, separators: Value = b",", padding: Value = b" ") -> Value:
     string, separators, padding = (_require_string(each, "split") for each in (value, separators, padding))
     _check_length(max(len(string), len(separators), len(padding)), "split")
-    text, characters, strip = _decode(string), _decode(separators), "".join(set(_decode(padding)))
+    text, characters, strip = decode(string), decode(separators), "".join(set(decode(padding)))
     parts = [text]
     if characters:
         parts = text.translate(dict.fromkeys(map(ord, characters), characters[0])).split(characters[0])
-    return [_encode(stripped) for part in parts if (stripped := part.strip(strip))]
+    return [encode(stripped) for part in parts if (stripped := part.strip(strip))]
 
 
 def _to_date(seconds: float | None) -> time.struct_time | None:
@@ -197,7 +190,7 @@ def _dated(function: Callable[[int, time.struct_time], int]) -> Function:
 def _require_time_format(value: Value, function: str) -> str:
     if len(template := _require_string(value, function)) > _TIME_FORMAT_MAX_BYTES:
         raise CommandError(f"The format of function '{function}' is limited to {_TIME_FORMAT_MAX_BYTES} bytes")
-    return _decode(template)
+    return decode(template)
 
 
 def _format_time(value: Value, template: Value = b"%FT%TZ") -> Value:
@@ -205,7 +198,7 @@ def _format_time(value: Value, template: Value = b"%FT%TZ") -> Value:
     if (date := _to_date(to_number(value))) is None:
         return None
     try:
-        return _encode(time.strftime(pattern, date)) or None
+        return encode(time.strftime(pattern, date)) or None
     except (ValueError, OverflowError):
         return None
 
@@ -215,7 +208,7 @@ def _parse_time(value: Value, template: Value) -> Value:
     # Python's strptime lacks these directives of POSIX.
     pattern = re.sub("%.", lambda match: _TIME_SHORTHANDS.get(match[0], match[0]), pattern)
     try:
-        date = time.strptime(_decode(_require_string(value, "parsetime")), pattern)
+        date = time.strptime(decode(_require_string(value, "parsetime")), pattern)
     except (ValueError, re.error):
         return None
     return float(calendar.timegm(date) - (date.tm_gmtoff or 0))
@@ -231,7 +224,7 @@ def _geo_distance(*values: Value) -> float:
         return math.nan
     lon1, lat1, lon2, lat2 = angles
     haversine = math.sin((lat2 - lat1) / 2) ** 2 + math.cos(lat1) * math.cos(lat2) * math.sin((lon2 - lon1) / 2) ** 2
-    return round(2 * _EARTH_RADIUS_M * math.asin(math.sqrt(min(max(haversine, 0), 1))), 2)
+    return round(2 * EARTH_RADIUS_M * math.asin(math.sqrt(min(max(haversine, 0), 1))), 2)
 
 
 def take_terms(terms: Value, count: Value = 100.0) -> Value:

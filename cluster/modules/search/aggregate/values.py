@@ -53,12 +53,12 @@ def order_key(value: Value) -> tuple[Any, ...]:
     return (5,)
 
 
-def size_bytes(value: Value) -> int:
-    """Estimate the memory that a value takes once it has been sent to another node."""
+def size_bytes(value: object) -> int:
+    """Estimate the memory that a value or a summary takes once it has been sent to another node."""
     if isinstance(value, bytes):
         return _VALUE_OVERHEAD_BYTES + len(value)
     if isinstance(value, dict):
         return 4 * _VALUE_OVERHEAD_BYTES + sum(map(len, value)) + sum(map(size_bytes, value.values()))
-    if isinstance(value, list):
+    if isinstance(value, (list, tuple)):
         return _VALUE_OVERHEAD_BYTES + sum(map(size_bytes, value))
     return _VALUE_OVERHEAD_BYTES

@@ -1,0 +1,69 @@
+"""Aggregations, hybrid queries and cursors across three shards."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack
+from itertools import cycle
+from random import Random
+
+import pytest
+import redis
+from pyredis_cluster.testing import LocalCluster
+
+from .oracle import ORIGIN, SCHEMA, encode, generate_case, generate_documents, measure_distance
+
+DOCUMENTS = generate_documents(Random(1))
+
+
+@pytest.fixture(scope="module")
+def clients() -> Iterator[list[redis.Redis]]:
+    """RESP2 clients of the gateway and of each node, in the sharded database."""
+    with LocalCluster(replicas=0) as cluster, ExitStack() as stack:
+        urls = [cluster.gateway_url.removesuffix("/1"), *(node.url for node in cluster.nodes)]
+        clients = [stack.enter_context(redis.Redis.from_url(url, protocol=2)) for url in urls]
+        clients[0].execute_command("FT.CREATE", *SCHEMA.split())
+        for key, fields in DOCUMENTS.items():
+            clients[0].hset(key, mapping=fields)
+        yield clients
+
+
+def test_pipelined_aggregations_match_the_oracle(clients: list[redis.Redis]) -> None:
+    random = Random(2)
+    for client in clients:
+        cases, pipeline = [generate_case(random, DOCUMENTS) for _ in range(60)], client.pipeline(transaction=False)
+        for command, _ in cases:
+            pipeline.execute_command(*command)
+        for (command, rows), reply in zip(cases, pipeline.execute(), strict=True):
+            assert reply[1:] == rows, command
+
+
+def test_cursor_is_read_through_any_node(clients: list[redis.Redis]) -> None:
+    random, turns = Random(3), cycle(clients)
+    for _ in range(20):
+        command, expected = generate_case(random, DOCUMENTS)
+        (_, *rows), cursor = next(turns).execute_command(*command, "WITHCURSOR", "COUNT", 3)
+        while cursor:
+            page, cursor = next(turns).execute_command("FT.CURSOR", "READ", "idx", cursor)
+            rows += page[1:]
+        assert rows == expected
+
+
+def test_hybrid_search_fuses_the_global_rankings(clients: list[redis.Redis]) -> None:
+    random = Random(4)
+    for client in clients * 10:
+        text, window, size = random.choice(["red", "red|blue", "none"]), random.randint(1, 25), random.randint(1, 25)
+        method, search = random.choice(["RRF", "LINEAR"]), random.choice(["KNN 2 K", "RANGE 2 RADIUS"])
+        found = client.execute_command("FT.SEARCH", "idx", text, "WITHSCORES", "NOCONTENT", "LIMIT", 0, window)
+        by_text = [(key.decode(), 0.3 * float(score)) for key, score in zip(found[1::2], found[2::2], strict=True)]
+        near = sorted((measure_distance(fields), key) for key, fields in DOCUMENTS.items() if fields["a"] in (0, 1, 4))
+        near = near[:size] if "KNN" in search else [each for each in near if each[0] <= size]
+        scores: Counter[str] = Counter()
+        for ranking in by_text, [(key, 0.7 * (1 / (1 + distance))) for distance, key in near[:window]]:
+            for rank, (key, score) in enumerate(ranking, 1):
+                scores[key] += 1 / (60 + rank) if method == "RRF" else score
+        command = f"FT.HYBRID idx SEARCH {text} VSIM @v $origin {search} {size} FILTER @a<2|@a>3 COMBINE {method}"
+        reply = client.execute_command(*command.split(), 2, "WINDOW", window, *ORIGIN)
+        best = sorted(scores, key=lambda key: (-scores[key], key))[:10]
+        assert reply[1:4:2] == [len(scores), encode([{"__key": key, "__score": scores[key]} for key in best])]
