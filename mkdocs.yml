@@ -35,6 +35,7 @@ nav:
       - recipes.md
       - json.md
       - probabilistic.md
+      - search.md
       - modules.md
       - cluster-wide-modules.md
       - gateway.md
