@@ -91,9 +91,9 @@ def test_results_do_not_depend_on_the_number_of_shards() -> None:
                 pipeline = client.pipeline(transaction=False)
                 for command in [("SELECT", database), *commands, ("DBSIZE",)]:
                     pipeline.execute_command(*command)
-                replies.append([*map(repr, pipeline.execute(raise_on_error=False))])
+                replies.append([str(each) if isinstance(each, Exception) else each for each in pipeline.execute(False)])
     assert replies[0] == replies[1]
-    [error] = [reply for reply in replies[0] if "Error" in reply]
+    [error] = [reply for reply in replies[0] if isinstance(reply, str)]
     assert "more than 20 terms" in error
 
 
