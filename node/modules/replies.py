@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 from typing import Any, Final
 
 import hiredis
@@ -38,7 +39,12 @@ def _encode_integer(value: int, resp: Resp2) -> bytes:
 
 
 def _encode_array(values: Any, resp: Resp2) -> bytes:
-    return array([encode_reply(each, resp) for each in values])
+    return array([bulk(each) if type(each) is bytes else encode_reply(each, resp) for each in values])
+
+
+def _encode_map(values: Any, resp: Resp2) -> bytes:
+    parts = chain.from_iterable(values.items())
+    return resp.map([bulk(each) if type(each) is bytes else encode_reply(each, resp) for each in parts])
 
 
 def _encode_set(values: Any, resp: Resp2) -> bytes:
@@ -58,7 +64,7 @@ _ENCODERS: Final[dict[type, Callable[[Any, Resp2], bytes]]] = {
     tuple: _encode_array,
     set: _encode_set,
     frozenset: _encode_set,
-    dict: lambda value, resp: resp.map([encode_reply(part, resp) for pair in value.items() for part in pair]),
+    dict: _encode_map,
     CommandError: lambda value, resp: value.encode(),
 }
 
