@@ -20,7 +20,7 @@ async def prepare(context: Context, schema: Schema, query: Query, *, is_scored: 
     Raises:
         CommandError: If the query is invalid, or one of its patterns matches too many terms.
     """
-    plan = parse_query(schema, query, catalog.read_synonyms(context, schema))
+    plan = query.plan = parse_query(schema, query, catalog.read_synonyms(context, schema))
     if not context.is_local and (plan.expanding or (is_scored and plan.words)):
         parts = await context.fan_out(commands.measure_terms, query.pack())
         for expansions in zip(*(expansions for _, expansions in parts), strict=True):

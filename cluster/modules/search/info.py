@@ -1,5 +1,6 @@
 """FT.INFO."""
 
+import sys
 from typing import Any, Final
 
 from pyredis_cluster.modules import Context
@@ -27,10 +28,15 @@ def measure_index(context: Context, name: bytes) -> dict[str, Any]:
         "failure": [encode(index.failures[failures[-1]]), failures[-1]] if failures else None,
         "sums": {
             "num_docs": len(visible),
+            "max_doc_id": round(share * index.id_count),
+            "num_words": sum(index.count_words(visible)),
             "num_terms": round(share * sum(len(text.vocabulary) for text in index.texts)),
             "num_records": round(share * sum(field.postings.count for field in inverted)),
             "inverted_sz_mb": share * sum(field.native_bytes for field in inverted) / _MEGABYTE,
             "vector_index_sz_mb": share * sum(each.size_bytes for each in index.vectors) / _MEGABYTE,
+            "offset_vectors_sz_mb": share * sum(text.position_bytes for text in index.texts) / _MEGABYTE,
+            "doc_table_size_mb": share * index.table_bytes / _MEGABYTE,
+            "key_table_size_mb": share * sys.getsizeof(index.ids) / _MEGABYTE,
             "vectors_pending": round(share * sum(each.pending_count for each in index.vectors)),
             "hash_indexing_failures": len(failures),
         },
@@ -48,6 +54,10 @@ def describe_index(schema: Schema, parts: list[dict[str, Any]], protocol: int) -
         "index_definition": _describe_definition(schema),
         "attributes": [_describe_field(field, protocol) for field in schema.fields.values()],
         **sums,
+        "records_per_doc_avg": sums["num_records"] / (sums["num_docs"] or 1),
+        "bytes_per_record_avg": sums["inverted_sz_mb"] * _MEGABYTE / (sums["num_records"] or 1),
+        "offsets_per_term_avg": sums["num_words"] / (sums["num_records"] or 1),
+        "offset_bits_per_record_avg": sums["offset_vectors_sz_mb"] * _MEGABYTE * 8 / (sums["num_words"] or 1),
         "indexing": int(progress < 1),
         "percent_indexed": progress,
         **({} if schema.stop_words is STOP_WORDS else {"stopwords_list": sorted(schema.stop_words)}),

@@ -44,7 +44,8 @@ class Matcher:
         """Return the terms of visible documents that a clause's patterns match, in ascending order."""
         if node not in self._expansions:
             terms = set()
-            for name in node.fields:
+            # Statistics cover all TEXT fields, so a shard must report a word that only others have in the clause's.
+            for name in self.index.schema.text_fields if isinstance(node, nodes.Words) else node.fields:
                 field = self.index.get_field(name, TermIndex)
                 for pattern in self.deadline.watch(node.patterns):
                     found = expand_pattern(field.vocabulary, pattern, self.deadline)
@@ -77,10 +78,8 @@ class Matcher:
             case nodes.Everything():
                 return candidates
             case nodes.Lookup():
-                fields, terms = (
-                    [index.get_field(name, TermIndex).postings for name in node.fields],
-                    self.list_terms(node),
-                )
+                fields = [index.get_field(name, TermIndex).postings for name in node.fields]
+                terms = self.list_terms(node)
                 return unite([field.get(term) for field in fields for term in terms if term in field]) & candidates
             case nodes.Group():
                 self.matched[node] = self._match_group(node, candidates)

@@ -4,6 +4,7 @@ import heapq
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import repeat
 from operator import itemgetter
 from typing import Any, Final
 
@@ -19,6 +20,8 @@ from .schema import TEXT
 from .shard import Matches, find_matches
 
 CONTENT_BYTES_MAX: Final = 256 << 20
+_SORTED_EXCESS_MAX: Final = 40
+"""Sorting this many surplus matches is faster than discarding them first."""
 
 Hit = list[Any]
 """A match as shards send it. It has these elements, and lacks the last two unless they were asked for."""
@@ -85,22 +88,16 @@ def _find_hits(matches: Matches, page: Page) -> list[Hit]:
     knn, limit = matches.plan.knn, page.offset + page.count
     values = None if page.sort_by is None else _read_sort_values(matches, page.sort_by)
     rows: Sequence[int]
-    if knn or len(matches) <= limit:  # Only the coordinator knows which neighbors remain.
-        rows, keys = range(len(matches)), matches.keys
+    if knn or len(matches) <= limit + _SORTED_EXCESS_MAX * page.is_final:
+        rows, keys = range(len(matches)), matches.keys  # Only the coordinator knows which neighbors remain.
     else:
         ranks = -matches.scores if values is None else _rank(values, limit, page.is_descending)
         rows = matches.select_lowest(ranks, limit)
         keys = matches.index.find_keys(matches.ids[rows].tolist())
-    return [
-        [
-            key,
-            matches.scores.item(row) if page.is_scored else 0.0,
-            matches.distances[knn.distance_name][row] if knn else 0.0,
-            None if values is None else _get_sort_value(values, row),
-            row,
-        ]
-        for row, key in zip(rows, keys, strict=True)
-    ]
+    scores = map(matches.scores.item, rows) if page.is_scored else repeat(0.0)
+    distances = matches.distances[knn.distance_name] if knn else repeat(0.0)
+    sort_values = repeat(None) if values is None else [_get_sort_value(values, row) for row in rows]
+    return [*map(list, zip(keys, scores, distances, sort_values, rows, strict=False))]
 
 
 def _read_sort_values(matches: Matches, name: bytes) -> Array | list[Any]:
@@ -135,6 +132,7 @@ class _Loader:
         self._matches = matches
         self._page = page
         self._size_bytes = 0
+        self._named = page.returned or {name: name for name in (*matches.distances, page.sort_by) if name is not None}
         self._terms = matches.matcher.collect_terms(matches.plan.root) if page.highlight or page.summary else None
         self._needs_document = (
             page.has_payloads or page.returned is None or not matches.distances.keys() >= {*page.returned.values()}
@@ -146,19 +144,18 @@ class _Loader:
         document = matches.read(key) if self._needs_document else None
         fields = {}
         if page.has_content:
-            for name, source in (page.returned or self._list_computed_fields()).items():
+            for name, source in self._named.items():
                 if (value := self._load_field(document, row, source)) is not None:
                     fields[name] = value
                     self._count_bytes(len(name) + len(value))
             if document and page.returned is None:
-                for name, value in self._load_all(document).items():
-                    fields.setdefault(name, value)
-        payload = document.read(matches.schema.payload_field) if document and page.has_payloads else None
+                stored = self._load_all(document)
+                fields = fields | stored | fields if fields else stored  # The named ones come first, and win.
+        if document is None or not page.has_payloads:
+            return fields, None
+        payload = document.read(matches.schema.payload_field)
         self._count_bytes(len(payload or b""))
         return fields, payload
-
-    def _list_computed_fields(self) -> dict[bytes, bytes]:
-        return {name: name for name in (*self._matches.distances, self._page.sort_by) if name is not None}
 
     def _load_field(self, document: Document | None, row: int, source: bytes) -> bytes | None:
         matches = self._matches
@@ -176,7 +173,7 @@ class _Loader:
                 field.path: field.name for field in reversed(self._matches.schema.fields.values()) if field.type == TEXT
             }
             fields = {path: self._mark(document, names.get(path, path), value) for path, value in fields.items()}
-        self._count_bytes(sum(map(len, fields)) + sum(map(len, fields.values())))
+        self._count_bytes(sum(map(len, [*fields, *fields.values()])))
         return fields
 
     def _mark(self, document: Document, name: bytes, value: bytes) -> bytes:

@@ -1,7 +1,6 @@
 """The scoring functions. A document's score takes the same arithmetic on any shard, so it is equal to the last bit."""
 
 import math
-from functools import cached_property
 from itertools import pairwise
 from typing import Final
 
@@ -69,12 +68,9 @@ class _Scorer:
         self._statistics = measure_statistics(matcher) if packed is None else Statistics(*packed)
         length = sum(text.field.weight * count for text, count in zip(self._texts, self._statistics.words, strict=True))
         self._average_length = length / max(self._statistics.documents, 1) or 1.0
-
-    @cached_property
-    def _lengths(self) -> Array:
-        return sum(
-            (text.lengths.array[self._ids] * text.field.weight for text in self._texts), np.zeros(len(self._ids))
-        )
+        self._lengths = np.zeros(len(ids))
+        for text in self._texts:
+            self._lengths += text.lengths.array[ids] * text.field.weight
 
     def score(self, found: BitMap) -> Array:
         matcher = self._matcher
@@ -104,7 +100,7 @@ class _Scorer:
                 combine(scores, self._score_node(child, found), out=scores)
         return scores if node.weight == 1 else scores * node.weight
 
-    def _count_term(self, term: str, texts: list[TextIndex], found: BitMap) -> tuple[Array, Array] | None:
+    def _count_term(self, term: str, texts: list[TextIndex], found: BitMap) -> tuple[Array | slice, Array] | None:
         """Return the rows of the documents that have a term, and its weighted frequencies in them."""
         parts = [
             (hits, count * text.field.weight)
@@ -114,13 +110,14 @@ class _Scorer:
         ]
         if not parts:
             return None
-        ids = to_array(unite([hits for hits, _ in parts]))
+        documents = unite([hits for hits, _ in parts])
+        ids = self._ids if len(documents) == len(self._ids) else to_array(documents)
         frequencies = np.zeros(len(ids))
         for hits, amount in parts:
             frequencies[slice(None) if len(hits) == len(ids) else ids.searchsorted(to_array(hits))] += amount
-        return self._ids.searchsorted(ids), frequencies
+        return slice(None) if ids is self._ids else self._ids.searchsorted(ids), frequencies
 
-    def _score_term(self, term: str, rows: Array, frequencies: Array) -> Array:
+    def _score_term(self, term: str, rows: Array | slice, frequencies: Array) -> Array:
         if self._function == "DISMAX":
             return frequencies
         # The term may have been written since the statistics were gathered.

@@ -25,10 +25,11 @@ from .scoring import measure_statistics, score_documents
 class Matches:
     """The documents in the caller's slots that match a query. It is valid until the shard function returns.
 
-    The sequences are parallel, in no particular order, and computed on first use. A row is a position in them.
+    The sequences are parallel, in no particular order. A row is a position in them.
 
     Attributes:
         deadline: The query's time limit, which any long loop over the matches must check.
+        distances: The vector distances by their names. A match has None for a range that it is not in.
     """
 
     def __init__(self, matcher: Matcher) -> None:
@@ -39,6 +40,7 @@ class Matches:
         self.plan = matcher.plan
         self.deadline = matcher.deadline
         self._found: BitMap = matcher.run()
+        self.distances = {name: [*map(values.get, self._found)] for name, values in matcher.distances.items()}
 
     def __len__(self) -> int:
         return len(self._found)
@@ -55,11 +57,6 @@ class Matches:
     def scores(self) -> Array:
         """A numpy array. The query must have been prepared with `is_scored`."""
         return score_documents(self.matcher, self._found, self.ids)
-
-    @cached_property
-    def distances(self) -> dict[bytes, list[float | None]]:
-        """The vector distances by their names. A match has none for a range that it is not in."""
-        return {name: [*map(values.get, self._found)] for name, values in self.matcher.distances.items()}
 
     def read(self, key: bytes) -> Document:
         """Return the document of a match, and check the deadline."""
@@ -80,7 +77,7 @@ class Matches:
 def _create_matcher(context: Context, packed: Sequence[Any]) -> Matcher:
     query = Query(*packed)
     schema = catalog.resolve(context, query.index)
-    plan = parse_query(schema, query, catalog.read_synonyms(context, schema))
+    plan = getattr(packed, "plan", None) or parse_query(schema, query, catalog.read_synonyms(context, schema))
     index = INDEXES.get(context).open(schema.name, can_wait=context.can_wait)
     return Matcher(index, index.select_slots(context.slots), query, plan, Deadline(query.timeout_ms))
 

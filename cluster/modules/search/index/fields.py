@@ -118,12 +118,13 @@ class TextIndex(TermIndex):
     Attributes:
         lengths: The number of words in each document.
         word_count: Their sum.
+        position_bytes: The approximate size of the stored word sequences.
     """
 
     def __init__(self, schema: Schema, field: Field) -> None:
         super().__init__(schema, field)
         self.lengths = Column(np.uint32)
-        self.word_count = 0
+        self.word_count = self.position_bytes = 0
         self._stop_words = schema.stop_words
         self._counts_repeats = "NOFREQS" not in schema.flags
         self._texts: dict[int, str] = {}
@@ -163,6 +164,7 @@ class TextIndex(TermIndex):
             postings.add(doc_id, terms)
         self.lengths.array[doc_id] = length
         self.word_count += length
+        self.position_bytes += len(self._texts[doc_id])
 
     def _remove(self, doc_id: int) -> None:
         counts, length = self._count_terms(doc_id)
@@ -172,7 +174,7 @@ class TextIndex(TermIndex):
             postings.remove(doc_id, terms)
         self.lengths.array[doc_id] = 0
         self.word_count -= length
-        del self._texts[doc_id]
+        self.position_bytes -= len(self._texts.pop(doc_id))
 
     def _count_terms(self, doc_id: int) -> tuple[Counter[str], int]:
         """Return the frequency of each of a document's terms, and the number of its words."""

@@ -52,6 +52,16 @@ class Index:
         self._used_slots = 0
         self._memory = NativeMemory()
 
+    @property
+    def id_count(self) -> int:
+        """The number of IDs, including the free ones."""
+        return len(self._keys)
+
+    @property
+    def table_bytes(self) -> int:
+        """The size of the arrays that have a row for each ID."""
+        return self.scores.array.nbytes + self._slots.array.nbytes
+
     def get_field(self, name: bytes, kind: type[F]) -> F:
         field = self.fields[name]
         assert isinstance(field, kind)
@@ -109,8 +119,7 @@ class Index:
 
     def finish_updates(self) -> None:
         """Account for the memory, and let the vector graphs catch up."""
-        columns_bytes = self.scores.array.nbytes + self._slots.array.nbytes
-        self._memory.resize(columns_bytes + sum([field.native_bytes for field in self.fields.values()]))
+        self._memory.resize(self.table_bytes + sum([field.native_bytes for field in self.fields.values()]))
         for vectors in self.vectors:
             vectors.start_maintenance(self._database.start_task)
 

@@ -41,7 +41,7 @@ class Predicates:
         if field is None:
             raise error_at(token, "Unknown field", name)
         if kind not in (None, field.type):
-            raise error_at(token, f"Expected a {kind} field", name)
+            raise error_at(token, f"Syntax error: Expected a {kind} field", name)
         return field
 
     def substitute(self, token: Token, text: str) -> bytes:

@@ -8,10 +8,18 @@ from pyredis_cluster.modules import CommandError
 from ..analysis import parse_language
 from ..arguments import Arguments, decode, unsupported
 from ..base import DEFAULT_DIALECT, DIALECT_MAX, EXPANSIONS_MAX, TIMEOUT_MS
+from .plan import Plan
 
 SCORERS: Final = frozenset(
     {"BM25STD", "BM25STD.NORM", "BM25STD.TANH", "BM25", "TFIDF", "TFIDF.DOCNORM", "DISMAX", "DOCSCORE", "HAMMING"}
 )
+
+
+class PackedQuery(list[Any]):
+    """Other nodes receive a plain list. On the coordinator itself, `plan` saves parsing the query again."""
+
+    __slots__ = ("plan",)
+    plan: Plan | None
 
 
 @dataclass
@@ -23,6 +31,7 @@ class Query:
         ranges: The FILTER and GEOFILTER options of FT.SEARCH, each as a field's name and the other arguments.
         statistics: The packed global text statistics, or None if a shard should use its own.
         top_score: The highest BM25STD score on any shard, for BM25STD.NORM.
+        plan: The result of `coordinator.prepare`, after which the query must not change.
     """
 
     index: bytes
@@ -44,10 +53,13 @@ class Query:
     ranges: list[list[bytes]] = field(default_factory=list)
     statistics: Any = None
     top_score: float = 1.0
+    plan: Plan | None = field(default=None, compare=False)
 
     def pack(self) -> list[Any]:
         """Return the query as MessagePack data."""
-        return [*vars(self).values()]
+        packed = PackedQuery(vars(self).values())
+        packed.plan = packed.pop()
+        return packed
 
     def parse_option(self, option: str, args: Arguments) -> bool:
         """Take the arguments of an option whose keyword has been read. Return False if it is not a query option."""

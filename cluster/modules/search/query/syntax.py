@@ -43,6 +43,7 @@ _TOKENS: Final = {
 """The first that matches wins. Any other character separates tokens."""
 
 _TOKEN: Final = re.compile("|".join(f"(?P<{name}>{pattern})" for name, pattern in _TOKENS.items()), re.DOTALL)
+_BARE_APOSTROPHE: Final = re.compile(r"(\\.|\{[^{}]*+\})|'")
 
 _DIALECT_1: Final = """
     start: [intersection | STAR]
@@ -70,15 +71,27 @@ def error_at(token: Token, problem: str = "Syntax error", near: str | None = Non
     return CommandError(f"{problem} at offset {token.start_pos or 0} near {(near or token)[:64]}")
 
 
+def _tokenize(text: str, dialect: int) -> list[Token]:
+    if dialect == 1 and "'" in text:  # It has no single quotes.
+        text = _BARE_APOSTROPHE.sub(lambda found: found[1] or " ", text)
+    tokens = []
+    for found in _TOKEN.finditer(text):
+        tokens.append(Token(found.lastgroup or "", found[0], found.start()))
+        if found.lastgroup == "INVALID":
+            raise error_at(tokens[-1])
+        if len(tokens) > TOKENS_MAX:
+            raise CommandError(f"The query has more than {TOKENS_MAX} tokens")
+    return tokens
+
+
 class _Lexer(Lexer):
+    """Passes a list of tokens to the parser."""
+
     def __init__(self, configuration: object) -> None:
         pass
 
-    def lex(self, text: Any, state: Any = None) -> Iterator[Token]:
-        for count, found in enumerate(_TOKEN.finditer(text)):
-            if count == TOKENS_MAX:
-                raise CommandError(f"The query has more than {TOKENS_MAX} tokens")
-            yield Token(found.lastgroup or "", found[0], found.start())
+    def lex(self, tokens: Any, state: Any = None) -> Iterator[Token]:
+        return iter(tokens)
 
 
 @cache
@@ -89,17 +102,18 @@ def _create_parser(rules: str) -> Lark:
 def _parse(data: bytes, dialect: int) -> Tree[Token]:
     if len(data) > QUERY_BYTES_MAX:
         raise CommandError(f"The query is longer than {QUERY_BYTES_MAX} bytes")
-    text = decode(data)
+    tokens: Any = _tokenize(decode(data), dialect)
+    match [token.type for token in tokens]:  # The parser would take a large part of the time of these lookups.
+        case ["TERM"]:
+            return Tree("start", tokens)
+        case ["FIELDS", "TAGS"]:
+            return Tree("start", [Tree("predicate", tokens)])
     try:
-        if dialect == 1:  # It has no single quotes.
-            return _create_parser(_DIALECT_1).parse(_BARE_APOSTROPHE.sub(lambda found: found[1] or " ", text))
-        return _create_parser(_DIALECT_2).parse(text)
+        return _create_parser(_DIALECT_1 if dialect == 1 else _DIALECT_2).parse(tokens)
     except UnexpectedToken as error:
-        token = error.token
-    raise error_at(token, near=token or text[token.start_pos :])
+        raise error_at(error.token or tokens[-1]) from None
 
 
-_BARE_APOSTROPHE: Final = re.compile(r"(\\.|\{[^{}]*+\})|'")
 _parse_cached: Final = lru_cache(256)(_parse)
 
 

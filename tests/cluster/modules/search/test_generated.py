@@ -92,7 +92,8 @@ def test_results_do_not_depend_on_the_number_of_shards() -> None:
                 for command in [("SELECT", database), *commands, ("DBSIZE",)]:
                     pipeline.execute_command(*command)
                 replies.append([str(each) if isinstance(each, Exception) else each for each in pipeline.execute(False)])
-    assert replies[0] == replies[1]
+    for command, sharded, unsharded in zip(["SELECT", *commands, "DBSIZE"], *replies, strict=True):
+        assert sharded == unsharded, command
     [error] = [reply for reply in replies[0] if isinstance(reply, str)]
     assert "more than 20 terms" in error
 
@@ -113,7 +114,7 @@ def test_damaged_commands_raise_no_exceptions_and_leave_no_cycles(caplog: pytest
         *(bytes([b]) for b in b"\0\2\xff\n\\\"'(){}[]|-~*%@:$ "),
     ]
     for dialect in 1, 2:  # Building a parser leaves cycles, once.
-        ask(node, "FT.SEARCH", "idx", "a", "DIALECT", dialect)
+        ask(node, "FT.SEARCH", "idx", "x y", "DIALECT", dialect)
     commands = []
     for _ in range(600):
         command = oracle.generate_query()[0]
@@ -135,9 +136,11 @@ def test_damaged_commands_raise_no_exceptions_and_leave_no_cycles(caplog: pytest
         gc.enable()
 
 
+@pytest.mark.slow
 def test_memory_is_bounded_under_endless_updates() -> None:
     node, rng = Node(), Random(0)
     node.ask(*define_index("HASH"))
+    ask(node, "FT.SEARCH", "idx", "*")
 
     def churn(numbers: range) -> int:
         for number in numbers:
@@ -149,12 +152,12 @@ def test_memory_is_bounded_under_endless_updates() -> None:
                 ask(node, "FT.SEARCH", "idx", "*")
         node.propagated()
         gc.collect()
-        return tracemalloc.get_traced_memory()[0]
+        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(False, "*/node/*")])
+        return sum(trace.size for trace in snapshot.traces if "/tests/" not in trace.traceback[0].filename)
 
-    churn(range(20))
     tracemalloc.start()
     try:
-        before = churn(range(20, 200))
-        assert churn(range(200, 1000)) - before < 20_000
+        before = churn(range(200))
+        assert churn(range(200, 1000)) - before < 8000
     finally:
         tracemalloc.stop()
