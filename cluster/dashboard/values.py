@@ -69,6 +69,7 @@ PREVIEWS = {
     "array": Preview(b"ARSCAN 0 18446744073709551614 LIMIT 100"),
     "stream": Preview(b"XRANGE - + COUNT 100"),
     "ReJSON-RL": Preview(b"JSON.GET", _START, _format_json, reads_whole_value=True),
+    "vectorset": Preview(b"VRANGE - + 100"),
     "PyBloom": Preview(b"BF.INFO", _SUMMARY),
     "PyCuckoo": Preview(b"CF.INFO", _SUMMARY),
     "PyCMS": Preview(b"CMS.INFO", _SUMMARY),

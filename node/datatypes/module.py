@@ -6,6 +6,7 @@ A value is saved as its type's ID, one string and an end marker. Its module conv
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -13,6 +14,7 @@ from ..encodings import rdb
 from ..encodings.errors import RdbFormatError
 from .base import LOADERS, Commands, DefaultLimits, Encoded, Limits, Loaded, ValueType, add_type
 from .digest import mix
+from .readers import PartsReader
 from .rewrite import restore_command
 
 GROUP: Final = "module"
@@ -88,9 +90,10 @@ class ModuleType(ValueType[Box]):
     rdb_types = ()
     object_type = _OBJ_MODULE
 
-    def __init__(self, name: str, encoding: int, value_class: Any) -> None:
+    def __init__(self, name: str, encoding: int, value_class: Any, foreign_encoding: int | None = None) -> None:
         self.name = name.encode()
         self.type_id = encode_type_id(name, encoding)
+        self._foreign_id = None if foreign_encoding is None else encode_type_id(name, foreign_encoding)
         self.value_class = value_class
         self.box: type[Box] = type(f"{value_class.__name__}Box", (Box,), {"__slots__": ()})
         self.classes = (self.box,)
@@ -102,6 +105,8 @@ class ModuleType(ValueType[Box]):
                 raise ValueError(f"the value type {self.name.decode()} exists already")
             add_type(self)
             _by_id[self.type_id] = self
+            if self._foreign_id is not None:
+                _by_id[self._foreign_id] = self
 
     def encoding(self, value: Box) -> bytes:
         return b"raw"
@@ -124,8 +129,12 @@ class ModuleType(ValueType[Box]):
         """Decode the value that follows the type's ID."""
         data, after = rdb.read_string(buffer, _skip_opcode(buffer, position, rdb.MODULE_OPCODE_STRING))
         after = _skip_opcode(buffer, after, rdb.MODULE_OPCODE_EOF)
+        return self.decode(self.value_class.from_bytes, data, position), after
+
+    def decode(self, convert: Callable[[Any], object], data: object, position: int) -> Box:
+        """Call a constructor of the module, and raise RdbFormatError if it fails."""
         try:
-            return self.box(self.value_class.from_bytes(data)), after
+            return self.box(convert(data))
         except Exception as error:
             raise RdbFormatError(f"invalid {self.name.decode()} value: {error!r}", position) from error
 
@@ -148,20 +157,41 @@ def read_parts(buffer: bytes, position: int) -> tuple[list[tuple[int, int | byte
     parts: list[tuple[int, int | bytes]] = []
     while True:
         opcode, position = rdb.read_length(buffer, position)
-        value: int | bytes
         if opcode == rdb.MODULE_OPCODE_EOF:
             return parts, position
-        if opcode in (rdb.MODULE_OPCODE_SINT, rdb.MODULE_OPCODE_UINT):
-            value, position = rdb.read_length(buffer, position)
-        elif opcode == rdb.MODULE_OPCODE_STRING:
-            value, position = rdb.read_string(buffer, position)
-        elif opcode in (rdb.MODULE_OPCODE_FLOAT, rdb.MODULE_OPCODE_DOUBLE):
-            # If the buffer ends within the number, reading the next opcode asks for more.
-            start, position = position, position + (4 if opcode == rdb.MODULE_OPCODE_FLOAT else 8)
-            value = buffer[start:position]
-        else:
-            raise RdbFormatError("unknown part of a module's data", position)
+        value, position = _read_operand(opcode, buffer, position)
         parts.append((opcode, value))
+
+
+def _read_operand(opcode: int, buffer: bytes, position: int) -> tuple[int | bytes, int]:
+    if opcode in (rdb.MODULE_OPCODE_SINT, rdb.MODULE_OPCODE_UINT):
+        return rdb.read_length(buffer, position)
+    if opcode == rdb.MODULE_OPCODE_STRING:
+        return rdb.read_string(buffer, position)
+    if opcode in (rdb.MODULE_OPCODE_FLOAT, rdb.MODULE_OPCODE_DOUBLE):
+        return rdb.read_bytes(buffer, position, 4 if opcode == rdb.MODULE_OPCODE_FLOAT else 8)
+    raise RdbFormatError("unknown part of a module's data", position)
+
+
+class _ForeignReader(PartsReader):
+    """Reads a value that a C module of Redis saved. It can have millions of parts."""
+
+    def __init__(self, value_type: ModuleType) -> None:
+        super().__init__(remaining=1)
+        self._type = value_type
+        self._parts: list[int | bytes] = []
+
+    def read_parts(self, buffer: bytes, position: int) -> int:
+        opcode, position = rdb.read_length(buffer, position)
+        if opcode == rdb.MODULE_OPCODE_EOF:
+            self.remaining = 0
+        else:
+            value, position = _read_operand(opcode, buffer, position)
+            self._parts.append(value)
+        return position
+
+    def build(self, limits: Limits) -> Box:
+        return self._type.decode(self._type.value_class.from_foreign, iter(self._parts), 0)
 
 
 def _load(rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded:
@@ -172,6 +202,8 @@ def _load(rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded
             return OpaqueValue(type_id, buffer[position:after]), after
         remedy = "load its module with `loadmodule`, or delete such keys at the source"
         raise MissingModuleError(f"no loaded module has the value type {describe_type_id(type_id)}: {remedy}", position)
+    if type_id != value_type.type_id:
+        return _ForeignReader(value_type), after
     return value_type.load(rdb_type, buffer, after, limits)
 
 

@@ -125,12 +125,13 @@ class Module:
             ValueError: If a name is invalid.
         """
         _check_name(name, _COMMAND_NAME, "command", "a name such as 'counter.add'")
-        if in_place:  # The dot tells a replica that an unknown command is a module's.
-            _check_name(name.partition(" ")[0], _DOTTED_NAME, "in-place command", "a name with a dot")
         category = _check_name(category or self.name, _NAME, "category", "a word").lower()
         full_name = name.lower().replace(" ", "|")
 
         def register(function: F) -> F:
+            # The dot tells a replica that an unknown command is a module's. No replica lacks a built-in module.
+            if in_place and not function.__module__.startswith("pyredis_cluster.modules."):
+                _check_name(name.partition(" ")[0], _DOTTED_NAME, "in-place command", "a name with a dot")
             try:
                 signature = Signature(function, full_name, is_in_place=in_place, precheck=precheck)
                 handler = _create_handler(function, signature, in_place=in_place)
@@ -165,12 +166,15 @@ class Module:
 
         return register
 
-    def value_type(self, name: str, *, encoding: int = 0) -> Callable[[type[V]], type[V]]:
+    def value_type(
+        self, name: str, *, encoding: int = 0, foreign_encoding: int | None = None
+    ) -> Callable[[type[V]], type[V]]:
         """Register the decorated `Value` subclass as a value type.
 
         Args:
             name: The reply to TYPE, and the ID in RDB files: up to nine letters, digits, `-` or `_`.
             encoding: The format version in RDB files, from 0 to 1023. Data with another version is rejected.
+            foreign_encoding: The version of a type of Redis with this name, whose data `Value.from_foreign` converts.
 
         Raises:
             TypeError: If the class is not a complete `Value`.
@@ -180,7 +184,7 @@ class Module:
         def register(cls: type[V]) -> type[V]:
             if not issubclass(cls, Value) or inspect.isabstract(cls):
                 raise TypeError(f"{cls.__name__} must subclass Value, and define to_bytes and from_bytes")
-            cls._type = ModuleType(name, encoding, cls)
+            cls._type = ModuleType(name, encoding, cls, foreign_encoding)
             self._value_types.append(cls._type)
             return cls
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
 from typing import ClassVar, Generic, Self, TypeVar
 
 from ..datatypes.module import Box, ModuleType
@@ -29,6 +30,11 @@ class Value(ABC):
 
         RESTORE passes a client's bytes to this method, so validate them, and never use `pickle`.
         """
+
+    @classmethod
+    def from_foreign(cls, parts: Iterator[int | bytes]) -> Self:
+        """Like `from_bytes`, for the integers and strings that a C module saved. Only for a `foreign_encoding`."""
+        raise NotImplementedError
 
     def copy(self) -> Self:
         """Return a value that shares nothing mutable with this one. By default, this serializes it."""

@@ -7,13 +7,14 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 
 import click
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.node.platform import IS_LINUX
 
-from . import bulk, report
+from . import bulk, indexes, report
 from .durability import measure_pauses, measure_throughput
 from .failover import FAULTS, measure_failover
 from .resources import (
@@ -34,28 +35,32 @@ from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLO
 
 SECTIONS = (
     *("workloads", "production", "latency", "commands", "modules", "redis-benchmark"),
-    *("memory", "failover", "sentinel", "durability", "bulk"),
+    *("memory", "failover", "sentinel", "durability", "bulk", "search"),
 )
 SLOW_ROUNDS_MAX = 3
 """The limit for the sweep of all commands, and for failovers, which take Redis and Valkey about 20 seconds."""
 
-_PROGRAM = click.Path(exists=True, dir_okay=False, path_type=Path)
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
 
 @click.command()
-@click.option("--redis", type=_PROGRAM, required=True, help="redis-server, next to redis-benchmark and redis-cli.")
-@click.option("--valkey", type=_PROGRAM, required=True, help="valkey-server.")
+@click.option("--redis", type=_FILE, required=True, help="redis-server, next to redis-benchmark and redis-cli.")
+@click.option("--valkey", type=_FILE, required=True, help="valkey-server.")
 @click.option("--section", "sections", multiple=True, type=click.Choice(SECTIONS), help="Run only this. Repeatable.")
 @click.option("--only", default="", metavar="REGEX", help="Measure only the workloads and commands with such a name.")
 @click.option("--traffic", type=_DIRECTORY, help="Also replay the recordings of scripts/record_traffic.py in here.")
+@click.option(
+    "--documents", type=click.IntRange(100), default=indexes.DOCUMENTS, show_default=True, help="The size of an index."
+)
+@click.option("--embeddings", type=_FILE, help="Search the vectors in this .npy file instead of generated ones.")
 @click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="Measurements per result.")
 @click.option(
     "--output", type=click.Path(dir_okay=False, path_type=Path), help="Update this page, and its chart as .svg."
 )
 def bench(
     redis: Path, valkey: Path, sections: tuple[str, ...], only: str, traffic: Path | None, rounds: int,
-    output: Path | None,
+    documents: int, embeddings: Path | None, output: Path | None,
 ) -> None:  # fmt: skip
     """Compare pyredis-node with Redis and Valkey, and print the results as Markdown."""
     if not IS_LINUX:
@@ -69,7 +74,10 @@ def bench(
     page = []
     tools, chart = redis.absolute().parent, output.with_suffix(".svg") if output else None
     try:
-        for text in _run_sections(programs, tools, sections or SECTIONS, only, captures, rounds, chart):
+        texts = _run_sections(programs, tools, sections or SECTIONS, only, captures, rounds, chart)
+        if "search" in (sections or SECTIONS):
+            texts = chain(texts, _run_search(programs, documents, embeddings, rounds))
+        for text in texts:
             click.echo(text)
             page.append(text)
     except (OperatorError, subprocess.SubprocessError, re.error) as error:
@@ -141,6 +149,22 @@ def _run_sections(
         yield report.render_bulk(
             {name: bulk.measure_bulk(pair, report.OURS, report.VALKEY, bulk.DATA_SETS[name]) for name in names}
         )
+
+
+def _run_search(programs: Programs, documents: int, embeddings: Path | None, rounds: int) -> Iterator[str]:
+    ours, data = programs[report.OURS], indexes.prepare_embeddings(documents, embeddings)
+    results = {
+        f"VSIM, {quantization}": {
+            name: indexes.measure_vector_set(programs[name], data, quantization, rounds)
+            for name in (report.REDIS, report.OURS)
+        }
+        for quantization in ("Q8", "NOQUANT")
+    }
+    results["FT.SEARCH, FLOAT32"] = {report.OURS: indexes.measure_vector_field(ours, data, rounds)}
+    yield report.render_vector_search(results, data, is_generated=embeddings is None)
+    yield report.render_text_search(
+        documents, *indexes.measure_text(ours, documents, rounds), *indexes.measure_first_use(ours)
+    )
 
 
 if __name__ == "__main__":

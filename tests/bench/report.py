@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from . import durability, sentinel
+from . import durability, indexes, sentinel
 from .chart import render_chart
 from .failover import POLL_S, PRIMARIES
 from .resources import (
@@ -226,6 +226,50 @@ Each row is one run, timed by the clock, so it depends on other load. A migratio
 source. The servers are in cluster mode, except for the full sync. Compare `import` with Valkey's full sync.
 
 {_table(["", OURS, VALKEY, "Ratio"], rows)}
+"""
+
+
+def render_vector_search(
+    results: Mapping[str, Mapping[str, indexes.VectorResult]], data: indexes.Embeddings, *, is_generated: bool
+) -> str:
+    """Compare each result with the last one of Redis before it."""
+    rows = []
+    for label, by_server in results.items():
+        if REDIS in by_server:
+            baseline = by_server[REDIS]
+        for name, (build, ef, recall, query_us) in by_server.items():
+            cpu, memory, pause = f"{query_us:,.0f}", f"{build.bytes_per_document:,.0f}", ""
+            if name == OURS:
+                cpu += f" ({query_us / baseline.query_us:.2f}{_TIMES})"
+                memory += f" ({build.bytes_per_document / baseline.build.bytes_per_document:.2f}{_TIMES})"
+                pause = f"{build.pause_ms:.0f}"
+            rows.append([f"{label}: {name}", str(ef), f"{recall:.3f}", cpu, memory, f"{build.cpu_s:.0f}", pause])
+    return f"""## Vector search
+
+One connection asks for the {indexes.NEIGHBORS} closest of {len(data.vectors):,} \
+{"generated" if is_generated else "real"} embeddings of {data.vectors.shape[1]} dimensions, with the lowest EF that
+reaches a recall of {indexes.RECALL}. Redis runs with `NOTHREAD`; without it, it can use several cores. FT.SEARCH returns
+only keys, and is compared with Redis's NOQUANT. Its memory is that of the index, without the hashes.
+A pause is the longest wait for a PING during the background build, so it depends on other load.
+
+{_table(["", "EF", "Recall", "CPU per query, µs", "Resident bytes per vector", "Build CPU, s", "Pause, ms"], rows)}
+"""
+
+
+def render_text_search(
+    documents: int, build: indexes.Build, costs_us: Mapping[str, float], first_use_s: float, library_bytes: int
+) -> str:
+    rows = [[label, f"{cost:,.1f}", f"{cost / costs_us['HGETALL']:.1f}"] for label, cost in sorted(costs_us.items())]
+    return f"""## Text search
+
+{documents:,} hashes have a tag and 16 words each. A query matches and returns {indexes.MATCHES}. Nothing is pipelined.
+
+{_table(["", "CPU, µs", "HGETALLs"], rows)}
+
+Building the index took {build.cpu_s:.1f} s of CPU time and {build.bytes_per_document:,.0f} bytes per document, and \
+paused clients for at most {build.pause_ms:.0f} ms.
+Not included in either section: a node loads the libraries on first use, which took {first_use_s:.1f} s and \
+{library_bytes >> 20} MB.
 """
 
 

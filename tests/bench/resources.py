@@ -75,12 +75,12 @@ def measure_redis_benchmark(programs: Programs, redis_benchmark: str, rounds: in
 
     with _run_pinned(programs, {}) as servers:
         for server in servers.values():
-            _load(server, (("SET", f"key:{key:012}", "xxx") for key in range(REDIS_BENCHMARK_KEYS)))
-            _load(server, [("RPUSH", RANGE_KEY, *["xxx"] * 1_000)])
+            load_commands(server, (("SET", f"key:{key:012}", "xxx") for key in range(REDIS_BENCHMARK_KEYS)))
+            load_commands(server, [("RPUSH", RANGE_KEY, *["xxx"] * 1_000)])
         for round_number in range(rounds):
             for depth, requests in REDIS_BENCHMARK_REQUESTS.items():
                 for server in servers.values():
-                    _load(server, [("DEL", "mylist", "myset", "myhash", "myzset", "mystream")])
+                    load_commands(server, [("DEL", "mylist", "myset", "myhash", "myzset", "mystream")])
                 for test, arguments in REDIS_BENCHMARK_TESTS.items():
                     count = min(requests, _LRANGE_REQUESTS_MAX) if test.startswith("LRANGE") else requests
                     work = partial(run, f"-n {count} -P {depth} {arguments}")
@@ -95,7 +95,7 @@ def measure_workload(programs: Programs, workload: Workload, rounds: int, *, pro
     preparation = list(workload.preparation())
     with _run_production(programs) if production else _run_pinned(programs, workload.directives) as servers:
         for server in servers.values():
-            _load(server, preparation)
+            load_commands(server, preparation)
         for round_number in range(rounds):
             for depth, wanted in WORKLOAD_COMMANDS.items():
                 queues = _take_queues(operations, wanted)
@@ -110,7 +110,7 @@ def measure_side_by_side(program: Sequence[str], workloads: Sequence[Workload], 
     operations = {workload.name: workload.operations() for workload in workloads}
     with _run_pinned({"": program}, {}) as servers:
         for workload in workloads:
-            _load(servers[""], list(workload.preparation()))
+            load_commands(servers[""], list(workload.preparation()))
         for round_number in range(rounds):
             for (depth, wanted), name in product(WORKLOAD_COMMANDS.items(), operations):
                 queues = _take_queues(operations[name], wanted)
@@ -126,7 +126,7 @@ def measure_latency(programs: Programs, baseline: str, workload: Workload, round
     p99_ms: Samples = defaultdict(list)
     with _run_pinned(programs, workload.directives) as servers:
         for server in servers.values():
-            _load(server, preparation)
+            load_commands(server, preparation)
         for round_number in range(rounds):
             queues = _take_queues(operations, WORKLOAD_COMMANDS[1])
             _time_round(servers, round_number, partial(_send, queues, 1), sum(map(len, queues)), cpu_us)
@@ -152,7 +152,7 @@ def measure_traffic(programs: Programs, capture: bytes, rounds: int) -> CpuSampl
         for round_number in range(rounds):
             for depth in WORKLOAD_COMMANDS:
                 for server in servers.values():
-                    _load(server, [("FLUSHALL", "SYNC")])
+                    load_commands(server, [("FLUSHALL", "SYNC")])
                 _time_round(servers, round_number, partial(_send, queues, depth), sum(map(len, queues)), results[depth])
     return results
 
@@ -166,7 +166,7 @@ def measure_commands(programs: Programs, calls: Mapping[str, str], rounds: int) 
             work = partial(_send, [list(sweep.calls(call, SWEEP_KEYS))], SWEEP_DEPTH)
             for round_number in range(rounds):
                 for server in servers.values():
-                    _load(server, preparation)
+                    load_commands(server, preparation)
                 _time_round(servers, round_number, work, SWEEP_KEYS, results[name])
     return results
 
@@ -185,7 +185,7 @@ def measure_memory(program: Sequence[str], command: Callable[[int], str], items_
     with run_server(program) as server:
         time.sleep(_STABILIZE_S)
         before = server.rss_bytes()
-        _load(server, (command(n).split() for n in range(DATA_SET_COMMANDS)))
+        load_commands(server, (command(n).split() for n in range(DATA_SET_COMMANDS)))
         time.sleep(_STABILIZE_S)
         return (server.rss_bytes() - before) / (DATA_SET_COMMANDS * items_per_command)
 
@@ -196,8 +196,8 @@ def measure_mixed_memory(program: Sequence[str], workloads: Sequence[Workload]) 
         time.sleep(_STABILIZE_S)
         before = server.rss_bytes()
         for database, workload in enumerate(workloads):
-            _load(server, [("SELECT", database), *workload.preparation()])
-            _load(
+            load_commands(server, [("SELECT", database), *workload.preparation()])
+            load_commands(
                 server, (each for _, commands in islice(workload.operations(), MIXED_OPERATIONS) for each in commands)
             )
         time.sleep(_STABILIZE_S)
@@ -260,7 +260,7 @@ def _send(queues: Queues, depth: int, server: Server, access: Access = DEFAULT_U
                 _check_replies(link.finish())
 
 
-def _load(server: Server, commands: Iterable[Command]) -> None:
+def load_commands(server: Server, commands: Iterable[Command]) -> None:
     remaining = iter(commands)
     while batch := list(islice(remaining, _LOAD_BATCH)):
         _check_replies(server.link.pipeline(batch))

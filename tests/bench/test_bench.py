@@ -27,6 +27,8 @@ from tests.support.node import Node
 from tests.support.processes import wait_until
 from tests.support.requirements import ROOT, require
 
+from .__main__ import _run_search
+
 pytestmark = pytest.mark.slow
 
 NODE = [sys.executable, "-m", "pyredis_cluster.node"]
@@ -155,6 +157,14 @@ def test_bulk_operations_are_measured(name: str) -> None:
     programs = PROGRAMS | {report.VALKEY: [require("valkey-9")]}
     results = bulk.measure_bulk(programs, report.OURS, report.VALKEY, bulk.DATA_SETS[name]._replace(keys=1000))
     assert re.search(r"Full sync, s \| [\d.]+ \| [\d.]+ \|", report.render_bulk({name: results}))
+
+
+@pytest.mark.long
+def test_search_is_measured() -> None:
+    programs = dict.fromkeys(report.SERVERS, (sys.executable, "-m", "pyredis_cluster.node"))
+    vectors, text = _run_search(programs, 200, None, 1)
+    assert "FT.SEARCH, FLOAT32: pyredis-cluster | 10 | 1.000" in vectors
+    assert "FT.SEARCH for a tag" in text
 
 
 def test_partial_run_keeps_the_other_sections() -> None:

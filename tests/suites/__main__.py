@@ -54,6 +54,10 @@ SUITES = {
         (Server(16379, shards=3),),
         ("node", "redis"),
     ),
+    "redis-py-vector-sets": Suite(
+        ("tests/test_vsets.py", "tests/test_asyncio/test_vsets.py", "--redis-url", "redis://127.0.0.1:6379/0"),
+        (Server(6379),),
+    ),
     # Pass a test file after the checkout argument. Each file needs a separate run.
     "redis-py-our-client": Suite(
         (

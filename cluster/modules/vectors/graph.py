@@ -74,11 +74,10 @@ class Graph:
         capacity: The limit of `size`.
     """
 
-    def __init__(self, space: VectorSpace, options: HnswOptions, quantizer: Quantizer | None) -> None:
+    def __init__(self, space: VectorSpace, m: int, quantizer: Quantizer | None) -> None:
         faiss.omp_set_num_threads(1)  # Another module may have loaded faiss with threads.
-        m = min(max(options.m, 2), M_MAX)
+        self._m = m = min(max(m, 2), M_MAX)
         self._index, codes, code_bytes = _create_index(space, m, quantizer)
-        self._index.hnsw.efConstruction = min(max(options.ef_construction, m), EF_CONSTRUCTION_MAX)
         self._distance_type = np.int32 if space.is_binary else np.float32
         self._parameters = faiss.SearchParametersHNSW()
         self._ids = Column(np.uint32)
@@ -103,11 +102,12 @@ class Graph:
     def needs_compaction(self) -> bool:
         return 3 * self.live_count < 2 * self.size
 
-    def add(self, ids: Array, points: Array) -> range:
+    def add(self, ids: Array, points: Array, ef: int) -> range:
         """Link points into the graph, and return their labels."""
         labels = range(self.size, self.size + len(ids))
         self._ids.reserve(labels.stop)
         self._live.reserve(labels.stop // 8 + 1)
+        self._index.hnsw.efConstruction = min(max(ef, self._m), EF_CONSTRUCTION_MAX)
         self._index.add(points)
         self._ids.array[labels.start : labels.stop] = ids
         for label in labels:

@@ -33,6 +33,16 @@ _RANGE_FIRST_COUNT: Final = 64
 
 Task = Generator[None, None, None]
 
+_tasks: Final[weakref.WeakSet[Task]] = weakref.WeakSet()
+_turns: Final = itertools.count()
+
+
+def _wait_for_turn() -> Task:
+    """Let only one task work in each round of the node's scheduler, so that many indexes make no longer pause."""
+    yield
+    while next(_turns) % (len(_tasks) + 1):
+        yield
+
 
 class Matches(NamedTuple):
     """IDs and their exact distances, from the closest."""
@@ -121,6 +131,18 @@ class VectorIndex:
         self._scales.array[row] = self.space.scale_of(vector)
         self._ids.array[row] = vector_id
         self._positions.array[vector_id] = self._count = row + 1
+        self._memory.resize(self.size_bytes)
+
+    def load(self, vectors: Array) -> None:
+        """Fill an empty index with rows, whose IDs count from 0."""
+        assert not self._count
+        self._count = count = len(vectors)
+        for column in (*self._columns, self._positions):
+            column.reserve(count)
+        self._vectors.array[:count] = vectors
+        self._scales.array[:count] = [*map(self.space.scale_of, vectors)]
+        self._ids.array[:count] = np.arange(count)
+        self._positions.array[:count] = np.arange(1, count + 1)
         self._memory.resize(self.size_bytes)
 
     def remove(self, vector_id: int) -> bool:
@@ -261,11 +283,13 @@ class VectorIndex:
         if (self._task is None or self._task() is None) and (self.pending_count or self._find_sparse_graph()):
             task = self._maintain(weakref.ref(self))
             self._task = weakref.ref(task)
+            _tasks.add(task)
             start_task(task)
 
     @staticmethod
     def _maintain(reference: weakref.ref[VectorIndex]) -> Task:
         batch_size = 1
+        yield from _wait_for_turn()
         while (index := reference()) is not None:
             started = time.perf_counter()
             if not index._step(batch_size):
@@ -274,7 +298,7 @@ class VectorIndex:
             del index
             is_quick = time.perf_counter() - started < _STEP_SECONDS
             batch_size = min(batch_size + 1, _BATCH_MAX) if is_quick else (batch_size + 1) // 2
-            yield
+            yield from _wait_for_turn()
 
     def _find_sparse_graph(self) -> Graph | None:
         return next((graph for graph in self._graphs.values() if graph.needs_compaction), None)
@@ -296,6 +320,7 @@ class VectorIndex:
         return self.space.to_points(self._vectors.array[rows], self._scales.array[rows])
 
     def _link(self, rows: Array) -> None:
+        assert self.hnsw is not None
         if self._quantizer is None and Quantizer.is_useful(self.space):
             size = min(self._count, _SAMPLE_SIZE, 4 * _BLOCK_ELEMENTS // self.space.width + 2)
             self._quantizer = Quantizer(self._points(np.arange(size) * self._count // size))
@@ -303,8 +328,8 @@ class VectorIndex:
         can_encode = self._quantizer.can_encode(points) if self._quantizer else np.zeros(len(rows), bool)
         for is_quantized in set(can_encode.tolist()):
             chosen = can_encode == is_quantized
-            number = self._open_graph(is_quantized)
-            labels = self._graphs[number].add(self._ids.array[rows[chosen]], points[chosen])
+            number = self._open_graph(is_quantized, self.hnsw.m)
+            labels = self._graphs[number].add(self._ids.array[rows[chosen]], points[chosen], self.hnsw.ef_construction)
             self._nodes.array[rows[chosen]] = [(number, label) for label in labels]
         for number in [*self._open_graphs.values()]:
             if self._graphs[number].size + _BATCH_MAX > self._graphs[number].capacity:
@@ -319,12 +344,11 @@ class VectorIndex:
         if not graph.live_count:
             del self._graphs[number]
 
-    def _open_graph(self, is_quantized: bool) -> int:
+    def _open_graph(self, is_quantized: bool, m: int) -> int:
         """Return the number of the graph that takes new vectors of a kind. Create it if there is none."""
         if is_quantized not in self._open_graphs:
-            assert self.hnsw is not None
             number = next(each for each in itertools.count() if each not in self._graphs)
-            self._graphs[number] = Graph(self.space, self.hnsw, self._quantizer if is_quantized else None)
+            self._graphs[number] = Graph(self.space, m, self._quantizer if is_quantized else None)
             self._open_graphs[is_quantized] = number
         return self._open_graphs[is_quantized]
 

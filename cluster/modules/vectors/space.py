@@ -69,7 +69,10 @@ class VectorSpace:
             raise InvalidVectorError(f"Invalid vector of {len(numbers)} elements: expected {self.dimension}")
         if not all(kind is not bool and issubclass(kind, int | float) for kind in set(map(type, numbers))):
             raise InvalidVectorError("Invalid vector: all elements must be numbers")
-        values = np.array(numbers, np.float64)
+        try:
+            values = np.array(numbers, np.float64)
+        except OverflowError:
+            raise InvalidVectorError("Invalid vector: an element is too large") from None
         with np.errstate(all="ignore"):
             vector = _round_to_bfloat16(values) if self.element_type == "BFLOAT16" else values.astype(self.dtype)
         if self.dtype.itemsize == 1 and not np.array_equal(vector, values):

@@ -114,7 +114,7 @@ def test_diff_reports_each_kind_of_difference(source: ServerProcess, target: Loc
 @pytest.mark.parametrize(
     ("writes", "options", "reason"),
     [
-        (["VADD vectors VALUES 1 1 x"], [], "no loaded module has the value type vectorset"),
+        (["VADD vectors VALUES 1 inf x"], [], "invalid vectorset value"),
         (["SELECT 12", "SET a 1"], [], "database 12"),
         (["SELECT 1", "SET a 1"], ["--map-db", "0:1"], "Add `--map-db 1:N`"),
         ([f"SETRANGE {{a}}{number} 1000000 x" for number in range(50)], [], "its maxmemory leaves"),

@@ -94,7 +94,6 @@ def test_commands_that_span_slots_or_databases(
         ("RENAME a b", "`RENAME a b`, whose keys are in different slots"),
         pytest.param("SORT {t}l BY w* STORE {t}m", "in different slots", marks=pytest.mark.long),
         pytest.param("MOVE a 5", "in different slots", marks=pytest.mark.long),
-        pytest.param("VADD v VALUES 1 1 x", "`VADD v`, which this cluster does not support", marks=pytest.mark.long),
     ],
 )
 def test_a_write_that_cannot_be_applied_stops_the_import(

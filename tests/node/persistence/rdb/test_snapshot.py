@@ -286,9 +286,9 @@ def test_malformed_or_unknown_values_are_rejected(value_type: int, blob: bytes) 
 
 
 def test_module_value_is_rejected_with_its_type_name() -> None:
-    """The module ID is the one that Redis 8.2 writes for a vector set."""
+    """The module ID is that of a vector set with an unknown encoding."""
     with pytest.raises(RdbFormatError, match="no loaded module has the value type vectorset"):
-        read([snapshot_of(record(rdb.TYPE_MODULE_2, b"\x81" + (0xBDE72DA2BB1EB400).to_bytes(8, "big")))])
+        read([snapshot_of(record(rdb.TYPE_MODULE_2, b"\x81" + (0xBDE72DA2BB1EB401).to_bytes(8, "big")))])
 
 
 def test_empty_collections_are_skipped_in_snapshots_and_rejected_in_payloads() -> None:
