@@ -30,7 +30,7 @@ from ..diagnostics.events import merge_events
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from ..local.target import Target
 from ..shell.session import Session
-from . import actions, keys, values, views
+from . import actions, keys, search, values, views
 from .monitor import Monitor, connect, responding_addresses
 from .security import Login, Logins, Proposal, SameOriginMiddleware, authorize, verify_user
 from .views import Json
@@ -85,6 +85,8 @@ class Dashboard:
             "big-keys": (nodes, partial(self._read_nodes, views.list_big_keys)),
             "scan": (nodes, self._scan),
             "key": (nodes, self._key),
+            "indexes": (nodes, self._indexes),
+            "search": (nodes, self._search),
             "command": (nodes, self._command),
             "preview": (previews, self._preview),
             "confirm": (nodes, self._confirm),
@@ -214,6 +216,15 @@ class Dashboard:
     async def _key(self, login: Login, body: Json) -> Json:
         with self._open_session(login, body, values.REPLY_MAX_BYTES) as session:
             return await _in_thread(values.describe_key, session, keys.parse_line(_field(body, "key", str))[0])
+
+    async def _indexes(self, login: Login, body: Json) -> Json:
+        with self._open_session(login, body) as session:
+            return await _in_thread(search.list_indexes, session)
+
+    async def _search(self, login: Login, body: Json) -> Json:
+        index, query = keys.parse_line(_field(body, "index", str))[0], _field(body, "query", str)
+        with self._open_session(login, body, values.REPLY_MAX_BYTES) as session:
+            return await _in_thread(search.run_query, session, index, query, _field(body, "page", int))
 
     async def _command(self, login: Login, body: Json) -> Json:
         args = keys.parse_line(_field(body, "line", str))

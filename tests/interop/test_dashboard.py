@@ -107,6 +107,23 @@ def test_slot_map_shows_a_migration_in_progress(page: Page, cluster: LocalCluste
     expect(page.locator("#page")).to_contain_text("No slots are moving")
 
 
+def test_search_lists_indexes_and_pages_through_results(page: Page, cluster: LocalCluster) -> None:
+    cluster.nodes[0].call("FT.CREATE", HOSTILE, "SCHEMA", "text", "TEXT")
+    with ClusterClient.from_url(cluster.url) as client:
+        for number in range(12):
+            client.hset(f"doc:{number}", "text", f"hello {HOSTILE}")
+    open_page(page, "Search")
+    expect(page.locator("#indexes")).to_contain_text(HOSTILE)
+    page.get_by_label("Query").fill("hello")
+    page.keyboard.press("Enter")
+    page.get_by_role("button", name="Next").click()
+    expect(page.locator("#results")).to_contain_text("Page 2 · 12 results")
+    expect(page.locator("#results").get_by_role("cell", name=HOSTILE)).to_have_count(2)
+    page.get_by_label("Query").fill("(")
+    page.keyboard.press("Enter")
+    expect(page.locator("#results").get_by_role("alert")).to_be_visible()
+
+
 def test_hostile_keys_and_values_are_only_text(page: Page, cluster: LocalCluster) -> None:
     with ClusterClient.from_url(cluster.url) as client:
         client.config_set("slowlog-log-slower-than", 0)

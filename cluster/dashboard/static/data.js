@@ -1,21 +1,17 @@
 // The pages that read from the nodes on request: the workload, the key browser and the console.
 
 import { api } from "./api.js";
-import { age, badge, button, bytes, card, clock, count, counted, form, h, load, missingNotes, unquote } from "./ui.js";
+import { age, badge, button, bytes, card, clock, count, counted, databaseInput, form, h, load, missingNotes, table, unquote } from "./ui.js";
 
 const TRANSCRIPT_ENTRIES_MAX = 100;
-const databaseInput = () => h("input", { type: "number", min: 0, value: 0, required: "" });
 
-/** Return a card with a table of an endpoint's rows. `columns` maps each heading to a function of the row. */
+/** Return a card with a table of an endpoint's rows. */
 function report(title, note, endpoint, columns) {
   const body = h("div");
   const refresh = () =>
     load(body, async () => {
       const reply = await api(endpoint);
-      const cells = (row) => Object.values(columns).map((format, index) => h(index ? "td" : "td.mono", format(row)));
-      const head = h("thead", h("tr", Object.keys(columns).map((name) => h("th", name))));
-      const table = h(".scroll", h("table", head, h("tbody.rows", reply.rows.map((row) => h("tr", cells(row))))));
-      return [reply.rows.length ? table : h("p", "None found."), missingNotes(reply), h("p.muted.small", `${note} As of ${clock(Date.now())}.`)];
+      return [reply.rows.length ? table(columns, reply.rows) : h("p", "None found."), missingNotes(reply), h("p.muted.small", `${note} As of ${clock(Date.now())}.`)];
     });
   refresh();
   return card(title, button("Refresh", refresh, { "aria-label": `Refresh ${title}` }), body);

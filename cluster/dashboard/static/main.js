@@ -5,6 +5,7 @@ import { commandConsole, keys, workload } from "./data.js";
 import { events } from "./events.js";
 import { metrics } from "./metrics.js";
 import { overview } from "./overview.js";
+import { search } from "./search.js";
 import { slots } from "./slots.js";
 import { age, badge, button, clock, h, patch, withCode } from "./ui.js";
 
@@ -12,7 +13,7 @@ const REFRESH_PERIOD_MS = 1000;
 const REFRESH_TIMEOUT_MS = 4000;
 const REASONS_SHOWN = 4;
 // A page fills an element. It may return a function to call with each new state of the cluster, with a `close` method.
-const PAGES = { Overview: overview, Slots: slots, Metrics: metrics, Events: events, Workload: workload, Keys: keys, Console: commandConsole };
+const PAGES = { Overview: overview, Slots: slots, Metrics: metrics, Events: events, Workload: workload, Keys: keys, Search: search, Console: commandConsole };
 const STATES = { ok: ["ok", "Healthy"], degraded: ["warn", "Degraded"], fail: ["bad", "Outage"] };
 
 const $ = (selector) => document.querySelector(selector);

@@ -54,6 +54,14 @@ export const swatch = (background) => h("span.swatch", { style: { background } }
 export const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
 export const missingNotes = (reply) => reply.missing.map((text) => h("p.small", badge("warn", "missing"), " ", text));
 export const cssColor = (name) => getComputedStyle(document.documentElement).getPropertyValue(name);
+export const databaseInput = () => h("input", { type: "number", min: 0, value: 0, required: "" });
+
+/** Return a table. `columns` maps each heading to a function of the row. */
+export function table(columns, rows) {
+  const cells = (row) => Object.values(columns).map((format, index) => h(index ? "td" : "td.mono", format(row)));
+  const head = h("thead", h("tr", Object.keys(columns).map((name) => h("th", name))));
+  return h(".scroll", h("table", head, h("tbody.rows", rows.map((row) => h("tr", cells(row))))));
+}
 
 export function form(onSubmit, ...children) {
   const onsubmit = (event) => {

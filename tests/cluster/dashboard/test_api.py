@@ -29,6 +29,8 @@ ENDPOINTS = [
     "big-keys",
     "scan",
     "key",
+    "indexes",
+    "search",
     "command",
     "preview",
     "confirm",
@@ -295,3 +297,26 @@ def test_added_and_removed_nodes_are_followed() -> None:
             wait_until(lambda: port not in api.nodes(), "the node disappears")
         finally:
             CliRunner().invoke(cli, ["kill", str(port), *where])
+
+
+@pytest.mark.slow
+def test_indexes_are_listed_and_queried_as_the_user(cluster: LocalCluster, api: Api, login_api: Api) -> None:
+    with ClusterClient.from_url(cluster.url) as client:
+        for number in range(12):
+            client.hset(f"doc:{number}", mapping={"t": "café \x1b", "v": b"\xff" * 8})
+    assert run(api, r'FT.CREATE "i\xff" PREFIX 1 doc: SCHEMA t TEXT SORTABLE') == "OK"
+    request = {"database": 0, "index": r'"i\xff"', "query": "café", "page": 1}
+    try:
+        page = api.post("search", **request)[1]
+        assert (page["total"], len(page["rows"]), page["has_more"]) == (12, 2, False)
+        assert page["rows"][0]["fields"] == [["t", r"café \x1b"], ["v", "(8 bytes)"]]
+        [index] = api.post("indexes", database=0)[1]["rows"]
+        assert (index["name"], index["documents"], index["fields"]) == (request["index"], 12, [["t", "TEXT"]])
+        assert api.post("search", **request | {"query": "("})[0] == 409
+
+        set_user(cluster, "searcher", VIEWER)
+        viewer = replace(login_api, token=login_api.post("login", username="searcher", password="secret")[1]["token"])
+        assert viewer.post("indexes", database=0)[1]["rows"] == []
+        assert "NOPERM" in viewer.post("search", **request)[1]["error"]
+    finally:
+        run(api, r'FT.DROPINDEX "i\xff" DD')
