@@ -122,6 +122,7 @@ class Snapshot:
         unsharded: The source's unsharded databases.
         aux: The file's AUX fields, once it has been read.
         unowned: The number of keys that were left out in the last pass.
+        has_foreign_metadata: Whether a C module saved data outside of keys, once the file has been read.
     """
 
     name: str
@@ -131,6 +132,7 @@ class Snapshot:
     unsharded: Collection[int] = ()
     aux: Mapping[bytes, bytes] = field(default_factory=dict)
     unowned: int = 0
+    has_foreign_metadata: bool = False
     _is_owned: bytes | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
@@ -162,6 +164,7 @@ class Snapshot:
                 groups += self._group([part], is_first=is_first, is_last=False)
                 is_first = False
             yield Chunk(len(data), reader.functions[functions_seen:], groups)
+        self.has_foreign_metadata = reader.module_aux_skipped > 0
         if reader.leftover or self.file.read(1):
             raise OperatorError(
                 f"{self.name} has more data after the end of its snapshot, at offset {reader.offset}. "

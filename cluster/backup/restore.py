@@ -102,7 +102,11 @@ def load_snapshots(
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
         if not replace:
             _check_evictions(layout)
-    return warnings
+    return warnings + [
+        f"{snapshot.name} has module data outside of keys, which was skipped. Create any search indexes again."
+        for snapshot in snapshots
+        if snapshot.has_foreign_metadata
+    ]
 
 
 def _restore_metadata(snapshots: Sequence[Snapshot], primary: Member, *, replace: bool) -> list[str]:

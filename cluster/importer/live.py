@@ -22,6 +22,7 @@ from ..errors import ClusterUnready, OperatorError
 from ..resharding.slot_keys import each_database
 from .destination import Destination
 from .errors import is_transient
+from .indexes import IndexCopier
 from .libraries import Marker, copy_libraries, mark, merge_libraries, read_libraries, read_marker, unmark
 from .scan import check_version, scan_keys
 from .shard import RETRY_S, Job, Phase, ShardImport, find_shard, is_in_history
@@ -89,6 +90,7 @@ class LiveImport:
     ) -> None:
         self.is_unfinished = False
         self._job = Job(source, target, databases, discover(), follows, report, threading.Event(), threading.Event())
+        self._indexes = IndexCopier(source, target, databases, report)
         self._pause_s = pause_s
         self._on_status = on_status
         self._marker = Marker(1, str(databases))
@@ -191,6 +193,8 @@ class LiveImport:
             with job.source.read() as source, job.target.read() as target:
                 if self.is_unfinished or self._pass_checks(target):
                     self._keep_marked(target)
+                    if not job.may_write.is_set():
+                        self._indexes.copy()  # Early, so that they are complete by the cutover.
                     job.may_write.set()
                 self._match_shards(source)
                 self._on_status([*self._describe_shards(source)])
@@ -315,6 +319,7 @@ class LiveImport:
                     raise ClusterUnready("a failover or a resharding has interrupted the end of the import")
                 checkpoints += [(lane.database, lane.key) for lane in destination.lanes]
             copy_libraries(merge_libraries(source), target)
+            self._indexes.copy()
             mark(target, self._marker)
             for node in target.topology.unreachable.values():
                 if node.view.primary_id:

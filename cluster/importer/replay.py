@@ -18,12 +18,15 @@ from ..errors import OperatorError
 from ..resharding.slot_keys import slot_in
 from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys
 from .errors import CopyNeeded
+from .indexes import changes_definitions, deletes_documents
 from .modules import TargetCommands
 from .refetch import SourceKey, UncertainKeys, is_reproducible
 from .stream import StreamEntry
 
-_KEYLESS_COMMANDS = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"FUNCTION", b"EXEC"})
-"""Commands that change no key. Function libraries are copied separately, because every shard repeats them."""
+_KEYLESS_COMMANDS = frozenset(
+    {b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH", b"SCRIPT", b"FUNCTION", b"METADATA", b"EXEC"}
+)
+"""Commands that change no key. Functions and indexes are copied separately, because every shard repeats them."""
 
 _NEED_COPY = frozenset({b"SWAPDB", b"CLUSTER", b"TRIMSLOTS", b"SFLUSH"})
 """Commands that move or drop whole databases or slots."""
@@ -119,6 +122,9 @@ class Replayer:
             self._commit()
             self._uncertain.discard_dumps()
             self._destination.delete_keys(self._map_database(self._database) if name == b"FLUSHDB" else None, offset)
+        elif b"FT." in name and changes_definitions(args):
+            if deletes_documents(args):
+                raise CopyNeeded(f"the source ran {command_text(args)}")
         elif name in _NEED_COPY:
             raise CopyNeeded(f"the source ran {command_text(args[:2])}")
         else:

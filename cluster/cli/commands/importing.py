@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import click
@@ -24,6 +25,7 @@ from ...diagnostics.render import format_bytes
 from ...errors import OperatorError
 from ...importer.diff import Comparison
 from ...importer.errors import PsyncForbidden
+from ...importer.indexes import IndexCopier
 from ...importer.live import TRIAL_PAUSE_S, LiveImport, ShardStatus, abandon
 from ...importer.scan import scan_snapshots
 from ...importer.shard import Phase
@@ -150,6 +152,7 @@ def import_command(
             )
             with ExitStack() as stack:
                 _load(operator, scan_snapshots(servers, databases, stack), cluster, replace=False)
+            IndexCopier(servers, cluster, databases, partial(operator.console.print, markup=False)).copy()
 
 
 def _load(operator: Operator, snapshots: Sequence[Snapshot], cluster: Servers, *, replace: bool) -> None:
