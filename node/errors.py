@@ -49,6 +49,18 @@ def is_internal_error(reply: bytes) -> bool:
     return reply.startswith(b"-ERR internal error")
 
 
+class MissingDependencyError(CommandError):
+    """This node lacks a library that a command needs. A replica or an AOF load does not skip such a command."""
+
+    def __init__(self, detail: str) -> None:
+        super().__init__(f"missing dependency: {detail}")
+
+
+def is_missing_dependency(reply: bytes) -> bool:
+    """Return whether a reply is an encoded `MissingDependencyError`."""
+    return reply.startswith(b"-ERR missing dependency")
+
+
 class WrongTypeError(CommandError):
     """The key holds a value of another type."""
 

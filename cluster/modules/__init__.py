@@ -17,7 +17,7 @@ The subpackages are the built-in modules, which use only this API.
 """
 
 from pyredis_cluster.node.arguments.numbers import parse_float, parse_integer
-from pyredis_cluster.node.errors import CommandError, WrongTypeError
+from pyredis_cluster.node.errors import CommandError, MissingDependencyError, WrongTypeError
 from pyredis_cluster.node.modules.context import Context
 from pyredis_cluster.node.modules.module import Directive, Module
 from pyredis_cluster.node.modules.observers import Database, Observer, ObserverType
@@ -35,6 +35,7 @@ __all__ = [
     "Database",
     "Directive",
     "Key",
+    "MissingDependencyError",
     "Module",
     "NativeMemory",
     "NotReadyError",

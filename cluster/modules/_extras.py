@@ -7,7 +7,7 @@ import importlib
 import os
 from typing import Final
 
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import MissingDependencyError
 
 # The libraries read these as they load. Thread pools do not survive a fork, and would compete with the other nodes of
 # the machine. Huge pages make each write during a snapshot copy 2 MB.
@@ -25,7 +25,7 @@ def require(*libraries: str) -> None:
     """Load libraries such as "numpy", without thread pools. Call this before importing code that imports them.
 
     Raises:
-        CommandError: If one is missing. The message says what to install.
+        MissingDependencyError: If one is missing. The message says what to install.
     """
     previous = {name: os.environ[name] for name in _ENVIRONMENT if name in os.environ}
     os.environ.update(_ENVIRONMENT)
@@ -34,8 +34,8 @@ def require(*libraries: str) -> None:
             importlib.import_module(library)
     except ImportError as error:
         reason = str(error).strip().partition("\n")[0]
-        raise CommandError(
-            f"Search and vector sets need the 'search' extra ({reason}). Run: pip install 'pyredis-cluster[search]'"
+        raise MissingDependencyError(
+            f"search and vector sets need the 'search' extra ({reason}). Run: pip install 'pyredis-cluster[search]'"
         ) from None
     finally:
         for name in _ENVIRONMENT:

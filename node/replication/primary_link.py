@@ -17,7 +17,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..dispatch.pausing import PausePurpose
 from ..dispatch.replay import PartialTransactionError, Replayer, ReplayError
-from ..errors import CommandError, is_internal_error
+from ..errors import CommandError, is_internal_error, is_missing_dependency
 from ..networking.outgoing import DisconnectReason, Outgoing
 from ..process.logging import user_data
 from ..resp.parser import RequestParser
@@ -500,6 +500,8 @@ def _report_divergence(replication: Replication, reply: bytes, name: str) -> Non
         return
     if is_internal_error(reply):
         raise PartialTransactionError(f"the replicated command '{name}' failed with an internal error")
+    if is_missing_dependency(reply):
+        raise PartialTransactionError(f"the replicated command '{name}' needs a library that this node lacks")
     if replication.dispatcher.table.is_custom(name):  # It may have changed a value before it failed.
         raise PartialTransactionError(f"the replicated command '{name}' failed: load the primary's module version")
     is_read_only = config.replica_read_only or replication.dispatcher.state.is_synchronous

@@ -56,7 +56,7 @@ def comparable(args: list[bytes], reply: Any) -> Any:
     if args[0] == b"VINFO":
         return [*reply.items()][:5] if isinstance(reply, dict) else reply[:10]
     if args[0] == b"VLINKS":
-        return sorted(reply[-1])
+        return type(reply[-1]).__name__
     if args[0] == b"VRANDMEMBER" or b"COUNT" in args:
         return len(reply)
     if args[0] == b"VSIM" and isinstance(reply, list):

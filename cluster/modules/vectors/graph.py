@@ -39,14 +39,20 @@ class HnswOptions(NamedTuple):
 
 
 class Quantizer:
-    """An 8-bit encoding for points that resemble a sample."""
+    """An 8-bit encoding for points that resemble a sample.
+
+    Attributes:
+        resolution: Distances that differ by less than this may well be in the wrong order.
+    """
 
     def __init__(self, sample: Array) -> None:
         self.codec = faiss.ScalarQuantizer(sample.shape[1], faiss.ScalarQuantizer.QT_8bit)
         self.codec.rangestat_arg = _RANGE_MARGIN
         self.codec.train(sample)
-        gaps = sorted(_squared_gap(point, sample) for point in sample[:: max(1, len(sample) // _PROBES)])
+        probes = sample[:: max(1, len(sample) // _PROBES)]
+        gaps = sorted(_squared_gap(point, sample) for point in probes)
         self._squared_error_max = gaps[len(gaps) // 4] * _ERROR_MAX**2
+        self.resolution = 16 * float(np.sort(self._squared_errors(probes))[len(probes) // 2])
 
     @staticmethod
     def is_useful(space: VectorSpace) -> bool:
@@ -54,8 +60,11 @@ class Quantizer:
 
     def can_encode(self, points: Array) -> Array:
         """Return whether each point is encoded precisely enough to tell it from its neighbors."""
+        return self._squared_errors(points) <= self._squared_error_max
+
+    def _squared_errors(self, points: Array) -> Array:
         errors = self.codec.decode(self.codec.compute_codes(points)) - points
-        result: Array = np.vecdot(errors, errors) <= self._squared_error_max
+        result: Array = np.vecdot(errors, errors)
         return result
 
 
@@ -79,6 +88,7 @@ class Graph:
         self._m = m = min(max(m, 2), M_MAX)
         self._index, codes, code_bytes = _create_index(space, m, quantizer)
         self._distance_type = np.int32 if space.is_binary else np.float32
+        self._resolution = quantizer.resolution if quantizer else 0
         self._parameters = faiss.SearchParametersHNSW()
         self._ids = Column(np.uint32)
         self._live = Column(np.uint8)
@@ -125,8 +135,8 @@ class Graph:
         is_live = np.unpackbits(self._live.array, count=self.size, bitorder="little").view(bool)
         return self._ids.array[: self.size][is_live]
 
-    def search(self, point: Array, count: int, ef: int, allowed_labels: Array | None) -> Array:
-        """Return the IDs of at most `count` close points."""
+    def search(self, point: Array, count: int, ef: int, allowed_labels: Array | None) -> Array | None:
+        """Return the IDs of `count` close points, or None if it finds too few, or cannot tell them apart."""
         selector = None
         if allowed_labels is not None or self.live_count < self.size:
             bitmap = self._live.array if allowed_labels is None else self._to_bitmap(allowed_labels)
@@ -136,7 +146,9 @@ class Graph:
         distances, labels = np.empty(count, self._distance_type), np.empty(count, np.int64)
         pointer = faiss.swig_ptr
         self._index.search_c(1, pointer(point), count, pointer(distances), pointer(labels), parameters)
-        return self._ids.array.take(labels if labels[-1] >= 0 else labels[labels >= 0])
+        if labels[-1] < 0 or abs(distances[-1] - distances[0]) < self._resolution:
+            return None
+        return self._ids.array.take(labels)
 
     def _to_bitmap(self, labels: Array) -> Array:
         is_allowed = np.zeros(self.size, bool)

@@ -253,7 +253,7 @@ class VectorIndex:
         ef = max(ef, wanted) * graph.size // max(eligible, 1)  # Ineligible points take up places too.
         if eligible > ef * _ROWS_PER_EF:
             ids = graph.search(point, wanted, ef, None if rows is None else self._nodes.array[rows, 1])
-            if len(ids) == wanted:
+            if ids is not None:
                 return self._positions.array.take(ids) - 1
         return self._rows_of(graph.live_ids()) if rows is None else rows
 

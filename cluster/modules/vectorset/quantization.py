@@ -49,7 +49,7 @@ def project(vector: Array, dimension: int) -> Array:
 def encode(vector: Array, quantization: Quantization) -> Embedding:
     """Normalize and quantize a vector, or raise CommandError if its length is not finite."""
     with np.errstate(all="ignore"):
-        norm = float(np.sqrt((vector * vector).cumsum()[-1])) or 1.0
+        norm = _measure_length(vector) or 1.0
         _check_finite(norm)
         unit = vector / norm
         if quantization is Quantization.NOQUANT:
@@ -79,6 +79,13 @@ def decode(embedding: Embedding, layout: Layout) -> list[float]:
         values = values * embedding.norm
     numbers: list[float] = values.tolist()
     return numbers
+
+
+def _measure_length(vector: Array) -> float:
+    """Add the squares in groups of four, which gives the same rounding as Redis."""
+    squares, stop = vector * vector, len(vector) // 4 * 4
+    groups = squares[0:stop:4] + squares[1:stop:4] + squares[2:stop:4] + squares[3:stop:4]
+    return float(np.sqrt(np.concatenate((groups, squares[stop:])).cumsum()[-1]))
 
 
 def _check_finite(length: float) -> None:

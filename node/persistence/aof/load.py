@@ -18,7 +18,7 @@ from ...dispatch.client import Client
 from ...dispatch.dispatcher import Dispatcher
 from ...dispatch.replay import UNKNOWN, Replayer, ReplayError
 from ...encodings.errors import LoadError, RdbFormatError
-from ...errors import is_internal_error
+from ...errors import is_internal_error, is_missing_dependency
 from ...process.logging import user_data
 from ...resp.parser import RequestParser
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
@@ -260,7 +260,7 @@ class _CommandReader:
         reason = user_data(reply[1:-2].decode(errors="replace"))
         loads_functions = name in ("function|load", "function|restore")
         may_be_local = loads_functions or is_internal_error(reply) or self._client.dispatcher.table.is_custom(name)
-        if may_be_local and not self._client.config.aof_skip_failed_commands:
+        if (may_be_local or is_missing_dependency(reply)) and not self._client.config.aof_skip_failed_commands:
             raise ReplayError(
                 f"The command '{name}' in the append only file {self._name} failed: {reason}. Fix that error, "
                 "for example by loading the version of the module that wrote it, or set aof-skip-failed-commands to "

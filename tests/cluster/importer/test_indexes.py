@@ -64,7 +64,7 @@ def test_indexes_are_recreated_or_reported(
     for line in (f"FT.CREATE full {SCHEMA}", "FT.CREATE changed SCHEMA t TAG", "HSET a:1 body auto n 1"):
         source.call(*line.split())
     importer = start_import(url(source), target, "--follow")
-    wait_until(lambda: 'index "full" was recreated' in importer.output)
+    wait_until(lambda: 'index "full" was recreated' in importer.output, "the first indexes exist")
     lines = "FT.ALIASADD alias full, FT.SYNUPDATE full g auto car, FT.ALTER changed SCHEMA ADD u TAG, "
     lines += "FT.CREATE late SCHEMA t TAG, SELECT 12, FT.CREATE lost SCHEMA t TAG"
     with Connection("127.0.0.1", source.port) as link:
@@ -89,7 +89,7 @@ def test_vector_sets_of_redis_are_converted_and_followed(
     importer.wait_until_following([source])
     for line in ("VADD v VALUES 3 -1 2 3 new CAS", "VREM v 1", "VSETATTR v 2 {}", "VADD w VALUES 2 1 2 a BIN"):
         source.call(*line.split())
-    wait_until(lambda: target.primary_for("w", 0).call("EXISTS", "w"))
+    wait_until(lambda: target.primary_for("w", 0).call("EXISTS", "w"), "the writes have arrived")
     importer.kill()
     command("import", target, url(source))
     assert "2 keys compared, 0 differences" in command("diff", target, url(source))

@@ -14,6 +14,7 @@ from random import Random
 import numpy as np
 import pytest
 import redis
+from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.modules.vectorset import elements
 
 from tests.support.node import Node
@@ -148,7 +149,8 @@ def test_graph_is_built_in_the_background_and_survives_forks(processes: Processe
             pipeline.execute_command("VADD", "k", "FP32", vector.tobytes(), number, "NOQUANT", "EF", 20)
         assert pipeline.eval("return redis.call('VSIM', KEYS[1], 'ELE', 7, 'COUNT', 1)", 1, "k").execute()[-1] == [b"7"]
         client.bgrewriteaof()
-        wait_until(lambda: server.call("VINFO", "k")[-1] == 0 and not client.info()["aof_rewrite_in_progress"])
+        wait_until(lambda: server.call("VINFO", "k")[-1] == 0, "the graph is complete")
+        wait_until(lambda: not client.info()["aof_rewrite_in_progress"], "the rewrite has ended")
         assert client.info()["aof_last_bgrewrite_status"] == "ok"
         assert client.info()["used_memory"] - empty_bytes > vectors.nbytes
         assert vectors.nbytes < client.memory_usage("k") < 1.6 * vectors.nbytes
@@ -160,7 +162,7 @@ def test_graph_is_built_in_the_background_and_survives_forks(processes: Processe
         server.call("DEBUG", "LOADAOF")
         assert server.call("DEBUG", "DIGEST") == digest
         assert server.call("VSIM", "k", "ELE", 7, "COUNT", 1) == [b"7"]
-        wait_until(lambda: server.call("VINFO", "k")[-1] < 1499)
+        wait_until(lambda: server.call("VINFO", "k")[-1] < 1499, "the graph is being rebuilt")
 
 
 @pytest.mark.slow
@@ -175,3 +177,16 @@ def test_node_without_the_extra_says_what_to_install(processes: Processes, tmp_p
     result = subprocess.run([*command, "--appendonly", appendonly], cwd=copy, capture_output=True, timeout=60)
     assert result.returncode == 1
     assert b"pip install" in result.stdout + result.stderr
+
+
+@pytest.mark.slow
+def test_replica_without_the_extra_does_not_skip_a_write(processes: Processes, tmp_path: Path) -> None:
+    blocker = tmp_path / "blocker.py"
+    blocker.write_text("import sys, pyredis_cluster.modules as m; sys.modules['faiss'] = None; module = m.Module('b')")
+    primary, replica = processes.node(repl_diskless_sync_delay="0"), processes.node(loadmodule=str(blocker))
+    with pytest.raises(ResponseError, match="pip install"):
+        replica.call("VADD", "k", "VALUES", 1, 1, "a")
+    replica.call("REPLICAOF", "127.0.0.1", primary.port)
+    wait_until(lambda: b"master_link_status:up" in replica.call("INFO"), "the replica is in sync")
+    primary.call("VADD", "k", "VALUES", 1, 1, "a")
+    wait_until(lambda: b"master_link_status:down" in replica.call("INFO"), "the replica has stopped")
