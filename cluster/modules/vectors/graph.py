@@ -133,7 +133,7 @@ class Graph:
 
     def live_ids(self) -> Array:
         is_live = np.unpackbits(self._live.array, count=self.size, bitorder="little").view(bool)
-        return self._ids.array[: self.size][is_live]
+        return self._ids.array.compress(is_live)
 
     def search(self, point: Array, count: int, ef: int, allowed_labels: Array | None) -> Array | None:
         """Return the IDs of `count` close points, or None if it finds too few, or cannot tell them apart."""

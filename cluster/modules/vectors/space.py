@@ -108,11 +108,9 @@ class VectorSpace:
 
     def distances(self, query: Array, vectors: Array, scales: Array) -> Array:
         """Return the distance from a prepared query to each row. One that overflows is infinite."""
-        result: Array
         if self.is_binary:
             differing = np.bitwise_count(vectors.view(np.uint64) ^ query.view(np.uint64)).sum(axis=1)
-            result = (differing * 2 / self.dimension).astype(np.float32)
-            return result
+            return np.asarray(differing * 2 / self.dimension, np.float32)
         # Unlike a matrix product, `vecdot` rounds a row in the same way wherever it is, and so on every shard.
         values = self._to_floats(vectors)
         with np.errstate(all="ignore"):
@@ -123,7 +121,7 @@ class VectorSpace:
                 result = np.fmin(1 - (np.vecdot(values, query) * scales).astype(self._float), np.inf)
                 if self.metric == "COSINE":
                     np.maximum(result, 0, out=result)
-        return result
+        return np.asarray(result)
 
     def to_points(self, vectors: Array, scales: Array) -> Array:
         """Convert stored rows for a graph."""
