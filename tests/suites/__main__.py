@@ -68,11 +68,19 @@ SUITES = {
         ("node",),
         plugin="our_client",
     ),
-    # Our build of Redis has no modules, so the next three suites have nothing to compare with.
+    # Our build of Redis has no modules, so the next four suites have nothing to compare with.
     "redis-py-modules": Suite(
         (
             *("tests/test_json.py", "tests/test_bloom.py", "tests/test_commands.py"),
             *("-k", "test_json.py or test_bloom.py or test_ar"),
+            *("--redis-url", "redis://127.0.0.1:6379/0", "--redis-mod-url", "redis://127.0.0.1:6379/0"),
+        ),
+        (Server(6379),),
+        ("node",),
+    ),
+    "redis-py-search": Suite(
+        (
+            "tests/test_search.py",
             *("--redis-url", "redis://127.0.0.1:6379/0", "--redis-mod-url", "redis://127.0.0.1:6379/0"),
         ),
         (Server(6379),),

@@ -205,7 +205,7 @@ def measure_terms(context: Context, query: list[Any]) -> tuple[Any, list[list[by
 def find_top_score(context: Context, query: list[Any]) -> float:
     from . import shard
 
-    return float(shard.find_matches(context, query).scores.max(initial=0))
+    return shard.find_top_score(context, query)
 
 
 @module.shard_function()

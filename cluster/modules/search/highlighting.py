@@ -8,6 +8,7 @@ from pyredis_cluster.modules import CommandError
 
 from .analysis import locate_words, stem_term
 from .arguments import Arguments, decode, encode
+from .deadline import Deadline
 
 MARKUP_BYTES_MAX: Final = 256
 
@@ -68,9 +69,9 @@ class MarkedText:
         language: The language in which the field is stemmed, if it is.
     """
 
-    def __init__(self, value: bytes, terms: Set[str], language: str | None) -> None:
+    def __init__(self, value: bytes, terms: Set[str], language: str | None, deadline: Deadline) -> None:
         self._text = decode(value)
-        self._words = [*locate_words(self._text)]
+        self._words = [*deadline.watch(locate_words(self._text))]
         self._hits = [
             position
             for position, (word, _, _) in enumerate(self._words)

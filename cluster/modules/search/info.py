@@ -16,9 +16,10 @@ _MEGABYTE: Final = 1 << 20
 
 
 def measure_index(context: Context, name: bytes) -> dict[str, Any]:
-    """Return this shard's figures, without waiting for the index to be complete."""
+    """Return this shard's figures. It waits for recent writes to be indexed, but not for the initial scan."""
     schema, indexes = catalog.resolve(context, name), INDEXES.get(context)
-    indexes.catch_up(schema.name)
+    if not indexes.catch_up(schema.name) and indexes.estimate_progress(schema.name) == 1:
+        indexes.open(schema.name, can_wait=context.can_wait)
     index = indexes.indexes[schema.name]
     visible, failures = index.select_slots(context.slots), index.select_failures(context.slots)
     inverted = [field for field in index.fields.values() if isinstance(field, TermIndex)]

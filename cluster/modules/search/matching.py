@@ -60,7 +60,7 @@ class Matcher:
 
     def create_locator(self, clauses: Sequence[nodes.Node]) -> Locator:
         """Return a locator for those clauses that have words."""
-        return Locator(self.index.texts, [terms for clause in clauses if (terms := self.collect_terms(clause))])
+        return Locator(self.index.texts, [*filter(None, map(self.collect_terms, clauses))], self.deadline)
 
     def collect_terms(self, node: nodes.Node) -> dict[bytes, set[str]]:
         """Return the terms that a clause looks for in each TEXT field."""

@@ -183,7 +183,7 @@ class _Loader:
         highlight = Highlight(*page.highlight) if page.highlight else None
         summary = Summary(*page.summary) if page.summary else None
         language = None if "NOSTEM" in schema.fields[name].flags else document.language
-        return MarkedText(value, self._terms.get(name, set()), language).render(
+        return MarkedText(value, self._terms.get(name, set()), language, self._matches.deadline).render(
             highlight if highlight and name in (highlight.fields or schema.text_fields) else None,
             summary if summary and name in (summary.fields or schema.text_fields) else None,
         )

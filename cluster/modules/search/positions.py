@@ -8,6 +8,7 @@ from .analysis import STEM_MARK, stem_term
 from .deadline import Deadline
 from .index.fields import VALUE_BREAK, TextIndex
 
+_WORDS_PER_CHECK: Final = 256
 _VALUE_GAP: Final = 100
 """The distance between two strings of a JSON array."""
 
@@ -19,12 +20,15 @@ class Locator:
         clauses: For each clause, its terms in each field.
     """
 
-    def __init__(self, texts: Sequence[TextIndex], clauses: Sequence[Mapping[bytes, Set[str]]]) -> None:
+    def __init__(
+        self, texts: Sequence[TextIndex], clauses: Sequence[Mapping[bytes, Set[str]]], deadline: Deadline
+    ) -> None:
+        self._deadline = deadline
         self.clause_count = len(clauses)
         self._fields: list[tuple[TextIndex, dict[str, list[int]], bool]] = []
         for text in texts:
             owners: dict[str, list[int]] = {}
-            for number, clause in enumerate(clauses):
+            for number, clause in deadline.watch(enumerate(clauses)):
                 for term in clause.get(text.field.name, ()):
                     owners.setdefault(term, []).append(number)
             self._fields.append((text, owners, any(term.startswith(STEM_MARK) for term in owners)))
@@ -35,8 +39,10 @@ class Locator:
         position = 0
         for text, owners, has_stems in self._fields:
             language, words = text.read_words(doc_id)
-            for word in words:
+            for count, word in enumerate(words):
                 position += _VALUE_GAP - 1 if word == VALUE_BREAK else 1
+                if not count % _WORDS_PER_CHECK:
+                    self._deadline.check()
                 for number in owners.get(word, ()):
                     found[number].append(position)
                 if has_stems and language and (term := stem_term(word, language)):

@@ -117,7 +117,7 @@ def _format_reply(total: int, hits: list[Hit], page: Page, protocol: int) -> Any
     rows = zip(*columns.values(), strict=True)
     if protocol == 2:
         return [total, *chain.from_iterable(rows)]
-    results = [dict(zip(columns, row, strict=True)) | {b"values": []} for row in rows]
+    results = [dict(zip(columns, row, strict=True)) | {b"values": ()} for row in rows]
     return {b"attributes": [], b"format": b"STRING", b"results": results, b"total_results": total, b"warning": []}
 
 

@@ -18,6 +18,7 @@ from .documents import Document
 from .index.storage import to_array
 from .matching import Matcher
 from .query.parser import parse_query
+from .query.plan import Plan
 from .query.request import Query
 from .scoring import measure_statistics, score_documents
 
@@ -96,3 +97,10 @@ def measure_terms(context: Context, packed: Sequence[Any]) -> tuple[Any, list[li
     matcher = _create_matcher(context, packed)
     expansions = [[*map(encode, matcher.expand(node))] for node in matcher.plan.expanding]
     return tuple(measure_statistics(matcher)), expansions
+
+
+def find_top_score(context: Context, packed: Sequence[Any]) -> float:
+    """Return the highest score without the KNN clause, whose matches on a shard depend on the number of shards."""
+    matcher = _create_matcher(context, packed)
+    matcher.plan = Plan(matcher.plan.root, None)
+    return float(Matches(matcher).scores.max(initial=0))

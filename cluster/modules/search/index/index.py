@@ -3,8 +3,8 @@
 import math
 from array import array
 from collections import Counter
-from collections.abc import Iterable
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, Final, TypeVar, cast
 
 import numpy as np
 from pyredis_cluster.modules import CommandError, Database, NativeMemory
@@ -62,10 +62,11 @@ class Index:
         """The size of the arrays that have a row for each ID."""
         return self.scores.array.nbytes + self._slots.array.nbytes
 
-    def get_field(self, name: bytes, kind: type[F]) -> F:
+    def get_field(self, name: bytes, kind: Callable[..., F]) -> F:
+        """Return the index of a field, which must be of the class `kind`."""
         field = self.fields[name]
-        assert isinstance(field, kind)
-        return field
+        assert isinstance(kind, type) and isinstance(field, kind)
+        return cast(F, field)
 
     def find_keys(self, ids: Iterable[int]) -> list[bytes]:
         keys = self._keys

@@ -63,6 +63,7 @@ class _Builder:
             self._fields = [name for name in schema.text_fields if name in query.in_fields]
 
     def build(self, tree: Tree[Token] | Token, scope: _Scope, depth: int) -> Node | None:
+        self.predicates.deadline.check()
         if isinstance(tree, Token):
             return self._build_token(tree, self._fields if scope is None else scope)
         if depth == DEPTH_MAX:
@@ -136,7 +137,7 @@ class _Builder:
     def _build_phrase(self, text: str, fields: Sequence[bytes]) -> Node | None:
         if not text:
             return self._build_word("", fields)
-        words = [Words(fields, [word]) for word in split_words(text, self._stop_words)]
+        words = [Words(fields, [word]) for word in self.predicates.deadline.watch(split_words(text, self._stop_words))]
         return Intersection(words, 0, True) if len(words) > 1 else next(iter(words), None)
 
     def _apply_attributes(self, node: Node, token: Token) -> None:

@@ -11,6 +11,7 @@ from pyredis_cluster.modules import CommandError, parse_float
 
 from ..analysis import unescape
 from ..arguments import Arguments, decode, encode, unsupported
+from ..deadline import Deadline
 from ..geo import METERS_PER_UNIT, check_coordinates
 from ..schema import EF_MAX, GEO, NUMERIC, TAG, VECTOR, Field, Schema
 from . import syntax
@@ -20,6 +21,7 @@ from .syntax import QUOTED, error_at
 
 AFFIX_LENGTH_MIN: Final = 2
 PATTERN_LENGTH_MAX: Final = 1024
+SUBSTITUTED_BYTES_MAX: Final = 16 << 20
 
 _TAG: Final = re.compile(rf"[{{|]({syntax.TAG})", re.DOTALL)
 _TRIMMED: Final = re.compile(r"(?:\s*+(?:[^\s\\]+|\\.))*+", re.DOTALL | re.ASCII)
@@ -35,6 +37,8 @@ class Predicates:
     def __init__(self, schema: Schema, query: Query) -> None:
         self._schema = schema
         self._query = query
+        self._substituted_bytes = 0
+        self.deadline = Deadline(query.timeout_ms)
 
     def find_field(self, token: Token, name: str, kind: str | None) -> Field:
         field = self._schema.fields.get(encode(unescape(name)))
@@ -52,6 +56,9 @@ class Predicates:
             raise error_at(token)
         if (value := self._query.params.get(encode(text[1:]))) is None:
             raise CommandError(f"No such parameter `{text[1:]}`")
+        self._substituted_bytes += len(value)
+        if self._substituted_bytes > SUBSTITUTED_BYTES_MAX:
+            raise CommandError(f"The query uses more than {SUBSTITUTED_BYTES_MAX} bytes of parameters")
         return value
 
     def parse_string(self, token: Token, text: str) -> str:
@@ -106,7 +113,7 @@ class Predicates:
     def _build_tags(self, field: Field, token: Token) -> Node:
         tags: list[str] = []
         patterns: list[Pattern] = []
-        for text in map(_trim, _TAG.findall(token)):
+        for text in self.deadline.watch(map(_trim, _TAG.findall(token))):
             if not text.strip("*"):
                 raise error_at(token)
             if text.startswith("w'") and _QUOTED.fullmatch(text, 1):

@@ -91,7 +91,7 @@ class _Lexer(Lexer):
         pass
 
     def lex(self, tokens: Any, state: Any = None) -> Iterator[Token]:
-        return iter(tokens)
+        yield from tokens
 
 
 @cache

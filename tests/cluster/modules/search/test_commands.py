@@ -184,12 +184,14 @@ def test_user_needs_access_to_all_keys_of_an_index(node: Node) -> None:
 def test_large_index_is_awaited_counted_replicated_and_dropped() -> None:
     with LocalCluster(shards=1, replicas=1) as cluster:
         primary, replica = cluster.nodes
-        primary.call("FT.CREATE", "first", "PREFIX", 1, "none", "SCHEMA", "t", "TEXT")
+        primary.call("FT.CREATE", "first", "PREFIX", 1, "{burst}", "SCHEMA", "t", "TEXT")
         with redis.Redis.from_url(primary.url) as client:
             pipeline = client.pipeline(transaction=False)
             for number in range(5000):
                 pipeline.hset(f"doc:{number}", "t", f"common word{number}")
             pipeline.execute()
+            primary.call("EVAL", "for n = 1, 3000 do redis.call('HSET', '{burst}' .. n, 't', n) end", 1, "{burst}")
+            assert client.ft("first").info()["num_docs"] == 3000
             used = client.info("memory")["used_memory"]
             primary.call("FT.CREATE", "idx", "SCHEMA", "t", "TEXT")
             count = "FT.SEARCH", "idx", "common", "LIMIT", 0, 0
