@@ -36,6 +36,7 @@ nav:
       - json.md
       - probabilistic.md
       - search.md
+      - aggregation.md
       - vector-sets.md
       - modules.md
       - cluster-wide-modules.md

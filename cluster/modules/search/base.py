@@ -24,7 +24,7 @@ module = Module("search", version=80800, check_metadata=_check_metadata)
 
 INDEXES: Final = module.observer(_create_indexes)
 
-DIALECT_MAX: Final = 3
+DIALECT_MAX: Final = 4
 DEFAULT_DIALECT: Final = module.directive("search.default-dialect", 1, minimum=1, maximum=DIALECT_MAX)
 EXPANSIONS_MAX: Final = module.directive("search.max-expansions", 10_000, minimum=1)
 RESULTS_MAX: Final = module.directive("search.max-results", 1_000_000, minimum=1)

@@ -129,7 +129,7 @@ class _Scorer:
             norms = self._lengths[rows] * (_K1 * _B / self._average_length) + _K1 * (1 - _B)
             scores = frequencies * (idf * (_K1 + 1)) / (frequencies + norms)
         else:
-            scores = frequencies * math.log2(1 + total / count)
+            scores = frequencies * math.floor(math.log2(1 + total / count))
             if self._function == "BM25":
                 scores /= frequencies + _LEGACY_K1 * (1 + self._average_length) / 2
         return scores

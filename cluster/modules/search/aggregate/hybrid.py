@@ -221,9 +221,14 @@ async def _rank(context: Context, schema: Schema, request: _Request, *, is_text:
     pipeline = Pipeline(
         loads, outer.loads_all, {*outer.inputs, _RANKED_BY}, [Select([(_RANKED_BY, is_text)], 0, window)]
     )
-    result = await run_pipeline(context, query, await prepare(context, schema, query, is_scored=is_text), pipeline)
+    plan = await prepare(context, schema, query, is_scored=is_text)
+    result = await run_pipeline(context, query, plan, pipeline)
     hits = [_Hit(cast(bytes, row.pop(_RANKED_KEY)), cast(float, row.pop(_RANKED_BY)), row) for _, row in result.rows]
-    return hits if is_text else [hit._replace(score=request.vector.to_score(hit.score)) for hit in hits]
+    if not is_text:
+        return [hit._replace(score=request.vector.to_score(hit.score)) for hit in hits]
+    # A mere filter, such as a tag, must not outweigh the vector score for an arbitrary few of its matches.
+    has_scores = plan.words or query.scorer in ("DOCSCORE", "HAMMING")
+    return hits if has_scores else [hit._replace(score=0.0) for hit in hits]
 
 
 def _fuse(request: _Request, by_text: list[_Hit], by_vector: list[_Hit]) -> list[Row]:

@@ -68,10 +68,8 @@ class Pipeline:
             return
         fields = Arguments(args.take_counted("LOAD"))
         while fields:
-            if (source := parse_property(fields.take("LOAD"))) == b"*":
-                self.loads_all = True
-            else:
-                self.loads[fields.take("LOAD path AS name") if fields.accept("AS") else source] = source
+            source = parse_property(fields.take("LOAD"))
+            self.loads[fields.take("LOAD path AS name") if fields.accept("AS") else source] = source
         _check_count(len(self.loads), PROPERTIES_MAX, "loaded fields")
 
     def add_limit(self, limit: Select) -> None:

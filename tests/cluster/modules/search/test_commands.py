@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import redis
+from pyredis_cluster.modules.search.index.observer import Indexes
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.node import Node
@@ -153,6 +154,15 @@ def test_info_counts_documents_that_cannot_be_indexed(node: Node) -> None:
     assert find(node, "*") == "c"
     info = to_dict(run(node, "FT.INFO idx"))
     assert (info[b"num_docs"], info[b"hash_indexing_failures"], info[b"Index Errors"][-1]) == (1, 1, b"a")
+
+
+def test_info_counts_a_backlog_of_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = Node()
+    run(node, "FT.CREATE idx SCHEMA n NUMERIC")
+    assert find(node, "*") == ""
+    monkeypatch.setattr(Indexes.catch_up, "__defaults__", (0,))
+    node.ask("HSET", "a", "n", 1)
+    assert to_dict(run(node, "FT.INFO idx"))[b"num_docs"] == 1
 
 
 def test_aliases_and_synonyms_end_with_their_index(node: Node) -> None:

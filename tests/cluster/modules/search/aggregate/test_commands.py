@@ -86,7 +86,9 @@ def test_json_numbers_sort_as_numbers_in_resp3(node: Node) -> None:
 
 
 def test_hybrid_scores_are_available_to_steps(node: Node) -> None:
-    command = "FT.HYBRID idx SEARCH none VSIM @v $origin YIELD_SCORE_AS near COMBINE LINEAR 4 BETA 3 YIELD_SCORE_AS all"
+    command = (
+        "FT.HYBRID idx SEARCH @a>=0 VSIM @v $origin YIELD_SCORE_AS near COMBINE LINEAR 4 BETA 3 YIELD_SCORE_AS all"
+    )
     reply = ask(node, *f"{command} LOAD 1 @none APPLY @all+@near AS sum LIMIT 0 1".split(), *ORIGIN)
     assert reply[3] == encode([{"near": 1, "all": 3, "sum": 4}])
 
