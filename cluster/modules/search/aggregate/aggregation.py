@@ -67,7 +67,7 @@ async def run_pipeline(context: Context, query: Query, plan: Plan, pipeline: Pip
     index, step = next(merging, (len(steps), Select()))
     packed_steps = [*map(pack_step, steps[:index]), pack_step(step)]
     request = Request(query.pack(), pipeline.loads, pipeline.loads_all, inputs, packed_steps)
-    counts, summaries = zip(*await context.fan_out(commands.summarize_matches, request), strict=True)
+    counts, summaries = zip(*await context.fan_out(commands.summarize_matches, [*request]), strict=True)
     execution = Execution(query.params, Deadline(query.timeout_ms))
     rows = step.merge(summaries, execution)
     total = len(rows) if plan.knn or isinstance(step, Group) else sum(counts)
@@ -79,7 +79,7 @@ async def open_cursor(context: Context, index: bytes, rows: list[Any], total: in
     if not rows:
         return 0
     slot = context.local_slot
-    [cursor_id] = await context.fan_out(commands.store_cursor, (index, slot, rows, total, options), slot=slot)
+    [cursor_id] = await context.fan_out(commands.store_cursor, [index, slot, rows, total, options], slot=slot)
     return cursor_id
 
 

@@ -1,6 +1,5 @@
 """The commands of aggregations. Each imports its implementation when it first runs."""
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from pyredis_cluster.modules import OK, CommandError, Context, Database, Status
@@ -37,14 +36,14 @@ async def search_hybrid(context: Context, index: bytes, options: list[bytes]) ->
 
 
 @module.shard_function()
-def summarize_matches(context: Context, request: Sequence[Any]) -> tuple[int, list[Any]]:
+def summarize_matches(context: Context, request: list[Any]) -> tuple[int, list[Any]]:
     from . import loading
 
     return loading.summarize_matches(context, loading.Request(*request))
 
 
 @module.shard_function()
-def store_cursor(context: Context, request: Sequence[Any]) -> int:
+def store_cursor(context: Context, request: list[Any]) -> int:
     return CURSORS.get(context).add(context, *request)
 
 

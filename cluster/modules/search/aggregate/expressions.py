@@ -2,17 +2,18 @@
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from typing import Final, NamedTuple
 
 from lark import Lark, Token, Tree, UnexpectedInput
 from pyredis_cluster.modules import CommandError
 
 from .functions import BINARY_OPERATORS, FUNCTIONS, UNARY_OPERATORS, take_terms
-from .values import Properties, Value
+from .values import Properties, Value, size_bytes
 
 SOURCE_MAX_BYTES: Final = 16 << 10
 DEPTH_MAX: Final = 64
+WORK_MAX_BYTES: Final = 64 << 20
 MATCHED_TERMS: Final = b"matched_terms()"
 """The hidden property that the function `matched_terms` reads."""
 
@@ -76,7 +77,7 @@ def compile_expression(source: bytes, parameters: Mapping[bytes, bytes] | None =
         near = source[offset : offset + 20].decode(errors="replace")
         raise CommandError(f"Syntax error at offset {offset} near '{near}'") from None
     compiler = _Compiler(parameters or {})
-    return Expression(compiler.compile(tree, 0), tuple(compiler.properties))
+    return Expression(partial(compiler.meter.evaluate, compiler.compile(tree, 0)), tuple(compiler.properties))
 
 
 @lru_cache(16)
@@ -89,10 +90,28 @@ def _create_parser() -> Lark:
     return Lark(_GRAMMAR, start="any", parser="lalr", lexer="basic")
 
 
+class _Meter:
+    """Bounds the time and memory of one evaluation, by the size of the strings and lists that it handles."""
+
+    _used_bytes = 0
+
+    def evaluate(self, evaluator: _Evaluator, row: Properties) -> Value:
+        self._used_bytes = 0
+        return evaluator(row)
+
+    def count(self, value: Value) -> Value:
+        if not isinstance(value, float):
+            self._used_bytes += size_bytes(value)
+            if self._used_bytes > WORK_MAX_BYTES:
+                raise CommandError(f"The expression handles more than {WORK_MAX_BYTES >> 20} MB for one row")
+        return value
+
+
 class _Compiler:
     def __init__(self, parameters: Mapping[bytes, bytes]) -> None:
         self._parameters = parameters
         self.properties: dict[bytes, None] = {}
+        self.meter = _Meter()
 
     def compile(self, node: _Node, depth: int) -> _Evaluator:
         if depth > DEPTH_MAX:
@@ -101,7 +120,8 @@ class _Compiler:
             return self._compile_token(node)
         children = node.children
         if node.data == "call":
-            return self._compile_call(str(children[0]).lower(), children[1:], depth + 1)
+            call, count = self._compile_call(str(children[0]).lower(), children[1:], depth + 1), self.meter.count
+            return lambda row: count(call(row))
         if node.data == "unary":
             return _bind(UNARY_OPERATORS[str(children[0])], [self.compile(children[1], depth + 1)])
         if node.data == "binary":
@@ -110,11 +130,12 @@ class _Compiler:
         return lambda row: float(combine(operand(row) for operand in operands))
 
     def _compile_token(self, token: Token) -> _Evaluator:
+        count = self.meter.count
         if token.type == "PROPERTY":
             name = self._use_property(token)
-            return lambda row: _read_property(row, name)
+            return lambda row: count(_read_property(row, name))
         value = self._parse_literal(token)
-        return lambda row: value
+        return lambda row: count(value)
 
     def _use_property(self, token: Token) -> bytes:
         name = _unescape(token[1:])

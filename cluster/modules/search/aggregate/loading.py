@@ -10,7 +10,7 @@ from pyroaring import BitMap
 from ..analysis import STEM_MARK
 from ..arguments import encode
 from ..documents import Document
-from ..index.fields import TermIndex
+from ..index.fields import TextIndex
 from ..schema import NUMERIC
 from ..shard import Matches, find_matches
 from .expressions import MATCHED_TERMS
@@ -120,7 +120,7 @@ class _Loader:
         """The query's words and stems, each with the documents that have it in a field."""
         matches = self._matches
         return [
-            (encode(term.removeprefix(STEM_MARK)), matches.index.get_field(name, TermIndex).postings.get(term))
+            (encode(term.removeprefix(STEM_MARK)), matches.index.get_field(name, TextIndex).postings.get(term))
             for words in matches.plan.words
             for term in matches.deadline.watch(matches.matcher.list_terms(words))
             for name in words.fields

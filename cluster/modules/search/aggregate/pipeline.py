@@ -17,6 +17,8 @@ SCORE: Final = b"__score"
 
 DEFAULT_LIMIT: Final = 10
 STEPS_MAX: Final = 256
+GROUP_STEPS_MAX: Final = 32
+"""Each can nest values more deeply."""
 PROPERTIES_MAX: Final = 1024
 EXPRESSIONS_MAX_BYTES: Final = 32 << 10
 
@@ -90,6 +92,7 @@ class Pipeline:
         """Fill in `inputs`, and load the attributes that steps read. Raise CommandError if a step is invalid."""
         length = sum(len(step.expression) for step in self.steps if isinstance(step, Apply | Filter))
         _check_count(length, EXPRESSIONS_MAX_BYTES, "bytes of expressions")
+        _check_count(sum(isinstance(step, Group) for step in self.steps), GROUP_STEPS_MAX, "GROUPBY steps")
         computed, is_grouped = set[bytes](), False
         for step in self.steps:
             for name in step.list_inputs(parameters):

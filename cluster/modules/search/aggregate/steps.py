@@ -83,7 +83,8 @@ class Group(NamedTuple):
             if list not in map(type, values):
                 yield values, row
                 continue
-            for combination in product(*((each or [None]) if isinstance(each, list) else [each] for each in values)):
+            choices: list[list[Value]] = [(each or [None]) if isinstance(each, list) else [each] for each in values]
+            for combination in product(*choices):
                 execution.charge((combination, row))
                 yield combination, row
 

@@ -108,6 +108,7 @@ def test_script_sees_its_own_writes(node: Node) -> None:
         ("FT.AGGREGATE idx none GROUPBY 0 REDUCE MODE 0", "No such reducer"),
         ("FT.AGGREGATE idx * LIMIT 0 1" + " APPLY format('%s%s',@t,@t) AS t" * 30, "limited to strings"),
         ("FT.AGGREGATE idx *" + " FILTER 1" * 257, "256 steps"),
+        ("FT.AGGREGATE idx *" + " GROUPBY 0 REDUCE COLLECT 2 FIELDS *" * 33, "32 GROUPBY steps"),
         (f"{HYBRID} FILTER red)|(blue", "Syntax error"),
         (f"{HYBRID} COMBINE FUNCTION 0", "`FUNCTION` is not supported"),
         (f"{HYBRID} KNN 2 SHARD_K_RATIO 0.5", "SHARD_K_RATIO is not supported"),

@@ -80,3 +80,8 @@ def test_depth_and_length_are_limited() -> None:
     assert "nested" in evaluate("!" * 5000 + "1")
     assert "longer" in evaluate("1" * 20_000)
     assert evaluate("0 || " * 1000 + "1") == "1"
+
+
+def test_work_is_limited_for_each_row() -> None:
+    expression = compile_expression(b" && ".join([b"@a"] * 100))
+    assert [expression.matches({b"a": bytes(size)}) for size in (1 << 20, 1 << 19, 1 << 19)] == [False, True, True]
