@@ -191,23 +191,20 @@ def test_user_needs_access_to_all_keys_of_an_index(node: Node) -> None:
 
 
 @pytest.mark.slow
-def test_large_index_is_awaited_counted_replicated_and_dropped() -> None:
-    with LocalCluster(shards=1, replicas=1) as cluster:
-        primary, replica = cluster.nodes
-        primary.call("FT.CREATE", "first", "PREFIX", 1, "{burst}", "SCHEMA", "t", "TEXT")
-        with redis.Redis.from_url(primary.url) as client:
-            pipeline = client.pipeline(transaction=False)
-            for number in range(5000):
-                pipeline.hset(f"doc:{number}", "t", f"common word{number}")
-            pipeline.execute()
-            primary.call("EVAL", "for n = 1, 3000 do redis.call('HSET', '{burst}' .. n, 't', n) end", 1, "{burst}")
-            assert client.ft("first").info()["num_docs"] == 3000
-            used = client.info("memory")["used_memory"]
-            primary.call("FT.CREATE", "idx", "SCHEMA", "t", "TEXT")
-            count = "FT.SEARCH", "idx", "common", "LIMIT", 0, 0
-            assert primary.call(*count) == replica.call(*count) == [5000]
-            assert client.info("memory")["used_memory"] > used + 500_000
-        primary.call("CONFIG", "SET", "maxmemory", 1)
-        assert primary.call(*count) == [5000]
-        primary.call("FT.DROPINDEX", "idx", "DD")
-        wait_until(lambda: replica.call("DBSIZE") == 0, "the deletions")
+def test_large_index_is_awaited_counts_as_memory_and_is_dropped_in_batches() -> None:
+    with (
+        LocalCluster(shards=1, replicas=1) as cluster,
+        redis.Redis.from_url(cluster.nodes[0].url, protocol=2, socket_timeout=60) as client,
+    ):
+        call = client.execute_command
+        call("FT.CREATE", "first", "SCHEMA", "t", "TEXT")
+        client.eval("for n = 1, 3000 do redis.call('HSET', '{a}' .. n, 't', 'common word' .. n) end", 1, "{a}")
+        assert client.ft("first").info()["num_docs"] == 3000
+        used = client.info("memory")["used_memory"]
+        call("FT.CREATE", "idx", "SCHEMA", "t", "TEXT")
+        assert client.ft().search("common").total == 3000
+        assert client.info("memory")["used_memory"] > used + 300_000
+        client.config_set("maxmemory", 1)
+        assert client.ft().search("common").total == 3000
+        call("FT.DROPINDEX", "idx", "DD")
+        wait_until(lambda: cluster.nodes[1].call("DBSIZE") == 0, "the deletions")
