@@ -144,7 +144,7 @@ class Indexes(Observer):
                 index.update(key := build.keys.pop())
                 if key not in self._expiries:  # An entry that is due must remain for the other indexes.
                     self._track_expiry(key)
-            elif build.cursor is None:
+            elif build.cursor is None or not len(self._database):
                 del self._builds[name]
             else:
                 cursor, keys = self._database.scan(build.cursor, _SCAN_COUNT)

@@ -198,6 +198,7 @@ def test_large_index_is_awaited_counts_as_memory_and_is_dropped_in_batches() -> 
     ):
         call = client.execute_command
         call("FT.CREATE", "first", "SCHEMA", "t", "TEXT")
+        assert client.ft("first").search("*").total == 0
         client.eval("for n = 1, 3000 do redis.call('HSET', '{a}' .. n, 't', 'common word' .. n) end", 1, "{a}")
         assert client.ft("first").info()["num_docs"] == 3000
         used = client.info("memory")["used_memory"]
