@@ -37,6 +37,7 @@ nav:
       - probabilistic.md
       - search.md
       - aggregation.md
+      - semantic-search.md
       - vector-sets.md
       - modules.md
       - cluster-wide-modules.md
