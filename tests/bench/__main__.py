@@ -153,14 +153,7 @@ def _run_sections(
 
 def _run_search(programs: Programs, documents: int, embeddings: Path | None, rounds: int) -> Iterator[str]:
     ours, data = programs[report.OURS], indexes.prepare_embeddings(documents, embeddings)
-    results = {
-        f"VSIM, {quantization}": {
-            name: indexes.measure_vector_set(programs[name], data, quantization, rounds)
-            for name in (report.REDIS, report.OURS)
-        }
-        for quantization in ("Q8", "NOQUANT")
-    }
-    results["FT.SEARCH, FLOAT32"] = {report.OURS: indexes.measure_vector_field(ours, data, rounds)}
+    results = indexes.measure_vectors(ours, programs[report.REDIS], data, rounds)
     yield report.render_vector_search(results, data, is_generated=embeddings is None)
     yield report.render_text_search(
         documents, *indexes.measure_text(ours, documents, rounds), *indexes.measure_first_use(ours)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
@@ -12,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from .resources import load_commands
-from .servers import Server, run_server
+from .servers import Samples, Server, run_server
 
 DOCUMENTS = 100_000
 QUERIES = 300
@@ -29,6 +30,7 @@ _IDLE_PING_NS = 500_000
 _CREATE = ("FT.CREATE", "index", "PREFIX", 1, "doc:", "SCHEMA")
 
 Command = tuple[Any, ...]
+Loads = dict[str, tuple[Server, list[Command]]]
 
 
 class Embeddings(NamedTuple):
@@ -70,52 +72,69 @@ def prepare_embeddings(count: int, path: Path | None) -> Embeddings:
     return Embeddings(vectors, queries, [set(row.argsort()[-NEIGHBORS:].tolist()) for row in queries @ vectors.T])
 
 
-def measure_vector_set(program: Sequence[str], data: Embeddings, quantization: str, rounds: int) -> VectorResult:
-    def query(blob: bytes, ef: int) -> Command:
-        return "VSIM", "set", "FP32", blob, "COUNT", NEIGHBORS, "EF", ef, "NOTHREAD"
+def measure_vectors(
+    ours: Sequence[str], redis: Sequence[str], data: Embeddings, rounds: int
+) -> dict[str, VectorResult]:
+    """Build each kind of index on a server of its own, and then query them in turns."""
+    cases = {
+        "Redis: VSIM, Q8": (redis, "Q8"),
+        "VSIM, Q8": (ours, "Q8"),
+        "Redis: VSIM, NOQUANT": (redis, "NOQUANT"),
+        "VSIM, NOQUANT": (ours, "NOQUANT"),
+        "FT.SEARCH, FLOAT32": (ours, ""),
+    }
+    settings, loads = {}, {}
+    with ExitStack() as stack:
+        for label, (program, quantization) in cases.items():
+            server = stack.enter_context(run_server(program))
+            build = _build_vector_set(server, data, quantization) if quantization else _build_vector_field(server, data)
+            ef, recall, commands = _reach_recall(server, data, _vsim if quantization else _knn_search)
+            settings[label], loads[label] = (build, ef, recall), (server, commands)
+        return {label: VectorResult(*settings[label], cost) for label, cost in _cpu_us(loads, rounds).items()}
 
-    with run_server(program) as server:
-        server.link.call("VADD", "first", "VALUES", 1, 1, "x")
-        additions = (
-            ("VADD", "set", "FP32", vector.tobytes(), f"doc:{number}", quantization)
-            for number, vector in enumerate(data.vectors)
-        )
-        build = _measure_build(server, lambda: load_commands(server, additions), len(data.vectors))
-        return VectorResult(build, *_measure_at_recall(server, data, query, rounds))
+
+def _vsim(blob: bytes, ef: int) -> Command:
+    return "VSIM", "set", "FP32", blob, "COUNT", NEIGHBORS, "EF", ef, "NOTHREAD"
 
 
-def measure_vector_field(program: Sequence[str], data: Embeddings, rounds: int) -> VectorResult:
-    def query(blob: bytes, ef: int) -> Command:
-        text = f"*=>[KNN {NEIGHBORS} @v $v EF_RUNTIME {ef}]"
-        return "FT.SEARCH", "index", text, "NOCONTENT", "PARAMS", 2, "v", blob, "DIALECT", 2
+def _knn_search(blob: bytes, ef: int) -> Command:
+    query = f"*=>[KNN {NEIGHBORS} @v $v EF_RUNTIME {ef}]"
+    return "FT.SEARCH", "index", query, "NOCONTENT", "PARAMS", 2, "v", blob, "DIALECT", 2
 
+
+def _build_vector_set(server: Server, data: Embeddings, quantization: str) -> Build:
+    server.link.call("VADD", "first", "VALUES", 1, 1, "x")
+    additions = (("VADD", "set", "FP32", row.tobytes(), f"doc:{n}", quantization) for n, row in enumerate(data.vectors))
+    return _measure_build(server, lambda: load_commands(server, additions), len(data.vectors))
+
+
+def _build_vector_field(server: Server, data: Embeddings) -> Build:
     field = f"v VECTOR HNSW 6 TYPE FLOAT32 DIM {data.vectors.shape[1]} DISTANCE_METRIC COSINE".split()
-    with run_server(program) as server:
-        _load_libraries(server)
-        load_commands(server, (("HSET", f"doc:{n}", "v", vector.tobytes()) for n, vector in enumerate(data.vectors)))
-        build = _measure_build(server, lambda: server.link.call(*_CREATE, *field), len(data.vectors))
-        return VectorResult(build, *_measure_at_recall(server, data, query, rounds))
+    _load_libraries(server)
+    load_commands(server, (("HSET", f"doc:{n}", "v", row.tobytes()) for n, row in enumerate(data.vectors)))
+    return _measure_build(server, lambda: server.link.call(*_CREATE, *field), len(data.vectors))
 
 
 def measure_text(program: Sequence[str], count: int, rounds: int) -> tuple[Build, dict[str, float]]:
     """Return the build of a text index, and the CPU time of some commands in microseconds."""
     groups = [number * 7919 % (count // MATCHES) for number in range(QUERIES)]
     writes = [("HSET", f"other:{number}", "tag", "x") for number in range(10 * QUERIES)]
-    with run_server(program) as server:
+    with run_server(program) as server, run_server(program) as unused, run_server(program) as dropped:
         load_commands(server, _generate_documents(count))
-        costs = {"HSET before any index": _cpu_us(server, writes, rounds)}
         _load_libraries(server)
+        _load_libraries(dropped)
         build = _measure_build(server, lambda: server.link.call(*_CREATE, "tag", "TAG", "body", "TEXT"), count)
-        costs["HSET outside the index's prefix"] = _cpu_us(server, writes, rounds)
-        costs["HGETALL"] = _cpu_us(server, [("HGETALL", f"doc:{group}") for group in groups] * 10, rounds)
+        loads: Loads = {
+            "HGETALL": (server, [("HGETALL", f"doc:{group}") for group in groups] * 10),
+            "HSET on a node that never had an index": (unused, writes),
+            "HSET on a node whose index was dropped": (dropped, writes),
+            "HSET outside the index's prefix": (server, writes),
+        }
         for label, query in {"a tag": "@tag:{tag%d}", "a term": "rare%d"}.items():
             searches = [("FT.SEARCH", "index", query % group) for group in groups]
             assert server.link.call(*searches[0])[0] == MATCHES
-            costs[f"FT.SEARCH for {label}"] = _cpu_us(server, searches, rounds)
-        server.link.call("FT.DROPINDEX", "index")
-        _ping_until_idle(server)
-        costs["HSET after FT.DROPINDEX"] = _cpu_us(server, writes, rounds)
-    return build, costs
+            loads[f"FT.SEARCH for {label}"] = server, searches
+        return build, _cpu_us(loads, rounds)
 
 
 def measure_first_use(program: Sequence[str]) -> tuple[float, int]:
@@ -128,10 +147,9 @@ def measure_first_use(program: Sequence[str]) -> tuple[float, int]:
 
 def _load_libraries(server: Server) -> None:
     field = ("v", "VECTOR", "HNSW", 6, "TYPE", "FLOAT32", "DIM", 1, "DISTANCE_METRIC", "L2")
-    server.link.call("SELECT", 1)
-    for command in ((*_CREATE, "t", "TEXT", *field), ("FT.SEARCH", "index", "word"), ("FT.DROPINDEX", "index")):
+    create = ("FT.CREATE", "index", "SKIPINITIALSCAN", "SCHEMA", "t", "TEXT", *field)
+    for command in (create, ("FT.SEARCH", "index", "word"), ("FT.DROPINDEX", "index")):
         server.link.call(*command)
-    server.link.call("SELECT", 0)
 
 
 def _generate_documents(count: int) -> Iterator[Command]:
@@ -162,23 +180,23 @@ def _ping_until_idle(server: Server) -> float:
             return longest_s * 1000
 
 
-def _measure_at_recall(
-    server: Server, data: Embeddings, query: Callable[[bytes, int], Command], rounds: int
-) -> tuple[int, float, float]:
+def _reach_recall(
+    server: Server, data: Embeddings, query: Callable[[bytes, int], Command]
+) -> tuple[int, float, list[Command]]:
     for ef in _EFS:
         commands = [query(vector.tobytes(), ef) for vector in data.queries]
         found = [{int(name[len("doc:") :]) for name in server.link.call(*each)[-NEIGHBORS:]} for each in commands]
         recall = sum(map(len, map(set.intersection, found, data.neighbors))) / NEIGHBORS / len(found)
         if recall >= RECALL:
             break
-    return ef, recall, _cpu_us(server, commands, rounds)
+    return ef, recall, commands
 
 
-def _cpu_us(server: Server, commands: Sequence[Command], rounds: int) -> float:
-    samples = []
-    for _ in range(rounds):
+def _cpu_us(loads: Loads, rounds: int) -> dict[str, float]:
+    samples: Samples = {label: [] for label in loads}
+    for label, (server, commands) in [*loads.items()] * rounds:
         before_ns = server.cpu_ns()
         for command in commands:
             server.link.call(*command)
-        samples.append((server.cpu_ns() - before_ns) / len(commands) / 1000)
-    return median(samples)
+        samples[label].append((server.cpu_ns() - before_ns) / len(commands) / 1000)
+    return {label: median(each) for label, each in samples.items()}

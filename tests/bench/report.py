@@ -230,26 +230,25 @@ source. The servers are in cluster mode, except for the full sync. Compare `impo
 
 
 def render_vector_search(
-    results: Mapping[str, Mapping[str, indexes.VectorResult]], data: indexes.Embeddings, *, is_generated: bool
+    results: Mapping[str, indexes.VectorResult], data: indexes.Embeddings, *, is_generated: bool
 ) -> str:
     """Compare each result with the last one of Redis before it."""
     rows = []
-    for label, by_server in results.items():
-        if REDIS in by_server:
-            baseline = by_server[REDIS]
-        for name, (build, ef, recall, query_us) in by_server.items():
-            cpu, memory, pause = f"{query_us:,.0f}", f"{build.bytes_per_document:,.0f}", ""
-            if name == OURS:
-                cpu += f" ({query_us / baseline.query_us:.2f}{_TIMES})"
-                memory += f" ({build.bytes_per_document / baseline.build.bytes_per_document:.2f}{_TIMES})"
-                pause = f"{build.pause_ms:.0f}"
-            rows.append([f"{label}: {name}", str(ef), f"{recall:.3f}", cpu, memory, f"{build.cpu_s:.0f}", pause])
+    for label, (build, ef, recall, query_us) in results.items():
+        cpu, memory, pause = f"{query_us:,.0f}", f"{build.bytes_per_document:,.0f}", ""
+        if label.startswith(REDIS):
+            baseline = results[label]
+        else:
+            cpu += f" ({query_us / baseline.query_us:.2f}{_TIMES})"
+            memory += f" ({build.bytes_per_document / baseline.build.bytes_per_document:.2f}{_TIMES})"
+            pause = f"{build.pause_ms:.0f}"
+        rows.append([label, str(ef), f"{recall:.3f}", cpu, memory, f"{build.cpu_s:.0f}", pause])
     return f"""## Vector search
 
 One connection asks for the {indexes.NEIGHBORS} closest of {len(data.vectors):,} \
 {"generated" if is_generated else "real"} embeddings of {data.vectors.shape[1]} dimensions, with the lowest EF that
-reaches a recall of {indexes.RECALL}. Redis runs with `NOTHREAD`; without it, it can use several cores. FT.SEARCH returns
-only keys, and is compared with Redis's NOQUANT. Its memory is that of the index, without the hashes.
+reaches a recall of {indexes.RECALL}. Redis runs with `NOTHREAD`; without it, it can use several cores.
+FT.SEARCH returns only keys, and is compared with Redis's NOQUANT. Its memory is that of the index, without the hashes.
 A pause is the longest wait for a PING during the background build, so it depends on other load.
 
 {_table(["", "EF", "Recall", "CPU per query, µs", "Resident bytes per vector", "Build CPU, s", "Pause, ms"], rows)}

@@ -163,7 +163,7 @@ def test_bulk_operations_are_measured(name: str) -> None:
 def test_search_is_measured() -> None:
     programs = dict.fromkeys(report.SERVERS, (sys.executable, "-m", "pyredis_cluster.node"))
     vectors, text = _run_search(programs, 200, None, 1)
-    assert "FT.SEARCH, FLOAT32: pyredis-cluster | 10 | 1.000" in vectors
+    assert "FT.SEARCH, FLOAT32 | 10 | 1.000" in vectors
     assert "FT.SEARCH for a tag" in text
 
 

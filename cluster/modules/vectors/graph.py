@@ -108,7 +108,6 @@ class Graph:
     def max_level(self) -> int:
         return int(self._index.hnsw.max_level)
 
-    @property
     def needs_compaction(self) -> bool:
         return 3 * self.live_count < 2 * self.size
 
@@ -142,7 +141,8 @@ class Graph:
             bitmap = self._live.array if allowed_labels is None else self._to_bitmap(allowed_labels)
             selector = faiss.IDSelectorBitmap(len(bitmap), faiss.swig_ptr(bitmap))
         parameters = faiss.SearchParametersHNSW(sel=selector) if selector else self._parameters
-        parameters.efSearch = ef
+        if parameters.efSearch != ef:  # Setting an attribute of faiss is slow.
+            parameters.efSearch = ef
         distances, labels = np.empty(count, self._distance_type), np.empty(count, np.int64)
         pointer = faiss.swig_ptr
         self._index.search_c(1, pointer(point), count, pointer(distances), pointer(labels), parameters)

@@ -26,6 +26,8 @@ _ROWS_PER_EF: Final = 12
 """The number of rows that can be scanned in the time that a graph takes for each unit of `ef`."""
 _BLOCK_ELEMENTS: Final = 1 << 17
 """A scan converts this many elements at a time, so that they stay in the CPU's cache."""
+_SORTED_ROWS_MAX: Final = 256
+"""So few distances are sorted faster than they are partitioned."""
 _SAMPLE_SIZE: Final = 256
 _STEP_SECONDS: Final = 0.003
 _BATCH_MAX: Final = 32
@@ -189,8 +191,14 @@ class VectorIndex:
         if not exact and self._is_graph_faster(max(ef, count), rows):
             rows = self._propose(query, count, max(ef, count), rows)
         distances = self._measure(query, rows)
-        limit = np.partition(distances, count - 1)[count - 1] if count < len(distances) else np.inf
-        return self._select(rows, distances, limit)
+        if count >= len(distances):
+            return self._select(rows, distances, np.inf)
+        if rows is not None and len(rows) <= _SORTED_ROWS_MAX:
+            order = distances.argsort()
+            ordered = distances[order]
+            if ordered[count - 1] < ordered[count]:
+                return Matches(self._ids.array.take(rows[order[:count]]), ordered[:count])
+        return self._select(rows, distances, np.partition(distances, count - 1)[count - 1])
 
     def within(
         self,
@@ -301,7 +309,7 @@ class VectorIndex:
             yield from _wait_for_turn()
 
     def _find_sparse_graph(self) -> Graph | None:
-        return next((graph for graph in self._graphs.values() if graph.needs_compaction), None)
+        return next(filter(Graph.needs_compaction, self._graphs.values()), None)
 
     def _step(self, batch_size: int) -> bool:
         """Link some pending vectors and move some out of a sparse graph. Return whether there were any."""
@@ -339,7 +347,7 @@ class VectorIndex:
         number, label = self._nodes.array[row].tolist()
         graph = self._graphs[number]
         graph.remove(label)
-        if graph.needs_compaction:
+        if graph.needs_compaction():
             self._close_graph(number)
         if not graph.live_count:
             del self._graphs[number]

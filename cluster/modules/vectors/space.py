@@ -21,6 +21,8 @@ _STORED_TYPES: Final = {
     "UINT8": "u1",
     "BIT": "u1",
 }
+_SAFE_SQUARE_MAX: Final = 1e30
+"""A squared length beyond this or its inverse needs double precision."""
 _GRAPH_ELEMENT_MAX: Final = 1e15
 """Sums of the squares of such numbers are finite in single precision."""
 
@@ -102,10 +104,13 @@ class VectorSpace:
         if self.is_binary:
             return vector
         values = self._to_floats(vector)
-        if self.metric == "COSINE":
-            return (values * np.float64(self.scale_of(vector))).astype(self._float)
-        return values
+        if self.metric != "COSINE":
+            return values
+        if 1 / _SAFE_SQUARE_MAX < (squared := float(np.vdot(values, values))) < _SAFE_SQUARE_MAX:
+            return values * squared**-0.5
+        return (values * np.float64(self.scale_of(vector))).astype(self._float)
 
+    @np.errstate(all="ignore")
     def distances(self, query: Array, vectors: Array, scales: Array) -> Array:
         """Return the distance from a prepared query to each row. One that overflows is infinite."""
         if self.is_binary:
@@ -113,15 +118,13 @@ class VectorSpace:
             return np.asarray(differing * 2 / self.dimension, np.float32)
         # Unlike a matrix product, `vecdot` rounds a row in the same way wherever it is, and so on every shard.
         values = self._to_floats(vectors)
-        with np.errstate(all="ignore"):
-            if self.metric == "L2":
-                differences = values - query
-                result = np.vecdot(differences, differences)
-            else:
-                result = np.fmin(1 - (np.vecdot(values, query) * scales).astype(self._float), np.inf)
-                if self.metric == "COSINE":
-                    np.maximum(result, 0, out=result)
-        return np.asarray(result)
+        if self.metric == "L2":
+            differences = values - query
+            return np.asarray(np.vecdot(differences, differences))
+        products = np.vecdot(values, query)
+        if self.metric == "COSINE":
+            products = np.minimum(products.astype(np.float64) * scales, 1.0).astype(self._float)
+        return np.asarray(np.fmin(1.0 - products, np.inf))
 
     def to_points(self, vectors: Array, scales: Array) -> Array:
         """Convert stored rows for a graph."""
