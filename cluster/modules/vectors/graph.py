@@ -6,6 +6,7 @@ faiss keeps its own copy of each vector, so that copy has 8 bits per element whe
 from __future__ import annotations
 
 import importlib
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -16,7 +17,10 @@ from .space import Array, VectorSpace
 faiss: Any = importlib.import_module("faiss")  # Its type stubs lack the low-level interface.
 
 BUFFER_MAX_BYTES = 48 << 20
-"""Limits a graph's size. faiss doubles a full buffer in one step, which copies at most half of this."""
+"""Limits a graph's size. faiss doubles a full buffer in one step, which takes about 1 ms per MB."""
+
+_BUFFER_SHARES: Final = (0.4, 0.7, 0.85, 1.0)
+"""faiss grows the buffer of points up to the first share of the limit. A thread prepares each of the other sizes."""
 
 M_MAX: Final = 64
 EF_CONSTRUCTION_MAX: Final = 1024
@@ -86,7 +90,7 @@ class Graph:
     def __init__(self, space: VectorSpace, m: int, quantizer: Quantizer | None) -> None:
         faiss.omp_set_num_threads(1)  # Another module may have loaded faiss with threads.
         self._m = m = min(max(m, 2), M_MAX)
-        self._index, codes, code_bytes = _create_index(space, m, quantizer)
+        self._index, self._codes, self._code_bytes = _create_index(space, m, quantizer)
         self._distance_type = np.int32 if space.is_binary else np.float32
         self._resolution = quantizer.resolution if quantizer else 0
         self._parameters = faiss.SearchParametersHNSW()
@@ -94,15 +98,17 @@ class Graph:
         self._live = Column(np.uint8)
         """A bitmap of the labels that are not tombstones."""
         link_bytes = 8 * m + 8
-        self._node_bytes = code_bytes + link_bytes + _NODE_OVERHEAD_BYTES
+        self._node_bytes = link_bytes + _NODE_OVERHEAD_BYTES
         self.size = self.live_count = 0
-        self.capacity = BUFFER_MAX_BYTES // max(code_bytes, 2 * link_bytes)
-        codes.resize((BUFFER_MAX_BYTES >> 8) + 2 * code_bytes)  # Doubling from here ends just above the limit.
-        codes.resize(0)
+        self.capacity = BUFFER_MAX_BYTES // max(self._code_bytes, 3 * link_bytes)
+        self._reserved_bytes = 0
+        self._larger_codes: Future[Any] | None = None
+        self._codes.resize(BUFFER_MAX_BYTES >> 8)  # Doubling from here last copies a quarter of the limit.
+        self._codes.resize(0)
 
     @property
     def size_bytes(self) -> int:
-        return self.size * self._node_bytes
+        return self.size * self._node_bytes + max(self.size * self._code_bytes, self._reserved_bytes)
 
     @property
     def max_level(self) -> int:
@@ -110,6 +116,31 @@ class Graph:
 
     def needs_compaction(self) -> bool:
         return 3 * self.live_count < 2 * self.size
+
+    def reserve(self, count: int) -> bool:
+        """Make room for more points. If this returns False, add none and call it again later. Searches can go on."""
+        if self._larger_codes is None:
+            needed_bytes = min(self.size + count, self.capacity) * self._code_bytes
+            sizes = [int(share * BUFFER_MAX_BYTES) for share in _BUFFER_SHARES]
+            if needed_bytes <= max(sizes[0], self._reserved_bytes):
+                return True
+            self._reserved_bytes = next(size for size in sizes if size >= needed_bytes)
+            executor = ThreadPoolExecutor(1, "vectors")
+            self._larger_codes = executor.submit(self._copy_codes)
+            executor.shutdown(wait=False)
+        if wait([self._larger_codes], timeout=0.001).not_done:
+            return False
+        copied, self._larger_codes = self._larger_codes, None
+        self._codes.swap(copied.result())
+        return True
+
+    def _copy_codes(self) -> Any:
+        """Return a copy with a larger capacity. faiss releases the GIL meanwhile."""
+        copy = faiss.MaybeOwnedVectorUInt8()
+        copy.resize(self._reserved_bytes)
+        copy.resize(self._codes.size())
+        faiss.memcpy(copy.data(), self._codes.data(), self._codes.size())
+        return copy
 
     def add(self, ids: Array, points: Array, ef: int) -> range:
         """Link points into the graph, and return their labels."""
@@ -131,6 +162,8 @@ class Graph:
         self.live_count -= 1
 
     def live_ids(self) -> Array:
+        if self.live_count == self.size:
+            return self._ids.array[: self.size].copy()
         is_live = np.unpackbits(self._live.array, count=self.size, bitorder="little").view(bool)
         return self._ids.array.compress(is_live)
 

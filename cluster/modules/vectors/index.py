@@ -263,7 +263,7 @@ class VectorIndex:
             ids = graph.search(point, wanted, ef, None if rows is None else self._nodes.array[rows, 1])
             if ids is not None:
                 return self._positions.array.take(ids) - 1
-        return self._rows_of(graph.live_ids()) if rows is None else rows
+        return self._positions.array.take(graph.live_ids()) - 1 if rows is None else rows
 
     def _measure(self, query: Array, rows: Array | None) -> Array:
         """Return the distances to some rows, or to all."""
@@ -313,6 +313,8 @@ class VectorIndex:
 
     def _step(self, batch_size: int) -> bool:
         """Link some pending vectors and move some out of a sparse graph. Return whether there were any."""
+        if not all(self._graphs[number].reserve(2 * _BATCH_MAX) for number in self._open_graphs.values()):
+            return True
         if pending := min(self.pending_count, batch_size):
             self._link(np.arange(self._linked_count, self._linked_count + pending))
             self._linked_count += pending

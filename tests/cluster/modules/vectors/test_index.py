@@ -110,6 +110,15 @@ def test_extreme_and_equal_vectors_give_full_results(metric: str) -> None:
         assert len(index.within(vector, 1e300).ids) == 200
 
 
+def test_graphs_keep_their_points_as_they_grow_and_fill_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(graph, "BUFFER_MAX_BYTES", 1 << 18)
+    vectors = np.random.default_rng(5).normal(size=(700, 512)).astype(np.float32)
+    index = build(vectors)
+    index.start_maintenance(list)
+    assert index.pending_count == 0
+    assert np.mean([index.nearest(vector, 1, ef=40).distances[0] == 0 for vector in vectors[::5]]) > 0.95
+
+
 def test_removal_releases_memory() -> None:
     index = build(np.random.default_rng(4).normal(size=(600, 64)))
     index.start_maintenance(list)
