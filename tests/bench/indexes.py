@@ -147,7 +147,7 @@ def measure_first_use(program: Sequence[str]) -> tuple[float, int]:
 
 def _load_libraries(server: Server) -> None:
     field = ("v", "VECTOR", "HNSW", 6, "TYPE", "FLOAT32", "DIM", 1, "DISTANCE_METRIC", "L2")
-    create = ("FT.CREATE", "index", "SKIPINITIALSCAN", "SCHEMA", "t", "TEXT", *field)
+    create = ("FT.CREATE", "index", "PREFIX", 1, "none:", "SCHEMA", "t", "TEXT", *field)
     for command in (create, ("FT.SEARCH", "index", "word"), ("FT.DROPINDEX", "index")):
         server.link.call(*command)
 
