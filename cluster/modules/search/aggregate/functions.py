@@ -35,7 +35,7 @@ class Function(NamedTuple):
 
 
 def _require_number(value: Value) -> float:
-    if (number := to_number(value)) is None:
+    if (number := value if isinstance(value, float) else to_number(value)) is None:
         raise CommandError("Could not convert value to a number")
     return number
 

@@ -1,23 +1,24 @@
 """A shard's part of an aggregation: it loads rows, and runs the steps up to the first that needs all rows."""
 
+import math
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
 from pyredis_cluster.modules import Context
+from pyredis_cluster.modules.vectors import Array
 from pyroaring import BitMap
 
 from ..analysis import STEM_MARK
 from ..arguments import encode
 from ..documents import Document
-from ..index.fields import TextIndex
-from ..schema import NUMERIC
+from ..index.fields import NumericIndex, TextIndex
 from ..shard import Matches, find_matches
 from .expressions import MATCHED_TERMS
 from .pipeline import KEY, SCORE
 from .rows import Execution, Select
 from .steps import Group, Result, run_steps, unpack_step
-from .values import Value, to_number
+from .values import MAP_OVERHEAD_BYTES, VALUE_OVERHEAD_BYTES, Value, to_number
 
 
 class Request(NamedTuple):
@@ -36,84 +37,100 @@ def summarize_matches(context: Context, request: Request) -> tuple[int, list[Any
     execution = Execution(matches.query.params, matches.deadline)
     loader = _Loader(matches, request, execution)
     *row_steps, last = map(unpack_step, request.steps)
-    candidates: Sequence[int] = range(len(matches))
+    numbers: Sequence[int] = range(len(matches))
     if not row_steps and isinstance(last, Select):
-        candidates = _find_candidates(matches, last, request.loads)
-    numbers = {matches.keys[number]: number for number in candidates}
-    loaded = [(key, loader.load_inputs(number)) for key, number in numbers.items()]
-    rows, count = run_steps(row_steps, Result(loaded, len(matches)), execution)
+        numbers = _find_candidates(matches, last, request.loads)
+    keys = [*map(matches.keys.__getitem__, numbers)]
+    loaded = loader.load(numbers, [name for name in request.loads if name in request.inputs])
+    rows, count = run_steps(row_steps, Result([*zip(keys, loaded, strict=True)], len(matches)), execution)
     if isinstance(last, Group):
         return count, last.summarize(rows, execution)
     assert isinstance(last, Select)
-    return count, [(key, loader.complete(numbers[key], known)) for key, known in last.summarize(rows, execution)]
+    rows, numbers_by_key = last.summarize(rows, execution), dict(zip(keys, numbers, strict=True))
+    loaded = loader.load([numbers_by_key[key] for key, _ in rows], [*request.loads], loads_all=request.loads_all)
+    return count, [(key, fields | known) for (key, known), fields in zip(rows, loaded, strict=True)]
 
 
 def _find_candidates(matches: Matches, select: Select, loads: Mapping[bytes, bytes]) -> Sequence[int]:
-    """Rule out the matches that a step would drop, if that needs none of their fields."""
-    order = [(loads.get(name), is_descending) for name, is_descending in select.keys]
-    if select.stop is not None and order == [(SCORE, True)] and SCORE not in matches.distances:
-        return matches.select_lowest(-matches.scores, select.stop)
+    """Rule out the matches that a step would drop, if that needs none of their documents."""
     numbers = range(len(matches))
-    return numbers if order else sorted(numbers, key=matches.keys.__getitem__)[: select.stop]
+    if not select.keys:
+        return sorted(numbers, key=matches.keys.__getitem__)[: select.stop]
+    (name, is_descending), *others = select.keys
+    if others or select.stop is None or (values := _read_indexed_numbers(matches, loads.get(name))) is None:
+        return numbers
+    return matches.select_lowest(-values if is_descending else values, select.stop)
+
+
+def _read_indexed_numbers(matches: Matches, source: bytes | None) -> Array | None:
+    """Return the scores or a NUMERIC attribute of all matches, with NaN for a missing value, or else None."""
+    if source is None or source == KEY or source in matches.distances:
+        return None
+    if source == SCORE:
+        return matches.scores
+    field = matches.index.fields.get(source)
+    return field.read_first(matches.ids) if isinstance(field, NumericIndex) else None
 
 
 class _Loader:
-    """Reads the properties of a match, given its number in `Matches`."""
+    """Reads the properties of matches, given their numbers in `Matches`."""
 
     def __init__(self, matches: Matches, request: Request, execution: Execution) -> None:
         self._matches = matches
-        self._request = request
+        self._loads = request.loads
+        self._inputs = frozenset(request.inputs)
         self._execution = execution
-        self._inputs = {name: source for name, source in request.loads.items() if name in request.inputs}
-        self._outputs = {name: source for name, source in request.loads.items() if name not in self._inputs}
-        self._computed = {KEY, SCORE, MATCHED_TERMS, *matches.plan.distance_names}
 
-    def load_inputs(self, number: int) -> dict[bytes, Value]:
-        return self._load(number, self._inputs)
+    def load(
+        self, numbers: Sequence[int], names: Sequence[bytes], *, loads_all: bool = False
+    ) -> list[dict[bytes, Value]]:
+        matches, execution, rows = self._matches, self._execution, []
+        row_bytes = MAP_OVERHEAD_BYTES + sum(VALUE_OVERHEAD_BYTES + len(name) for name in names)
+        execution.charge_bytes(len(numbers) * row_bytes)
+        columns = [(name, self._read_column(name, numbers)) for name in execution.deadline.watch(names)]
+        needs_document = loads_all or any(column is None for _, column in columns)
+        for position, number in enumerate(numbers):
+            row: dict[bytes, Value] = {}
+            if needs_document:
+                document = matches.read(matches.keys[number])
+            for name, column in columns:
+                if (value := self._read_field(document, name) if column is None else column[position]) is not None:
+                    row[name] = value
+            if loads_all:
+                execution.charge(fields := document.load_all(matches.query.dialect))
+                row = {**row, **fields, **row}
+            rows.append(row)
+        return rows
 
-    def complete(self, number: int, known: dict[bytes, Value]) -> dict[bytes, Value]:
-        """Add the properties that no step reads, in the order of LOAD."""
-        found = self._load(number, self._outputs) | known
-        properties = {name: found[name] for name in self._request.loads if name in found}
-        if self._request.loads_all:
-            fields = self._matches.read(self._matches.keys[number]).load_all(self._matches.query.dialect)
-            self._execution.charge(fields)
-            properties.update(fields)
-        return properties | found
-
-    def _load(self, number: int, loads: Mapping[bytes, bytes]) -> dict[bytes, Value]:
-        matches, document, properties = self._matches, None, dict[bytes, Value]()
-        self._execution.charge(properties)
-        for name, source in loads.items():
-            if source in self._computed:
-                value = self._compute(number, source)
-            else:
-                document = document or matches.read(matches.keys[number])
-                is_input = name in self._inputs
-                value = self._read_input(document, source) if is_input else document.load(source, matches.query.dialect)
-            self._execution.charge(value, name)
-            if value is not None:
-                properties[name] = value
-        return properties
-
-    def _compute(self, number: int, source: bytes) -> Value:
-        matches = self._matches
+    def _read_column(self, name: bytes, numbers: Sequence[int]) -> Sequence[Value] | None:
+        """Return a property's values from the index, or None if only the documents have them."""
+        matches, source = self._matches, self._loads[name]
         if source in matches.distances:
-            return matches.distances[source][number]
+            return [*map(matches.distances[source].__getitem__, numbers)]
         if source == KEY:
-            return matches.keys[number]
-        if source == SCORE:
-            return float(matches.scores[number])
-        doc_id = int(matches.ids[number])
-        return [*dict.fromkeys(term for term, documents in self._postings if doc_id in documents)]
+            keys = [*map(matches.keys.__getitem__, numbers)]
+            self._execution.charge_bytes(sum(map(len, keys)))
+            return keys
+        if source == MATCHED_TERMS:
+            return [*map(self._list_matched_terms, numbers)]
+        if (name in self._inputs or source == SCORE) and (values := _read_indexed_numbers(matches, source)) is not None:
+            return [None if math.isnan(value) else value for value in values[[*numbers]].tolist()]
+        return None
 
-    def _read_input(self, document: Document, source: bytes) -> Value:
-        """Return the first value of a field, as a number if it is one in the schema or in JSON."""
-        if (value := document.load(source)) is None:
-            return None
-        field = self._matches.schema.fields.get(source)
-        is_number = field.type == NUMERIC if field else isinstance(document.find(source)[0], int | float)
-        return number if is_number and (number := to_number(value)) is not None else value
+    def _read_field(self, document: Document, name: bytes) -> Value:
+        """Return a field as it is stored or, for a step, its first value, which may be a JSON number."""
+        source, is_input = self._loads[name], name in self._inputs
+        value = document.load(source) if is_input else document.load(source, self._matches.query.dialect)
+        self._execution.charge_bytes(len(value or b""))
+        if value is None or not is_input or source in self._matches.schema.fields:
+            return value
+        return to_number(value) if isinstance(document.find(source)[0], int | float) else value
+
+    def _list_matched_terms(self, number: int) -> Value:
+        doc_id = int(self._matches.ids[number])
+        terms: Value = [*dict.fromkeys(term for term, documents in self._postings if doc_id in documents)]
+        self._execution.charge(terms)
+        return terms
 
     @cached_property
     def _postings(self) -> list[tuple[bytes, BitMap]]:

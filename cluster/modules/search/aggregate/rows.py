@@ -32,8 +32,11 @@ class Execution:
 
     def charge(self, value: object, name: bytes = b"") -> None:
         """Account for new data. Raise CommandError if the time or the memory is used up."""
+        self.charge_bytes(size_bytes(value) + len(name))
+
+    def charge_bytes(self, count: int) -> None:
         self.deadline.check()
-        self._used_bytes += size_bytes(value) + len(name)
+        self._used_bytes += count
         if self._used_bytes > MEMORY_MAX_BYTES:
             raise CommandError(
                 f"The aggregation needs more than {MEMORY_MAX_BYTES >> 20} MB: load fewer fields or narrow the query"

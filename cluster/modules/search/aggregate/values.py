@@ -9,7 +9,8 @@ from pyredis_cluster.modules import CommandError, parse_float
 Value: TypeAlias = "float | bytes | list[Value] | dict[bytes, Value] | None"
 Properties: TypeAlias = Mapping[bytes, Value]
 
-_VALUE_OVERHEAD_BYTES: Final = 48
+VALUE_OVERHEAD_BYTES: Final = 48
+MAP_OVERHEAD_BYTES: Final = 192
 
 
 def to_number(value: Value) -> float | None:
@@ -31,6 +32,8 @@ def format_number(number: float) -> bytes:
 
 def to_reply(value: Value) -> Any:
     """Return a value as it is sent to clients, which receive numbers as strings in both protocols."""
+    if isinstance(value, bytes):
+        return value
     if isinstance(value, float):
         return format_number(value)
     if isinstance(value, list):
@@ -56,9 +59,9 @@ def order_key(value: Value) -> tuple[Any, ...]:
 def size_bytes(value: object) -> int:
     """Estimate the memory that a value or a summary takes once it has been sent to another node."""
     if isinstance(value, bytes):
-        return _VALUE_OVERHEAD_BYTES + len(value)
+        return VALUE_OVERHEAD_BYTES + len(value)
     if isinstance(value, dict):
-        return 4 * _VALUE_OVERHEAD_BYTES + sum(map(len, value)) + sum(map(size_bytes, value.values()))
+        return MAP_OVERHEAD_BYTES + sum(map(len, value)) + sum(map(size_bytes, value.values()))
     if isinstance(value, (list, tuple)):
-        return _VALUE_OVERHEAD_BYTES + sum(map(size_bytes, value))
-    return _VALUE_OVERHEAD_BYTES
+        return VALUE_OVERHEAD_BYTES + sum(map(size_bytes, value))
+    return VALUE_OVERHEAD_BYTES
