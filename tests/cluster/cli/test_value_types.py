@@ -20,6 +20,7 @@ SHOWN = {
     "PyBloom": "items inserted",
     "PyCuckoo": "items inserted",
     "PyCMS": "width",
+    "PySuggest": "(integer) 1",
     "PyTDigest": "Observations",
     "Tally": '"1"',
 }

@@ -10,7 +10,10 @@ from random import Random
 
 import pytest
 import redis
+from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.testing import LocalCluster
+
+from tests.support.processes import wait_until
 
 from .oracle import ORIGIN, SCHEMA, encode, generate_case, generate_documents, measure_distance
 
@@ -67,3 +70,19 @@ def test_hybrid_search_fuses_the_global_rankings(clients: list[redis.Redis]) -> 
         reply = client.execute_command(*command.split(), 2, "WINDOW", window, *ORIGIN)
         best = sorted(scores, key=lambda key: (-scores[key], key))[:10]
         assert reply[1:4:2] == [len(scores), encode([{"__key": key, "__score": scores[key]} for key in best])]
+
+
+@pytest.mark.slow
+def test_cursor_of_a_replica_ends_with_an_error_when_its_primary_fails() -> None:
+    with LocalCluster(shards=1, replicas=2) as cluster:
+        primary, opener, reader = cluster.nodes
+        primary.call("FT.CREATE", *SCHEMA.split())
+        for key in DOCUMENTS:
+            primary.call("HSET", key, "a", 1)
+        _, cursor = opener.call("FT.AGGREGATE", "idx", "*", "WITHCURSOR", "COUNT", 1)
+        assert reader.call("FT.CURSOR", "READ", "idx", cursor)[1] == cursor
+        primary.kill()
+        wait_until(lambda: b"master" in (opener.call("ROLE")[0], reader.call("ROLE")[0]), "the failover")
+        reader.call("FT.AGGREGATE", "idx", "*")
+        with pytest.raises(NodeRefused, match="Cursor not found"):
+            reader.call("FT.CURSOR", "READ", "idx", cursor)
