@@ -65,8 +65,12 @@ def measure_queries(connection: Connection, words: Sequence[str]) -> None:
         "All documents": lambda n: "*",
     }
     for name, create in queries.items():
-        base_ms = median(connection.measure_ms("HGETALL", f"doc:{n}") for n in range(2000))
-        query_ms = median(connection.measure_ms("FT.SEARCH", "idx", create(n), "DIALECT", 2) for n in range(300))
+        reads_ms, queries_ms = [], []
+        for start in range(0, 300, 30):  # Alternate, because the machine's speed varies.
+            numbers = range(start, start + 30)
+            reads_ms += [connection.measure_ms("HGETALL", f"doc:{start + n}") for n in range(200)]
+            queries_ms += [connection.measure_ms("FT.SEARCH", "idx", create(n), "DIALECT", 2) for n in numbers]
+        base_ms, query_ms = median(reads_ms), median(queries_ms)
         print(f"{name}: {query_ms:.2f} ms, {query_ms / base_ms:.1f} HGETALLs of {base_ms:.3f} ms")
 
 
