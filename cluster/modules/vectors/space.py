@@ -107,7 +107,7 @@ class VectorSpace:
         if self.metric != "COSINE":
             return values
         if 1 / _SAFE_SQUARE_MAX < (squared := float(np.vdot(values, values))) < _SAFE_SQUARE_MAX:
-            return values * squared**-0.5
+            return values / math.sqrt(squared)
         return (values * np.float64(self.scale_of(vector))).astype(self._float)
 
     @np.errstate(all="ignore")

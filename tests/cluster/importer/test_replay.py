@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -220,3 +221,21 @@ def test_every_module_write_is_followed_and_compared(
     write(source, "JSON.SET c $ 5", "BF.ADD bf z", "CF.ADD cf z", "CMS.INCRBY cms z 1", "TOPK.ADD topk c")
     write(source, "TDIGEST.ADD {t}2 9")
     assert ", 6 differences" in command("diff", target, url(source), exit_code=1)
+
+
+@pytest.mark.long
+def test_command_that_the_target_lacks_stops_the_import(
+    processes: Processes, target: LocalCluster, start_import: Callable[..., Importer], tmp_path: Path
+) -> None:
+    (tmp_path / "extra.py").write_text(
+        "from pyredis_cluster.modules import Module, WritableKey\n"
+        "module = Module('extra')\n"
+        "@module.command('extra.del', in_place=True)\n"
+        "def delete(key: WritableKey) -> bool: return key.delete()\n"
+    )
+    source = processes.node(loadmodule=str(tmp_path / "extra.py"), **SOURCE_OPTIONS)
+    importer = start_import(url(source), target, "--follow")
+    importer.wait_until_following([source])
+    write(source, "SET a 1", "EXTRA.DEL a")
+    assert "`EXTRA.DEL a`, which this cluster does not support" in importer.wait_for_exit(1)
+    command("import", target, "--abandon")
