@@ -5,6 +5,9 @@ from __future__ import annotations
 import functools
 import importlib
 import os
+import sys
+import threading
+from contextlib import suppress
 from typing import Final
 
 from pyredis_cluster.modules import MissingDependencyError
@@ -18,6 +21,7 @@ _ENVIRONMENT: Final = {
     "VECLIB_MAXIMUM_THREADS": "1",
     "NUMPY_MADVISE_HUGEPAGE": "0",
 }
+_environment_lock: Final = threading.Lock()
 
 
 @functools.cache
@@ -27,6 +31,11 @@ def require(*libraries: str) -> None:
     Raises:
         MissingDependencyError: If one is missing. The message says what to install.
     """
+    with _environment_lock:
+        _import_libraries(libraries)
+
+
+def _import_libraries(libraries: tuple[str, ...]) -> None:
     previous = {name: os.environ[name] for name in _ENVIRONMENT if name in os.environ}
     os.environ.update(_ENVIRONMENT)
     try:
@@ -41,3 +50,21 @@ def require(*libraries: str) -> None:
         for name in _ENVIRONMENT:
             del os.environ[name]
         os.environ.update(previous)
+
+
+def is_preloading(name: str) -> bool:
+    """Start importing a module in a thread, so that clients are served meanwhile. Return whether that is under way."""
+    return _start_import(name).is_alive()
+
+
+@functools.cache
+def _start_import(name: str) -> threading.Thread:
+    def run() -> None:
+        with suppress(Exception):  # The caller's own import will raise it again.
+            importlib.import_module(name)
+
+    thread = threading.Thread(target=run, name="import")
+    if name not in sys.modules:
+        thread.start()
+        os.register_at_fork(before=thread.join)  # A child must not inherit its locks.
+    return thread

@@ -13,7 +13,7 @@ from ..config.config import Config
 from .accesses import Accesses
 from .database import Database
 from .expiry_rule import ExpiryPolicy
-from .metadata import Changes
+from .metadata import Changes, Entries
 from .observer import Observer
 
 
@@ -80,8 +80,8 @@ class Keyspace:
         """Publish a keyspace event without notifying the observers."""
         self.free_later: Callable[[object, int], None] | None = None
         """If set, called to free a removed value in the background, with the number of objects it counts as."""
-        self.check_metadata: Callable[[Changes], None] = lambda changes: None
-        """Raises CommandError unless the modules accept new metadata."""
+        self.check_metadata: Callable[[Changes, Entries], None] = lambda changes, entries: None
+        """Raises CommandError unless the modules accept changes of metadata, and their result."""
         self.on_metadata_changed: Callable[[Database], None] = lambda database: None
         self.observers: tuple[Observer, ...] = ()
         self.databases = [Database(self, config, index) for index in range(database_count)]

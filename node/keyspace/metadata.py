@@ -74,7 +74,7 @@ def replace(database: Database, metadata: Metadata, journal: Journal | None) -> 
     if metadata.size_bytes > SIZE_MAX_BYTES:
         raise CommandError(f"The metadata of a database is limited to {SIZE_MAX_BYTES} bytes")
     keyspace, changes = database.keyspace, metadata.changes_since(database.metadata)
-    keyspace.check_metadata(changes)
+    keyspace.check_metadata(changes, metadata.entries)
     database.metadata = metadata
     keyspace.dirty += 1
     if journal is not None:

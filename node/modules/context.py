@@ -75,7 +75,7 @@ class Context:
 
     @property
     def is_local(self) -> bool:
-        """Whether this node serves the whole database now."""
+        """Whether this node serves the whole database. If it stops doing so, a cluster-wide command starts again."""
         return serves_database(self._caller)
 
     @property

@@ -18,7 +18,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..dispatch.client import Client
 from ..dispatch.command import Command
-from ..dispatch.scope import SPANS_SHARDS, database_slots, served_slots
+from ..dispatch.scope import SPANS_SHARDS, database_slots, served_slots, serves_database
 from ..errors import CommandError
 from ..keyspace.metadata import Changes
 from ..resp.reply import NO_REPLY
@@ -72,7 +72,7 @@ def _wait(wait: _Wait) -> Generator[_Wait, list[object], list[object]]:
 
 
 class _Restart(BaseException):
-    """Unwinds the module's coroutine, which has seen outdated metadata."""
+    """Unwinds the module's coroutine, whose view of the metadata or the cluster is outdated."""
 
 
 class _GiveUp(BaseException):
@@ -82,7 +82,16 @@ class _GiveUp(BaseException):
 class Coordinator(Context):
     """The context of a cluster-wide command."""
 
-    __slots__ = ("_delay_ms", "_has_effects", "_is_validated", "_may_restart", "_metadata", "_obstacle", "_was_replica")
+    __slots__ = (
+        "_delay_ms",
+        "_has_effects",
+        "_is_validated",
+        "_may_restart",
+        "_metadata",
+        "_obstacle",
+        "_was_local",
+        "_was_replica",
+    )
 
     def __init__(self, caller: Client, args: list[bytes]) -> None:
         caller.module_calls += 1
@@ -96,7 +105,8 @@ class Coordinator(Context):
     async def run(self, start: Callable[[Coordinator], Coroutine[Any, Any, Any]]) -> Any:
         """Return the result of the first attempt whose metadata proves to be current."""
         while True:
-            self._metadata, self._is_validated = self._caller.db.metadata, self.is_local
+            self._metadata = self._caller.db.metadata
+            self._is_validated = self._was_local = super().is_local
             self._was_replica = self._caller.dispatcher.state.is_replica
             try:
                 try:
@@ -116,6 +126,10 @@ class Coordinator(Context):
         if self._has_effects:
             return CommandError(f"The command may have run in part: {self._obstacle}")
         return CommandError(self._obstacle, "TRYAGAIN" if self.can_wait else "ERR")
+
+    @property
+    def is_local(self) -> bool:
+        return self._was_local
 
     @property
     def metadata(self) -> Mapping[bytes, bytes]:
@@ -149,6 +163,9 @@ class Coordinator(Context):
         missing = database_slots(pinned_slot) if slot is None or pinned_slot is not None else 1 << slot % SLOT_COUNT
         results = []
         while True:
+            if self._was_local and not super().is_local:
+                self._obstacle = NOT_SERVED
+                raise _Restart
             answers = await self._ask_owners(function, argument, missing)
             self._obstacle = NOT_SERVED
             for answer in sorted(answers, key=lambda each: -each.outcome):
@@ -224,7 +241,7 @@ def run_cluster_wide(
 ) -> bytes:
     """Run a cluster-wide command and return its reply, or block the client. `start` begins one attempt."""
     coordinator, dirty = Coordinator(client, args), client.db.keyspace.dirty
-    if not (client.may_block or coordinator.is_local):
+    if not (client.may_block or serves_database(client)):
         raise CommandError(SPANS_SHARDS.message)
     reply = _Driver(client, args, coordinator, coordinator.run(start)).advance(None)
     if client.db.keyspace.dirty != dirty:

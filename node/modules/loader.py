@@ -13,7 +13,7 @@ from ..dispatch.categories import add_category
 from ..dispatch.client import Client
 from ..dispatch.command import Command, CommandTable
 from ..errors import CommandError
-from ..keyspace.metadata import Changes
+from ..keyspace.metadata import Changes, Entries
 from . import shard_functions
 from .importing import BUILT_IN, ModuleError, forget, import_module
 from .module import Directive, Listener, Module
@@ -71,7 +71,7 @@ class Modules:
         loaded = self.find(command.module)
         return shard_functions.BUILT_IN.get(name) or (loaded.module._shard_functions.get(name) if loaded else None)
 
-    def check_metadata(self, changes: Changes) -> None:
+    def check_metadata(self, changes: Changes, entries: Entries) -> None:
         """Raise CommandError unless a loaded module accepts each new entry."""
         for module, changed in changes.items():
             loaded = self.find(module)
@@ -82,7 +82,7 @@ class Modules:
                     raise CommandError(f"the metadata needs the module {module}, which is not loaded")
                 try:
                     if loaded.module._check_metadata is not None:
-                        loaded.module._check_metadata(name, value)
+                        loaded.module._check_metadata(name, entries[module])
                 except Exception as error:
                     reason = error.message if isinstance(error, CommandError) else repr(error)
                     raise CommandError(f"the module {module} rejects its metadata: {reason}") from None

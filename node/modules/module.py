@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -30,6 +30,7 @@ V = TypeVar("V", bound=Value)
 T = TypeVar("T", bool, int, str)
 
 ListenerFunction = Callable[[Context, str, bytes], None]
+MetadataCheck = Callable[[bytes, Mapping[bytes, bytes]], None]
 
 _WORD: Final = r"[A-Za-z][\w-]*"
 _NAME: Final = re.compile(_WORD, re.ASCII)
@@ -65,13 +66,11 @@ class Module:
     Args:
         name: The name in MODULE LIST.
         version: The version in MODULE LIST. `pyredis-cluster check` reports nodes on which it differs.
-        check_metadata: Receives the name and value of each new entry of the module's metadata, also from a file or
-            another node. Any exception rejects the entry, and so stops a load.
+        check_metadata: Receives the name of each new entry, also from a file or another node, and the module's
+            metadata with it. Any exception rejects the entry, and so stops a load.
     """
 
-    def __init__(
-        self, name: str, version: int = 1, *, check_metadata: Callable[[bytes, bytes], object] | None = None
-    ) -> None:
+    def __init__(self, name: str, version: int = 1, *, check_metadata: MetadataCheck | None = None) -> None:
         _check_name(name, _NAME, "module", "a word such as 'counters'")
         self.name = name
         self.version = version

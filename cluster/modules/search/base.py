@@ -1,5 +1,6 @@
 """The module object, its directives and its observer."""
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from pyredis_cluster.modules import Database, Module
@@ -8,10 +9,10 @@ if TYPE_CHECKING:
     from .index.observer import Indexes
 
 
-def _check_metadata(name: bytes, value: bytes) -> None:
+def _check_metadata(name: bytes, metadata: Mapping[bytes, bytes]) -> None:
     from . import catalog
 
-    catalog.check_entry(name, value)
+    catalog.check_entry(name, metadata)
 
 
 def _create_indexes(database: Database) -> "Indexes":

@@ -61,8 +61,11 @@ def read_synonyms(context: Context, schema: Schema) -> Synonyms:
     return _NO_SYNONYMS if data is None else _load_synonyms(data)
 
 
-def check_entry(name: bytes, value: bytes) -> None:
+def check_entry(name: bytes, metadata: Mapping[bytes, bytes]) -> None:
     """Raise an exception unless this node can use an entry."""
+    value, index = metadata[name], name.partition(b":")[2]
+    if INDEX + index in metadata and ALIAS + index in metadata:  # A restore merges two catalogs.
+        raise CommandError(f"`{decode(index)}` would be both an index and an alias: delete one of them first")
     if name.startswith(INDEX):
         load_schema(name.removeprefix(INDEX), value)
     elif name.startswith(SYNONYMS):

@@ -1,25 +1,37 @@
 """The commands that define and search indexes. Each imports its implementation when it first runs."""
 
+import importlib
 from itertools import islice
 from typing import Any, Final
 
-from pyredis_cluster.modules import OK, CommandError, Context, Status
+from pyredis_cluster.modules import OK, CommandError, Context, NotReadyError, Status
 
+from .._extras import is_preloading
 from .arguments import Arguments, encode, unsupported
 from .base import INDEXES, RESULTS_MAX, module
 
+_ENGINE: Final = f"{__package__}.index.observer"
 _DELETE_BATCH_SIZE: Final = 256
 
 
 @module.command("ft.create", write=True)
 async def create_index(context: Context, index: bytes, definition: list[bytes]) -> Status:
     """Creates an index of hashes or JSON documents."""
+    await context.fan_out(load_libraries, None)
     from . import catalog
 
     if catalog.INDEX + index in context.metadata or catalog.ALIAS + index in context.metadata:
         raise CommandError("Index already exists")
     await catalog.extend_definition(context, index, definition)
     return OK
+
+
+@module.shard_function()
+def load_libraries(context: Context, _: None) -> None:
+    """Make sure that this shard can build an index."""
+    if context.can_wait and is_preloading(_ENGINE):
+        raise NotReadyError("The libraries of search are being loaded")
+    importlib.import_module(_ENGINE)
 
 
 @module.command("ft.alter", write=True)

@@ -27,8 +27,6 @@ async def search(context: Context, name: bytes, text: bytes, options: Sequence[b
     if page.sort_by is not None and page.sort_by not in schema.fields and page.sort_by not in plan.distance_names:
         raise CommandError(f"Property `{decode(page.sort_by)}` not loaded nor in schema")
     parts = await context.fan_out(commands.find_page, [query.pack(), page.pack()])
-    if page.is_final and len(parts) > 1:  # Slots moved away while the query waited for the index.
-        return await search(context, name, text, options)
     if page.is_final:
         [(total, hits)] = parts
     else:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from pyredis_cluster.modules import OK, CommandError, Context, Database, Module, NativeMemory, NotReadyError, Observer
 
 
-def _check_metadata(name: bytes, prefix: bytes) -> None:
-    if prefix == b"invalid":
+def _check_metadata(name: bytes, metadata: Mapping[bytes, bytes]) -> None:
+    if metadata[name] == b"invalid":
         raise ValueError("invalid prefix")
 
 
@@ -89,7 +89,8 @@ def add_up(context: Context, name: bytes) -> int:
 @module.command("tally.sum")
 async def total(context: Context, name: bytes) -> int:
     _prefix_of(context, name)
-    return sum(await context.fan_out(add_up, name))
+    is_local, sums = context.is_local, await context.fan_out(add_up, name)
+    return sums[0] if is_local else sum(sums)
 
 
 @module.shard_function(write=True)

@@ -188,6 +188,21 @@ def test_incomplete_result_is_an_error(cluster: LocalCluster) -> None:
         first.call("TALLY.SUM", "all")
 
 
+def test_local_command_starts_again_if_slots_leave_while_it_waits() -> None:
+    settings = {"cluster-allow-replica-migration": "no"}
+    with LocalCluster(2, 0, modules=[TALLY], settings=settings) as cluster, connect(cluster.nodes[0].url) as client:
+        fill(cluster)
+        first, second = cluster.nodes
+        second.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 8192, 16383, "NODE", first.call("CLUSTER", "MYID"))
+        wait_until(lambda: first.call("DBSIZE") == 30 and not second.call("INFO", "keyspace").count(b"db0"), "the move")
+        assert first.call("TALLY.SUM", "all") == 30
+        first.call("CONFIG", "SET", "tally.ready", "no")
+        client.connection.send_command("TALLY.SUM", "all")
+        cluster.move_slot("t:0", second, 0)
+        first.call("CONFIG", "SET", "tally.ready", "yes")
+        assert client.connection.read_response() == 30
+
+
 def test_query_waits_for_a_failover_in_sync_mode_under_tls() -> None:
     with LocalCluster(modules=[TALLY], durability="sync", tls=True, replicas=2, shards=2) as cluster:
         fill(cluster)

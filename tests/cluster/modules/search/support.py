@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import importlib
 from typing import Any
 
 from tests.support.node import Node
+
+# Otherwise the first FT.CREATE would wait for the event loop.
+importlib.import_module("pyredis_cluster.modules.search.index.observer")
 
 
 def ask(node: Node, *args: Any) -> Any:

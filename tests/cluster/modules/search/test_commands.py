@@ -6,6 +6,7 @@ import shlex
 import struct
 from typing import Any
 
+import msgpack
 import pytest
 import redis
 from pyredis_cluster.modules.search.index.observer import Indexes
@@ -209,3 +210,11 @@ def test_large_index_is_awaited_counts_as_memory_and_is_dropped_in_batches() -> 
         assert client.ft().search("common").total == 3000
         call("FT.DROPINDEX", "idx", "DD")
         wait_until(lambda: cluster.nodes[1].call("DBSIZE") == 0, "the deletions")
+
+
+def test_restore_cannot_hide_an_index_behind_an_alias() -> None:
+    node = Node()
+    for name in ("idx", "other"):
+        node.ask("FT.CREATE", name, "SCHEMA", "t", "TEXT")
+    reply = node.ask("METADATA", "RESTORE", msgpack.packb({"search": {b"alias:idx": b"other"}}), "REPLACE")
+    assert "both an index and an alias" in str(reply)
