@@ -314,7 +314,7 @@ class Server:
 
     def _on_metadata_changed(self, database: Database) -> None:
         self.module_services.observers.on_metadata_changed(database)
-        if self.module_services.shards is not None:
+        if self.module_services.shards is not None and database.metadata.version:
             self.module_services.shards.share_metadata()
 
     def _enable_cluster(self) -> None:

@@ -16,7 +16,7 @@ from pyredis_cluster.gossip.model.member import Node
 
 from ..dispatch.dispatcher import Dispatcher
 from ..errors import CommandError
-from ..keyspace.metadata import offer_command
+from ..keyspace.metadata import offer_command, supersedes
 from ..modules.replies import parse_error
 from ..modules.services import OnReply
 from ..modules.shard_functions import RETRIED_CODES
@@ -92,8 +92,8 @@ class _Link:
 class ShardLinks:
     """The `Shards` of a cluster node.
 
-    A primary compares its metadata with each other primary's, and offers what is newer. It does so again when the
-    metadata or the other's epoch changes, when their link is lost, and when a command has found a difference.
+    A primary with slots compares its metadata with each other primary's, and offers what supersedes theirs. It does so
+    again when the metadata or their epoch changes, when their link is lost, and when a command finds a difference.
     """
 
     def __init__(self, dispatcher: Dispatcher, core: ClusterCore, connector: Connector) -> None:
@@ -102,7 +102,7 @@ class ShardLinks:
         self._core = core
         self._connector = connector
         self._links: dict[str, _Link] = {}
-        self._has_metadata = False
+        self._is_sharing = False
         self._compared: dict[str, int] = {}
         """The epoch that each primary had at the last comparison."""
         self._comparing: set[str] = set()
@@ -146,32 +146,38 @@ class ShardLinks:
     # Metadata
 
     def share_metadata(self) -> None:
-        self._has_metadata = any(database.metadata.version for database in self._databases)
+        self._is_sharing = True
         self._compared.clear()
         self.schedule_comparison()
 
     def schedule_comparison(self) -> None:
         """Start the comparisons that are due, after the running command."""
-        if self._has_metadata:
+        if self._is_sharing:
             self._connector.reactor.continue_later(self)
 
     def on_time_slice(self) -> None:
         state, now_ms = self._dispatcher.state, self._dispatcher.clock.monotonic_ms
-        if not self._has_metadata or state.is_replica or state.is_loading or self._core.health.may_be_replaced:
+        if (
+            not self._is_sharing
+            or not self._core.myself.serves_slots
+            or state.is_loading
+            or self._core.health.may_be_replaced
+        ):
             return
         for node in self._other_primaries():
             is_due = self._compared.get(node.id) != node.config_epoch and node.id not in self._comparing
             if is_due and (node.id not in self._failures or now_ms >= self._failures[node.id][0]):
                 self._compared[node.id] = node.config_epoch
                 self._comparing.add(node.id)
-                self.send(node.id, [b"METADATA", b"VERSIONS"], partial(self._on_versions, node.id))
+                self.send(node.id, [b"METADATA", b"VERSIONS"], partial(self._on_versions, node.id, 0))
 
-    def _on_versions(self, node_id: str, reply: object) -> None:
-        """Offer the first database in which the other node is behind. The reply lists its versions again."""
+    def _on_versions(self, node_id: str, first: int, reply: object) -> None:
+        """Offer the next database from `first` that the other node needs. The reply lists its versions again."""
         if isinstance(reply, list):
-            for database, version in zip(self._databases, reply, strict=False):
-                if version < database.metadata.version:
-                    self.send(node_id, offer_command(database), partial(self._on_versions, node_id))
+            has_slots = node_id in self._core.nodes and self._core.nodes[node_id].serves_slots
+            for database, version in zip(self._databases[first:], reply[first:], strict=False):
+                if supersedes(database.metadata.version, version, has_slots=has_slots):
+                    self.send(node_id, offer_command(database), partial(self._on_versions, node_id, database.index + 1))
                     return
             self._failures.pop(node_id, None)
         else:

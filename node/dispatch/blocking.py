@@ -21,7 +21,15 @@ from ..networking.reactor import Reactor
 from ..resp.reply import NO_REPLY
 from ..values.packed import kind_of
 from .admission import Admission
-from .client import CLIENT_ASKING, CLIENT_BLOCKED, CLIENT_REPLICA, CLIENT_TRUSTED, BlockedState, Client
+from .client import (
+    CLIENT_ASKING,
+    CLIENT_BLOCKED,
+    CLIENT_FORWARDING,
+    CLIENT_REPLICA,
+    CLIENT_TRUSTED,
+    BlockedState,
+    Client,
+)
 from .command import CHECK_ANY, Command
 from .pausing import PausePurpose, Pauses
 
@@ -152,6 +160,7 @@ class Blocking:
         self.block(client, args, [], timeout_ms, on_timeout, kind="deferred")
         assert client.blocked is not None
         client.blocked.resume = resume
+        client.flags |= CLIENT_FORWARDING  # The command goes on even if the client has closed its socket.
 
     def check_conditions(self) -> None:
         """Complete the waits whose condition now holds."""
@@ -197,7 +206,7 @@ class Blocking:
             return
         self._set_timer(client, blocked, None)
         client.blocked = None
-        client.flags &= ~CLIENT_BLOCKED
+        client.flags &= ~(CLIENT_BLOCKED | CLIENT_FORWARDING)
         self.clients.pop(client, None)
         self._postponed.pop(client, None)
         self._conditions.pop(client, None)

@@ -57,7 +57,7 @@ CLIENT_NO_WRITES: Makes the calls of a read-only script.
 CLIENT_CACHING: CLIENT CACHING applies to its next command.
 CLIENT_NO_TOUCH: Its commands do not update LRU or LFU metadata.
 CLIENT_NO_LISTENERS: Its commands do not trigger the keyspace listeners of modules.
-CLIENT_FORWARDING: A gateway client that is waiting for another node. Its socket is not read meanwhile.
+CLIENT_FORWARDING: Is waiting for another node, in a gateway or a fan-out. Its socket is not read meanwhile.
 CLIENT_SCOPED: A gateway has restricted the current batch to certain slots, so keyless commands are routed too.
 CLIENT_RECEIVES_PUSHES: May get messages between its replies, which must stay in order.
 """

@@ -1,7 +1,7 @@
 """Metadata: what modules store in a database besides keys, such as the definition of an index.
 
 Every shard has a copy, which is saved and replicated with its keys. Only the owner of the database's *home slot* makes
-a new version. Between primaries the highest version wins (see `cluster.shard_links`).
+a new version. Between shards the highest version wins (see `cluster.shard_links`).
 """
 
 from __future__ import annotations
@@ -65,6 +65,11 @@ def next_version(database: Database) -> int:
     return time_ms << _RANDOM_BITS | database.keyspace.rng.getrandbits(_RANDOM_BITS)
 
 
+def supersedes(offered: int, held: int, *, has_slots: bool) -> bool:
+    """Return whether a shard's version replaces another primary's. One without slots may come from another cluster."""
+    return offered > held if has_slots else offered != held
+
+
 def replace(database: Database, metadata: Metadata, journal: Journal | None) -> None:
     """Replace a database's metadata, and journal the difference.
 
@@ -83,7 +88,7 @@ def replace(database: Database, metadata: Metadata, journal: Journal | None) -> 
 
 
 def offer_command(database: Database) -> list[bytes]:
-    """Return the command that gives another primary this copy, unless its own is newer."""
+    """Return the command that gives another primary this copy, if it `supersedes` its own."""
     return _command(b"OFFER", database, database.metadata.entries)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import types
 from collections.abc import Callable, Coroutine, Generator, Mapping
+from contextlib import suppress
 from time import perf_counter_ns
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -26,7 +27,15 @@ from . import shard_functions
 from .context import Context, services_of
 from .execution import reply_to_exception
 from .replies import encode_reply
-from .shard_functions import COMPARE_METADATA, NOT_SERVED, UPDATE_METADATA, Answer, Outcome, ShardFunction
+from .shard_functions import (
+    AWAIT_METADATA,
+    COMPARE_METADATA,
+    NOT_SERVED,
+    UPDATE_METADATA,
+    Answer,
+    Outcome,
+    ShardFunction,
+)
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -146,9 +155,10 @@ class Coordinator(Context):
             await _wait(_Wait({}, 1))
 
     async def apply_changes(self, changes: Changes) -> None:
-        """Change the metadata of any modules."""
-        await self._validate_metadata()
-        await self.fan_out(UPDATE_METADATA, pack(changes), slot=self._caller.db.home_slot)
+        """Change the metadata of any modules, and wait until every shard has it."""
+        [version] = await self.fan_out(UPDATE_METADATA, pack(changes), slot=self._caller.db.home_slot)
+        with suppress(CommandError):  # The change stands, even if a shard would now reject the command.
+            await self.fan_out(AWAIT_METADATA, version)
 
     async def _validate_metadata(self) -> None:
         if self._may_restart and not self._is_validated:

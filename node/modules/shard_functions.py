@@ -92,7 +92,7 @@ def call(
     """Run a function for those of `slots` that this node serves, if its metadata has this version."""
     if not (slots := slots & served_slots(client)):
         return Answer(Outcome.RETRY, NOT_SERVED)
-    if version != client.db.metadata.version:
+    if version != client.db.metadata.version and function is not AWAIT_METADATA:
         return Answer(Outcome.STALE)
     journal = client.dispatcher.journal
     journal.begin()
@@ -108,17 +108,25 @@ def call(
         journal.commit()
 
 
-def _update_metadata(context: Context, payload: bytes) -> None:
+def _update_metadata(context: Context, payload: bytes) -> int:
     database, dispatcher = context._caller.db, context._caller.dispatcher
     if dispatcher.state.is_replica:  # Even a writable one: its primary sends only differences.
         raise CommandError(READONLY.message)
     changed = database.metadata.apply(metadata.decode_changes(payload), metadata.next_version(database))
     metadata.replace(database, changed, dispatcher.journal)
+    return changed.version
+
+
+def _await_metadata(context: Context, version: int) -> None:
+    if context._caller.db.metadata.version < version:
+        raise NotReadyError("A shard has not received the new metadata")
 
 
 COMPARE_METADATA: Final = ShardFunction[None, None]("compare metadata", lambda context, argument: None)
 UPDATE_METADATA: Final = ShardFunction("update metadata", _update_metadata, is_write=True, is_repeatable=False)
-BUILT_IN: Final[dict[str, ShardFunction[Any, None]]] = {
+AWAIT_METADATA: Final[ShardFunction[Any, None]] = ShardFunction("await metadata", _await_metadata)
+BUILT_IN: Final[dict[str, ShardFunction[Any, Any]]] = {
+    AWAIT_METADATA.name: AWAIT_METADATA,
     COMPARE_METADATA.name: COMPARE_METADATA,
     UPDATE_METADATA.name: UPDATE_METADATA,
 }

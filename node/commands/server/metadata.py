@@ -16,6 +16,7 @@ from ...keyspace.metadata import Changes, Metadata
 from ...modules import replies
 from ...modules.fan_out import Coordinator, run_cluster_wide
 from ...resp.reply import OK, array, integer
+from ...server import Server
 
 _WRITE = "write admin noscript no_multi"
 _VERSION_MAX = 1 << 62
@@ -51,17 +52,17 @@ def metadata_versions(client: Client, args: list[bytes]) -> bytes:
 
 
 @command("metadata|offer", arity=5, flags=_WRITE, since="9.0.0", group="server")
-def metadata_offer(client: Client, args: list[bytes]) -> bytes:
+def metadata_offer(server: Server, client: Client, args: list[bytes]) -> bytes:
     """METADATA OFFER index version entries -> array of integers
 
-    An internal command that replaces a database's metadata if the version is higher. Replies as METADATA VERSIONS does.
+    An internal command that offers another shard's copy of a database's metadata. Replies as METADATA VERSIONS does.
     Complexity: O(N) where N is the size of the metadata
     """
     require_node(client)
     if client.dispatcher.state.is_replica:
         raise CommandError(READONLY.message, READONLY.code)
     database, version, entries = _parse(client, args)
-    if version > database.metadata.version:
+    if metadata.supersedes(version, database.metadata.version, has_slots=server.cluster.core.myself.serves_slots):
         metadata.replace(database, Metadata().apply(entries, version), client.dispatcher.journal)
         client.propagate_as()
     return metadata_versions(client, args)

@@ -10,6 +10,7 @@ from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.importer.indexes import Definition, changes_definitions, deletes_documents
 from pyredis_cluster.testing import LocalCluster
 
+from tests.cluster.modules.search.support import ask
 from tests.support.node import Node
 from tests.support.processes import Processes, ServerProcess, wait_until
 
@@ -45,7 +46,7 @@ def test_fields_of_redis_and_valkey_are_translated(properties: list[Any], expect
     field = reply("identifier $.f attribute f type", *properties)
     definition, node = Definition.from_info(reply("index_definition", keys, "attributes", [field])), Node()
     assert definition.to_command(b"i") == reply("FT.CREATE i ON JSON PREFIX 1 p SCORE 1 SCHEMA $.f AS f", expected)
-    assert node.ask(*definition.to_command(b"i")) == b"OK"
+    assert ask(node, *definition.to_command(b"i")) == b"OK"
     assert definition.is_met_by(Definition.from_info(node.ask("FT.INFO", "i")))
 
 

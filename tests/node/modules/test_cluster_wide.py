@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -91,6 +92,31 @@ def test_repeatable_write_survives_concurrent_updates(cluster: LocalCluster) -> 
     with ThreadPoolExecutor() as pool:
         list(pool.map(create_and_drop, range(3)))
     assert cluster.nodes[0].call("TALLY.LIST") == [b"all"]
+
+
+def test_update_is_on_every_shard_when_it_is_acknowledged(cluster: LocalCluster) -> None:
+    for key in KEYS:
+        cluster.nodes[0].call("TALLY.CREATE", key, "")
+        assert len({node.call("METADATA", "VERSIONS")[0] for node in cluster.nodes[2::-1]}) == 1
+
+
+def test_commands_run_although_the_client_has_closed_its_side(cluster: LocalCluster) -> None:
+    with socket.create_connection(("127.0.0.1", cluster.nodes[1].port)) as sock, sock.makefile("rb") as replies:
+        sock.sendall(b"AUTH secret\r\nTALLY.SUM all\r\nTALLY.DROP all\r\nPING\r\n")
+        sock.shutdown(socket.SHUT_WR)
+        assert replies.read().split() == [b"+OK", b":30", b":30", b"+PONG"]
+
+
+def test_joining_node_gives_up_its_newer_metadata() -> None:
+    options: dict[str, Any] = {"modules": [TALLY], "settings": {"cluster-secret": "s" * 40}}
+    with LocalCluster(2, 0, **options) as cluster, LocalCluster(1, 0, **options) as other:
+        fill(cluster)
+        [stranger] = other.nodes
+        stranger.call("TALLY.CREATE", "foreign", "")
+        stranger.call("CLUSTER", "FLUSHSLOTS")
+        bus_port = stranger.call("CLUSTER", "NODES").split()[1].partition(b"@")[2].partition(b",")[0]
+        cluster.nodes[0].call("CLUSTER", "MEET", "127.0.0.1", stranger.port, bus_port)
+        assert [node.call("TALLY.LIST") for node in (stranger, *cluster.nodes)] == [[b"all"]] * 3
 
 
 def test_only_a_flush_of_the_home_slot_clears_metadata(cluster: LocalCluster) -> None:

@@ -20,6 +20,8 @@ CURSORS_MAX: Final = 128
 CURSORS_MAX_BYTES: Final = 256 << 20
 IDLE_MAX_MS: Final = 300_000
 
+_MAXMEMORY_DIVISOR: Final = 10
+"""Cursors may take a tenth of `maxmemory`, so that a reader cannot evict all keys."""
 _SLOT_COUNT: Final = 1 << 14
 _ID_LIMIT: Final = 10**14
 """Lua formats numbers with 14 digits."""
@@ -75,7 +77,7 @@ class Cursors(Observer):
         existing_bytes = sum(each.size_bytes for each in others)
         if size_bytes + existing_bytes > CURSORS_MAX_BYTES:
             raise CommandError(f"Cursors would hold more than {CURSORS_MAX_BYTES >> 20} MB: read or delete others")
-        context.check_memory(size_bytes, existing_bytes=existing_bytes)
+        context.check_memory(size_bytes, existing_bytes=_MAXMEMORY_DIVISOR * (existing_bytes + size_bytes) - size_bytes)
         cursor_id = 0
         while not cursor_id or cursor_id in self._open:
             cursor_id = secrets.randbelow(_ID_LIMIT // _SLOT_COUNT) * _SLOT_COUNT + slot

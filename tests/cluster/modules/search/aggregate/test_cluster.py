@@ -11,7 +11,7 @@ from random import Random
 import pytest
 import redis
 from pyredis_cluster.errors import NodeRefused
-from pyredis_cluster.testing import LocalCluster
+from pyredis_cluster.testing import LocalCluster, LocalNode
 
 from tests.support.processes import wait_until
 
@@ -86,3 +86,14 @@ def test_cursor_of_a_replica_ends_with_an_error_when_its_primary_fails() -> None
         reader.call("FT.AGGREGATE", "idx", "*")
         with pytest.raises(NodeRefused, match="Cursor not found"):
             reader.call("FT.CURSOR", "READ", "idx", cursor)
+
+
+def test_cursors_take_at_most_a_tenth_of_maxmemory() -> None:
+    with LocalNode(settings={"maxmemory": "200mb", "maxmemory-policy": "allkeys-lru"}) as node:
+        node.call("FT.CREATE", "idx", "SCHEMA", "n", "NUMERIC")
+        for number in range(16):
+            node.call("HSET", number, "text", "x" * 1_000_000)
+        command = ("FT.AGGREGATE", "idx", "*", "LOAD", 1, "@text", "WITHCURSOR", "COUNT", 1)
+        node.call(*command)
+        with pytest.raises(NodeRefused, match="OOM"):
+            node.call(*command)
