@@ -8,7 +8,7 @@ coordinator's metadata. If a shard has another, the command starts again.
 from __future__ import annotations
 
 import types
-from collections.abc import Callable, Coroutine, Generator, Mapping
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from time import perf_counter_ns
 from typing import Any, Final, NamedTuple, TypeVar
@@ -88,16 +88,41 @@ class _GiveUp(BaseException):
     """Unwinds the module's coroutine, because the command can neither finish nor start again."""
 
 
+class _RecordedEntries(Mapping[bytes, bytes]):
+    """A module's metadata, which records the names that are looked up. None stands for all of them."""
+
+    def __init__(self, entries: Mapping[bytes, bytes]) -> None:
+        self._entries = entries
+        self.names: set[bytes | None] = set()
+
+    def __getitem__(self, name: bytes) -> bytes:
+        self.names.add(name)
+        return self._entries[name]
+
+    def __iter__(self) -> Iterator[bytes]:
+        self.names.add(None)
+        return iter(self._entries)
+
+    def __len__(self) -> int:
+        self.names.add(None)
+        return len(self._entries)
+
+    def select(self, names: Iterable[bytes | None]) -> dict[bytes | None, object]:
+        return {name: self._entries if name is None else self._entries.get(name) for name in names}
+
+
 class Coordinator(Context):
     """The context of a cluster-wide command."""
 
     __slots__ = (
         "_delay_ms",
+        "_entries",
         "_has_effects",
         "_is_validated",
         "_may_restart",
-        "_metadata",
         "_obstacle",
+        "_premises",
+        "_version",
         "_was_local",
         "_was_replica",
     )
@@ -110,13 +135,13 @@ class Coordinator(Context):
         self._has_effects = False
         """Whether a function that writes, or that must not be repeated, may have run."""
         self._may_restart = True
+        self._premises: dict[bytes | None, object] = {}
+        """The metadata that led to its writes. It can start again only if it would make the same ones."""
 
     async def run(self, start: Callable[[Coordinator], Coroutine[Any, Any, Any]]) -> Any:
         """Return the result of the first attempt whose metadata proves to be current."""
         while True:
-            self._metadata = self._caller.db.metadata
-            self._is_validated = self._was_local = super().is_local
-            self._was_replica = self._caller.dispatcher.state.is_replica
+            self._begin_attempt()
             try:
                 try:
                     result = await start(self)
@@ -130,6 +155,16 @@ class Coordinator(Context):
                     raise _GiveUp from None
             await self._back_off()
 
+    def _begin_attempt(self) -> None:
+        self._version, self._entries = self._caller.db.metadata.version, super().metadata
+        self._is_validated = self._was_local = super().is_local
+        self._was_replica = self._caller.dispatcher.state.is_replica
+        if self._command.is_write:
+            self._entries = _RecordedEntries(self._entries)
+            if self._entries.select(self._premises) != self._premises:
+                self._obstacle = "Another command has changed its metadata"
+                raise _GiveUp
+
     def explain_failure(self) -> CommandError:
         """Return the error for a command that ends unfinished."""
         if self._has_effects:
@@ -142,7 +177,7 @@ class Coordinator(Context):
 
     @property
     def metadata(self) -> Mapping[bytes, bytes]:
-        return types.MappingProxyType(self._metadata.entries.get(self._command.module, {}))
+        return self._entries
 
     async def update_metadata(self, changes: Mapping[bytes, bytes | None]) -> None:
         await self.apply_changes({self._command.module: dict(changes)})
@@ -204,15 +239,18 @@ class Coordinator(Context):
         answers = []
         if local := slots & served_slots(client):
             rejection = None if client.blocked is None else shard_functions.check_admission(client, self._args)
-            version = self._metadata.version
-            answers.append(rejection or shard_functions.call(client, self._args, function, argument, local, version))
+            answers.append(
+                rejection or shard_functions.call(client, self._args, function, argument, local, self._version)
+            )
         if shards is not None and slots != local and (by_owner := shards.split(slots & ~local)):
             head = [b"CLUSTER", b"FANOUT", self._encode_request(function.name, argument)]
             replies = await _wait(_Wait({node: [*head, slot_set.encode(each)] for node, each in by_owner.items()}))
             answers += map(_decode_answer, replies)
         if _LOST not in answers and all(answer.outcome in (Outcome.RETRY, Outcome.STALE) for answer in answers):
             self._has_effects, self._may_restart = before
-        elif _LOST in answers and not function.is_repeatable:
+        elif function.is_write and isinstance(self._entries, _RecordedEntries):
+            self._premises |= self._entries.select(self._entries.names)
+        if _LOST in answers and not function.is_repeatable:
             self._obstacle = _LOST.value
             raise _GiveUp
         if client.dispatcher.state.is_replica and not self._was_replica:
@@ -221,7 +259,7 @@ class Coordinator(Context):
         return answers
 
     def _encode_request(self, function: str, argument: object) -> bytes:
-        user, name, version = self._caller.user, self._command.name, self._metadata.version
+        user, name, version = self._caller.user, self._command.name, self._version
         caller = user.name, user.credentials_digest(), self.database, self.protocol
         return pack(Request(*caller, name, self._args[:2], version, function, argument))
 

@@ -100,7 +100,10 @@ def delete_keys(context: Context, name: bytes) -> int:
 
 @module.command("tally.drop", write=True)
 async def drop(context: Context, name: bytes) -> int:
+    _prefix_of(context, name)
     deleted = sum(await context.fan_out(delete_keys, name))
+    while not IS_READY.value:
+        await context.pause()
     await context.update_metadata({name: None})
     return deleted
 

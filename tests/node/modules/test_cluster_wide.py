@@ -94,6 +94,21 @@ def test_repeatable_write_survives_concurrent_updates(cluster: LocalCluster) -> 
     assert cluster.nodes[0].call("TALLY.LIST") == [b"all"]
 
 
+def test_command_that_has_written_does_not_start_again_on_other_metadata(cluster: LocalCluster) -> None:
+    first, second, _ = cluster.nodes[:3]
+    first.call("CONFIG", "SET", "tally.ready", "no")
+    with connect(first.url) as client:
+        client.connection.send_command("TALLY.DROP", "all")
+        wait_until(lambda: not any(node.call("DBSIZE") for node in cluster.nodes), "the deletions")
+        second.call("TALLY.DROP", "all")
+        second.call("TALLY.CREATE", "all", "c")
+        second.call("HSET", "c", "n", 7)
+        first.call("CONFIG", "SET", "tally.ready", "yes")
+        with pytest.raises(redis.ResponseError, match="may have run in part"):
+            client.connection.read_response()
+    assert sums(cluster) == {7}
+
+
 def test_update_is_on_every_shard_when_it_is_acknowledged(cluster: LocalCluster) -> None:
     for key in KEYS:
         cluster.nodes[0].call("TALLY.CREATE", key, "")
