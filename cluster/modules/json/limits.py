@@ -21,12 +21,13 @@ class Budget:
     """The work that one command does beyond reading its arguments and one copy of each document."""
 
     steps = 0
+    steps_max = STEPS_MAX
 
     def spend(self, steps: int) -> None:
         """Count work that is about to be done. Raise CommandError if it is too much."""
         self.steps += steps
-        if self.steps > STEPS_MAX:
-            raise CommandError(f"the command needs more than {STEPS_MAX} steps: use a more specific path")
+        if self.steps > self.steps_max:
+            raise CommandError(f"the command needs more than {self.steps_max} steps: use a more specific path")
 
     def spend_bytes(self, size_bytes: int) -> None:
         """Count data that is about to be copied or compared."""

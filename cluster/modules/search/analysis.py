@@ -36,23 +36,28 @@ def unescape(text: str) -> str:
     return _ESCAPE.sub(r"\1", text) if "\\" in text else text
 
 
+def fold_case(text: str) -> str:
+    """Return text in lower case. A sigma has one form, so that a word's prefix stays its prefix."""
+    return text.lower().replace("\N{GREEK SMALL LETTER FINAL SIGMA}", "\N{GREEK SMALL LETTER SIGMA}")
+
+
 def normalize_term(data: bytes) -> str:
     """Return the term for a word of a query. It cannot be mistaken for a stem."""
-    return data.decode(errors="replace").lower().replace(STEM_MARK, "\ufffd")
+    return fold_case(data.decode(errors="replace")).replace(STEM_MARK, "\ufffd")
 
 
 def split_words(text: str, stop_words: frozenset[str]) -> list[str]:
     """Return the words of a text in lower case, without stop words."""
-    words = map(str.lower, _WORD.findall(text))
+    words = _WORD.findall(fold_case(text))
     if "\\" in text:
-        words = map(unescape, words)
+        words = [*map(unescape, words)]
     return [word for word in words if word not in stop_words]
 
 
 def locate_words(text: str) -> Iterator[tuple[str, int, int]]:
     """Yield each word in lower case, including stop words, with its start and end."""
     for found in _WORD.finditer(text):
-        yield unescape(found[0].lower()), found.start(), found.end()
+        yield unescape(fold_case(found[0])), found.start(), found.end()
 
 
 def parse_language(name: bytes) -> str:

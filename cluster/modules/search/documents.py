@@ -1,7 +1,7 @@
 """Reading the fields of hashes and JSON documents."""
 
 from abc import ABC, abstractmethod
-from typing import Any
+from typing import Any, Final
 
 from pyredis_cluster.modules import Database
 from pyredis_cluster.modules.json.document import Document as JsonValue
@@ -12,6 +12,9 @@ from pyredis_cluster.modules.json.values import dump, measure
 from .analysis import LANGUAGES
 from .arguments import decode, format_number
 from .schema import Schema
+
+_PATH_STEPS_MIN: Final = 20_000
+"""A path runs for many documents, so its work may otherwise grow only with the size of each."""
 
 
 class Document(ABC):
@@ -65,17 +68,19 @@ class _HashDocument(Document):
 
 
 class _JsonDocument(Document):
-    __slots__ = ("_value",)
+    __slots__ = ("_budget", "_value")
 
     def __init__(self, schema: Schema, value: JsonValue) -> None:
         self._schema = schema
         self._value = value
+        self._budget = Budget()
 
     def find(self, path: bytes) -> list[Any]:
         parsed = parse_path(path)
         if parsed.steps is not None:
             return parsed.read_static(self._value)
-        budget = Budget()
+        budget = self._budget
+        budget.steps_max = min(Budget.steps_max, budget.steps + _PATH_STEPS_MIN + self._value.size_bytes() // 4)
         values = [match.value for match in parsed.find(self._value, budget)]
         for value in values:  # Overlapping matches can be much larger than the document.
             budget.spend_bytes(measure(value))

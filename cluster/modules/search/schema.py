@@ -8,7 +8,7 @@ from typing import Final
 from pyredis_cluster.modules import CommandError
 from pyredis_cluster.modules.json.paths import parse_path
 
-from .analysis import STOP_WORDS, parse_language
+from .analysis import STOP_WORDS, fold_case, parse_language
 from .arguments import Arguments, decode, unsupported
 
 TEXT: Final = "TEXT"
@@ -68,7 +68,7 @@ class Field:
 
     def fold_case(self, text: str) -> str:
         """Return a tag or word as it is indexed."""
-        return text if "CASESENSITIVE" in self.flags else text.lower()
+        return text if "CASESENSITIVE" in self.flags else fold_case(text)
 
 
 @dataclass(eq=False)
@@ -139,7 +139,7 @@ def _parse_index_option(schema: Schema, args: Arguments) -> None:
         case "PAYLOAD_FIELD":
             schema.payload_field = args.take(option)
         case "STOPWORDS":
-            schema.stop_words = frozenset(decode(word).lower() for word in args.take_counted(option))
+            schema.stop_words = frozenset(fold_case(decode(word)) for word in args.take_counted(option))
         case "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFREQS":
             schema.flags.add(option)
         case "TEMPORARY" | "SKIPINITIALSCAN" | "NOFIELDS" | "INDEXALL":

@@ -31,6 +31,9 @@ _RANGE_MARGIN: Final = 0.25
 """How far a quantizer's range extends beyond that of its sample, on each side."""
 _ERROR_MAX: Final = 0.08
 """The acceptable quantization error, relative to the distance between close vectors of the sample."""
+_FLOAT32_RESOLUTION: Final = 1e-12
+"""Squared distances below this share of a point's squared length are lost by rounding it to 32 bits."""
+_FLOAT32_MIN: Final = 1e-36
 _PROBES: Final = 16
 _NODE_OVERHEAD_BYTES: Final = 24
 
@@ -93,6 +96,7 @@ class Graph:
         self._index, self._codes, self._code_bytes = _create_index(space, m, quantizer)
         self._distance_type = np.int32 if space.is_binary else np.float32
         self._resolution = quantizer.resolution if quantizer else 0
+        self._is_rounded = space.dtype == np.float64
         self._parameters = faiss.SearchParametersHNSW()
         self._ids = Column(np.uint32)
         self._live = Column(np.uint8)
@@ -179,7 +183,10 @@ class Graph:
         distances, labels = np.empty(count, self._distance_type), np.empty(count, np.int64)
         pointer = faiss.swig_ptr
         self._index.search_c(1, pointer(point), count, pointer(distances), pointer(labels), parameters)
-        if labels[-1] < 0 or abs(distances[-1] - distances[0]) < self._resolution:
+        resolution = self._resolution
+        if self._is_rounded:
+            resolution += _FLOAT32_RESOLUTION * float(np.square(point, dtype=np.float64).sum()) + _FLOAT32_MIN
+        if labels[-1] < 0 or abs(distances[-1] - distances[0]) < resolution:
             return None
         return self._ids.array.take(labels)
 

@@ -206,7 +206,7 @@ def test_deepest_document_survives_the_most_complex_path(node: Node) -> None:
     ids=lambda args: args[1][:16],
 )
 def test_work_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch, args: tuple[str, ...]) -> None:
-    monkeypatch.setattr(limits, "STEPS_MAX", 10_000)
+    monkeypatch.setattr(limits.Budget, "steps_max", 10_000)
     node.ask("JSON.SET", "k", "$", f'[{nested(100)},"{"a" * 10_000}",{[0] * 100}]')
     assert "steps" in node.error(f"JSON.{args[0]}", "k", *args[1:])
     assert node.ask("JSON.GET", "k", '$[?@=~"(a+)+b"]') == b"[]"

@@ -7,7 +7,7 @@ from typing import Any, Final
 from lark import Token, Tree
 from pyredis_cluster.modules import CommandError
 
-from ..analysis import STEM_MARK, WORD, normalize_term, split_words, stem, unescape
+from ..analysis import STEM_MARK, WORD, fold_case, normalize_term, split_words, stem, unescape
 from ..arguments import decode, encode, unsupported
 from ..schema import GEO, NUMERIC, TEXT, Schema
 from ..synonyms import Synonyms
@@ -107,9 +107,10 @@ class _Builder:
                 return self._build_phrase(token[1:-1], fields)
             case "AFFIX":
                 affix = predicates.parse_affix(token, token)
-                return Words(fields, (), [create_pattern(affix.lower())]) if affix else Union(())
+                return Words(fields, (), [create_pattern(fold_case(affix))]) if affix else Union(())
             case "WILDCARD":
-                return Words(fields, (), [create_pattern(predicates.parse_wildcard(token, token.strip('"')).lower())])
+                wildcard = predicates.parse_wildcard(token, token.strip('"'))
+                return Words(fields, (), [create_pattern(fold_case(wildcard))])
             case "FUZZY":
                 distance = len(token) - len(token.lstrip("%"))
                 word = normalize_term(predicates.substitute(token, token[distance:-distance]))

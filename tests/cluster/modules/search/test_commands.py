@@ -218,3 +218,17 @@ def test_restore_cannot_hide_an_index_behind_an_alias() -> None:
         node.ask("FT.CREATE", name, "SCHEMA", "t", "TEXT")
     reply = node.ask("METADATA", "RESTORE", msgpack.packb({"search": {b"alias:idx": b"other"}}), "REPLACE")
     assert "both an index and an alias" in str(reply)
+
+
+def test_prefix_may_end_in_a_sigma() -> None:
+    node, word = Node(), "\u0394\u03a3\u0394"
+    ask(node, "FT.CREATE", "idx", "SCHEMA", "t", "TEXT", "g", "TAG")
+    node.ask("HSET", "k", "t", word, "g", word)
+    assert find(node, f"{word[:2]}* @g:{{{word[:2]}*}}") == "k"
+
+
+def test_work_of_a_path_is_bounded_by_the_size_of_the_document() -> None:
+    node = Node()
+    ask(node, "FT.CREATE", "idx", "ON", "JSON", "SCHEMA", "$.t", "TEXT")
+    node.ask("JSON.SET", "k", "$", '{"a":' * 100 + "1" + "}" * 100)
+    assert "more specific path" in str(ask(node, "FT.SEARCH", "idx", "*", "RETURN", 1, "$..*..*..b"))

@@ -40,9 +40,9 @@ def measure(metric: str, query: Array, rows: Array) -> Array:
     return 1 - rows @ query / (np.linalg.norm(rows, axis=1) * np.linalg.norm(query) if metric == "COSINE" else 1)
 
 
-def build(vectors: Array, metric: str = "L2") -> VectorIndex:
-    index = VectorIndex(VectorSpace(vectors.shape[1], "FLOAT32", metric), HnswOptions(16, 40))
-    index.load(vectors.astype(np.float32))
+def build(vectors: Array, metric: str = "L2", element_type: str = "FLOAT32") -> VectorIndex:
+    index = VectorIndex(VectorSpace(vectors.shape[1], element_type, metric), HnswOptions(16, 40))
+    index.load(vectors.astype(index.space.dtype))
     return index
 
 
@@ -117,6 +117,17 @@ def test_graphs_keep_their_points_as_they_grow_and_fill_up(monkeypatch: pytest.M
     index.start_maintenance(list)
     assert index.pending_count == 0
     assert np.mean([index.nearest(vector, 1, ef=40).distances[0] == 0 for vector in vectors[::5]]) > 0.95
+
+
+@pytest.mark.parametrize("dimension", [2, 64])
+@pytest.mark.parametrize(("metric", "scale", "offset"), [("L2", 30, 1e9), ("L2", 1e-30, 0), ("COSINE", 1, 1e6)])
+def test_doubles_that_are_equal_as_floats_are_told_apart(
+    dimension: int, metric: str, scale: float, offset: float
+) -> None:
+    vectors = np.random.default_rng(0).normal(size=(300, dimension)) * scale + offset
+    index = build(vectors, metric, "FLOAT64")
+    for query in vectors[:20]:
+        assert {*index.nearest(query, 3).ids} == {*index.nearest(query, 3, exact=True).ids}
 
 
 def test_removal_releases_memory() -> None:
