@@ -74,7 +74,10 @@ def test_delivered_messages_match() -> None:
 
 
 def test_messages_do_not_leak() -> None:
-    with in_process_node(notify_keyspace_events="KEAnm") as node, subscribers(node) as far:
+    with (
+        in_process_node(notify_keyspace_events="KEAnm", slowlog_log_slower_than="-1") as node,
+        subscribers(node) as far,
+    ):
 
         def rounds(count: int) -> int:
             for _ in range(count):

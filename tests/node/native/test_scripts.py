@@ -245,5 +245,6 @@ def test_scripts_do_not_leak(node: Any) -> None:
         gc.collect()
         return sys.getallocatedblocks()
 
+    node.run(b"CONFIG", b"SET", b"slowlog-log-slower-than", b"-1")  # It would fill up on a busy machine.
     before = run(200)
     assert run(2000) - before < BLOCKS_MAX
