@@ -22,6 +22,7 @@ from pyredis_cluster.client.transport.tls_socket import TlsSocket
 from .clock import Clock
 from .cluster.bus import Bus
 from .cluster.cluster import Cluster
+from .cluster.metadata_sharing import MetadataSharing
 from .cluster.shard_links import ShardLinks
 from .config.config import Config, ConfigFileError
 from .dispatch.client import (
@@ -113,6 +114,7 @@ class Server:
     _migrations: Migrations | None = None
     _cluster: Cluster | None = None
     gateway: Gateway | Relay | None = None
+    metadata_sharing: MetadataSharing | None = None
     sentinel: SentinelService | None = None
 
     def __init__(self, config: Config, table: CommandTable) -> None:
@@ -314,8 +316,8 @@ class Server:
 
     def _on_metadata_changed(self, database: Database) -> None:
         self.module_services.observers.on_metadata_changed(database)
-        if self.module_services.shards is not None and database.metadata.version:
-            self.module_services.shards.share_metadata()
+        if self.metadata_sharing is not None:
+            self.metadata_sharing.on_change()
 
     def _enable_cluster(self) -> None:
         bus = Bus(
@@ -347,14 +349,15 @@ class Server:
             self.modules,
         )
         self.pubsub.peers = peers = Peers(self.pubsub, bus.core, self.connector, self.blocking, self.run_id)
-        self.module_services.shards = links = ShardLinks(self.dispatcher, bus.core, self.connector)
-        bus.router.on_refresh.append(links.schedule_comparison)
+        self.module_services.shards = links = ShardLinks(bus.core, self.connector)
+        self.metadata_sharing = sharing = MetadataSharing(self.dispatcher, self.reactor, bus.core, links)
+        bus.router.on_refresh.append(sharing.on_change)
         self.faults.cut_off_bus = bus.cut_off
         self.after_loading.append(lambda: bus.on_data_loaded(self.loader.loaded_aux))
         self.tasks += [bus.run, self.gateway.run]
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
         self.cron += [bus.unsharded_databases.expire_write_block, self.blocking.check_conditions]
-        self.cron += [self.gateway.cron, peers.cron, links.cron]
+        self.cron += [self.gateway.cron, peers.cron, links.cron, sharing.on_time_slice]
         self.at_exit += [links.close, bus.close]
 
     def _enable_migrations(self) -> None:

@@ -5,28 +5,21 @@ All clients share them. A node that has never had metadata or coordinated a comm
 
 from __future__ import annotations
 
-import logging
 from collections import deque
-from functools import partial
 from typing import Final
 
 import hiredis
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.member import Node
 
-from ..dispatch.dispatcher import Dispatcher
 from ..errors import CommandError
-from ..keyspace.metadata import offer_command, supersedes
 from ..modules.replies import parse_error
 from ..modules.services import OnReply
 from ..modules.shard_functions import RETRIED_CODES
 from ..networking.outgoing import Connector, DisconnectReason
 from ..resp.reply import bulk_array
 
-log = logging.getLogger("pyredis")
-
 UNSENT_MAX_BYTES: Final = 64 << 20
-OFFER_RETRY_MS: Final = 1000
 
 
 class _Link:
@@ -90,103 +83,36 @@ class _Link:
 
 
 class ShardLinks:
-    """The `Shards` of a cluster node.
+    """The `Shards` of a cluster node."""
 
-    A primary with slots compares its metadata with each other primary's, and offers what supersedes theirs. It does so
-    again when the metadata or their epoch changes, when their link is lost, and when a command finds a difference.
-    """
-
-    def __init__(self, dispatcher: Dispatcher, core: ClusterCore, connector: Connector) -> None:
-        self._dispatcher = dispatcher
-        self._databases = dispatcher.keyspace.databases
+    def __init__(self, core: ClusterCore, connector: Connector) -> None:
         self._core = core
         self._connector = connector
         self._links: dict[str, _Link] = {}
-        self._is_sharing = False
-        self._compared: dict[str, int] = {}
-        """The epoch that each primary had at the last comparison."""
-        self._comparing: set[str] = set()
-        self._failures: dict[str, tuple[int, str]] = {}
-        """For each primary whose last comparison or offer failed: when to try again, and why."""
 
     def split(self, slots: int) -> dict[str, int]:
-        return {node.id: node.owned & slots for node in self._other_primaries() if node.owned & slots}
+        return {node.id: node.owned & slots for node in self.other_primaries() if node.owned & slots}
 
-    def _other_primaries(self) -> list[Node]:
+    def other_primaries(self) -> list[Node]:
         nodes, myself = self._core.nodes.values(), self._core.myself
         return [each for each in nodes if each.is_primary and not (each is myself or each.failed or each.is_witness)]
 
     def send(self, node_id: str, args: list[bytes], on_reply: OnReply) -> None:
-        if node_id in self._links and self._links[node_id].is_lost:
-            self._forget(node_id)
-        if node_id not in self._links:
+        if node_id not in self._links or self._links[node_id].is_lost:
             self._links[node_id] = _Link(self._connector, self._core.nodes[node_id])
         self._links[node_id].send(args, on_reply)
-
-    def _forget(self, node_id: str) -> None:
-        del self._links[node_id]
-        self._compared.pop(node_id, None)
 
     def cron(self) -> None:
         for node_id in [*self._links]:
             link, node = self._links[node_id], self._core.nodes.get(node_id)
             if link.is_lost:
-                self._forget(node_id)
+                del self._links[node_id]
             elif node is None or node.failed or not (node.is_primary or link.pending):
                 link.connection.disconnect()
             elif link.pending:
-                link.connection.expire(self._dispatcher.config.fan_out_timeout_ms)
-        self.on_time_slice()
+                link.connection.expire(self._connector.config.fan_out_timeout_ms)
 
     def close(self) -> None:
         for link in self._links.values():
             if not link.is_lost:
                 link.connection.close()
-
-    # Metadata
-
-    def share_metadata(self) -> None:
-        self._is_sharing = True
-        self._compared.clear()
-        self.schedule_comparison()
-
-    def schedule_comparison(self) -> None:
-        """Start the comparisons that are due, after the running command."""
-        if self._is_sharing:
-            self._connector.reactor.continue_later(self)
-
-    def on_time_slice(self) -> None:
-        state, now_ms = self._dispatcher.state, self._dispatcher.clock.monotonic_ms
-        if (
-            not self._is_sharing
-            or not self._core.myself.serves_slots
-            or state.is_loading
-            or self._core.health.may_be_replaced
-        ):
-            return
-        for node in self._other_primaries():
-            is_due = self._compared.get(node.id) != node.config_epoch and node.id not in self._comparing
-            if is_due and (node.id not in self._failures or now_ms >= self._failures[node.id][0]):
-                self._compared[node.id] = node.config_epoch
-                self._comparing.add(node.id)
-                self.send(node.id, [b"METADATA", b"VERSIONS"], partial(self._on_versions, node.id, 0))
-
-    def _on_versions(self, node_id: str, first: int, reply: object) -> None:
-        """Offer the next database from `first` that the other node needs. The reply lists its versions again."""
-        if isinstance(reply, list):
-            has_slots = node_id in self._core.nodes and self._core.nodes[node_id].serves_slots
-            for database, version in zip(self._databases[first:], reply[first:], strict=False):
-                if supersedes(database.metadata.version, version, has_slots=has_slots):
-                    self.send(node_id, offer_command(database), partial(self._on_versions, node_id, database.index + 1))
-                    return
-            self._failures.pop(node_id, None)
-        else:
-            self._compared.pop(node_id, None)
-            if isinstance(reply, CommandError) and reply.code not in RETRIED_CODES:
-                if self._failures.get(node_id, (0, ""))[1] != reply.message:
-                    log.warning("Cannot share the metadata of modules. %s", reply.message)
-                self._failures[node_id] = self._dispatcher.clock.monotonic_ms + OFFER_RETRY_MS, reply.message
-        self._comparing.discard(node_id)
-
-    def on_fault(self) -> None:
-        return None

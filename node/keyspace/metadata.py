@@ -1,7 +1,7 @@
 """Metadata: what modules store in a database besides keys, such as the definition of an index.
 
-Every shard has a copy, which is saved and replicated with its keys. Only the owner of the database's *home slot* makes
-a new version. Between shards the highest version wins (see `cluster.shard_links`).
+It belongs to the database's *home slot*: that slot's owner changes it, and it is as durable as the keys there. Every
+other shard saves and replicates a copy (see `cluster.metadata_sharing`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SIZE_MAX_BYTES: Final = 16 << 20
 """The limit on the names and values of one database."""
 
 AUX_FIELD: Final = b"pyredis-metadata"
-_RANDOM_BITS: Final = 20
+_RANDOM_BITS: Final = 32
 
 Entries = Mapping[str, Mapping[bytes, bytes]]
 """Values by module and name."""
@@ -60,14 +60,9 @@ class Metadata(NamedTuple):
 
 
 def next_version(database: Database) -> int:
-    """Return a higher version. Its random part keeps a deposed primary and its successor from choosing the same."""
-    time_ms = max(database.keyspace.clock.unix_ms, (database.metadata.version >> _RANDOM_BITS) + 1)
-    return time_ms << _RANDOM_BITS | database.keyspace.rng.getrandbits(_RANDOM_BITS)
-
-
-def supersedes(offered: int, held: int, *, has_slots: bool) -> bool:
-    """Return whether a shard's version replaces another primary's. One without slots may come from another cluster."""
-    return offered > held if has_slots else offered != held
+    """Return a higher version. Its random part tells it from those of other databases and histories."""
+    count = (database.metadata.version >> _RANDOM_BITS) + 1
+    return count << _RANDOM_BITS | database.keyspace.rng.getrandbits(_RANDOM_BITS)
 
 
 def replace(database: Database, metadata: Metadata, journal: Journal | None) -> None:
@@ -87,9 +82,9 @@ def replace(database: Database, metadata: Metadata, journal: Journal | None) -> 
     keyspace.on_metadata_changed(database)
 
 
-def offer_command(database: Database) -> list[bytes]:
-    """Return the command that gives another primary this copy, if it `supersedes` its own."""
-    return _command(b"OFFER", database, database.metadata.entries)
+def offer_command(database: Database, *, is_home: bool) -> list[bytes]:
+    """Return the command that gives another primary this copy. Only the home's replaces an existing one."""
+    return _command(b"OFFER", database, database.metadata.entries) + [b"REPLACE"] * is_home
 
 
 def _command(name: bytes, database: Database, changes: Changes) -> list[bytes]:

@@ -276,7 +276,8 @@ class SlotExport:
             self._migrations.pause_writes(job)
             for database in self._dispatcher.keyspace.databases:
                 if database.metadata.version:
-                    self._send_command(*offer_command(database))
+                    is_home = self._cluster.owns_all([database.home_slot])
+                    self._send_command(*offer_command(database, is_home=is_home))
         # Losing slots under an epoch that is not confirmed yet would disconnect the clients with held replies.
         if job.state is JobState.PAUSED and not self._behind_bytes and self._cluster.is_claim_confirmed():
             if not self._cluster.owns_all(job.slots):

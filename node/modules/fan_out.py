@@ -42,7 +42,8 @@ R = TypeVar("R")
 
 RETRY_DELAY_MAX_MS: Final = 64
 _LOST: Final = Answer(Outcome.RETRY, "A shard has not answered")
-_METADATA_DIFFERS: Final = "The nodes' metadata differs. Check their logs, and that they have the same modules."
+_PARTIAL: Final = "The command may have run in part"
+_METADATA_DIFFERS: Final = "The nodes' metadata differs. Check that all have the same modules and their libraries."
 
 
 class Request(NamedTuple):
@@ -119,6 +120,7 @@ class Coordinator(Context):
         "_entries",
         "_has_effects",
         "_is_validated",
+        "_keys",
         "_may_restart",
         "_obstacle",
         "_premises",
@@ -131,6 +133,7 @@ class Coordinator(Context):
         caller.module_calls += 1
         super().__init__(caller, args)
         self._delay_ms = 1
+        self._keys = caller.db.slots
         self._obstacle = _LOST.value
         self._has_effects = False
         """Whether a function that writes, or that must not be repeated, may have run."""
@@ -161,14 +164,16 @@ class Coordinator(Context):
         self._was_replica = self._caller.dispatcher.state.is_replica
         if self._command.is_write:
             self._entries = _RecordedEntries(self._entries)
-            if self._entries.select(self._premises) != self._premises:
-                self._obstacle = "Another command has changed its metadata"
+            is_replaced = self._has_effects and self._keys is not self._caller.db.slots  # by a flush or SWAPDB
+            self._keys = self._caller.db.slots
+            if is_replaced or self._entries.select(self._premises) != self._premises:
+                self._obstacle = "Another command has changed its database or metadata"
                 raise _GiveUp
 
     def explain_failure(self) -> CommandError:
         """Return the error for a command that ends unfinished."""
         if self._has_effects:
-            return CommandError(f"The command may have run in part: {self._obstacle}")
+            return CommandError(f"{_PARTIAL}: {self._obstacle}")
         return CommandError(self._obstacle, "TRYAGAIN" if self.can_wait else "ERR")
 
     @property
@@ -211,16 +216,17 @@ class Coordinator(Context):
             if self._was_local and not super().is_local:
                 self._obstacle = NOT_SERVED
                 raise _Restart
+            had_effects = self._has_effects
             answers = await self._ask_owners(function, argument, missing)
             self._obstacle = NOT_SERVED
             for answer in sorted(answers, key=lambda each: -each.outcome):
                 if answer.outcome is Outcome.STALE:
                     self._obstacle = _METADATA_DIFFERS
-                    if self._services.shards is not None:
-                        self._services.shards.share_metadata()
                     raise _Restart
                 if answer.outcome is Outcome.FAILED:
-                    raise CommandError(*answer.value)
+                    message, code = answer.value
+                    is_partial = function.is_write and (had_effects or len(answers) > 1)
+                    raise CommandError(f"{_PARTIAL}: {message}" if is_partial else message, code)
                 if answer.outcome is Outcome.RETRY:
                     self._obstacle = answer.value
                 else:
@@ -289,6 +295,8 @@ def run_cluster_wide(
 ) -> bytes:
     """Run a cluster-wide command and return its reply, or block the client. `start` begins one attempt."""
     coordinator, dirty = Coordinator(client, args), client.db.keyspace.dirty
+    if client.config.cluster_witness:
+        raise CommandError("This node is a witness, which has no data. Send the command to another node.")
     if not (client.may_block or serves_database(client)):
         raise CommandError(SPANS_SHARDS.message)
     reply = _Driver(client, args, coordinator, coordinator.run(start)).advance(None)

@@ -23,9 +23,6 @@ class Shards(Protocol):
     def send(self, node_id: str, args: list[bytes], on_reply: OnReply) -> None:
         """Send a command as this node. `on_reply` is called once, possibly before this returns."""
 
-    def share_metadata(self) -> None:
-        """Make sure that no other primary has older metadata than this one."""
-
 
 @dataclass(eq=False)
 class Services:

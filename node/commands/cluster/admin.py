@@ -157,7 +157,7 @@ def reset(server: Server, client: Client, args: list[bytes]) -> bytes:
     cluster.bus.operate(lambda: admin.require_spare_replica(cluster.core))
     cluster.bus.operate(lambda: admin.reset(cluster.core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
     for database in server.keyspace.databases:
-        if database.metadata.version:  # It could otherwise replace that of the next cluster.
+        if database.metadata.version:  # The next cluster would otherwise adopt it, unless it has its own.
             metadata.replace(database, metadata.Metadata(), server.journal)
     return OK
 
@@ -265,7 +265,7 @@ def flush_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     has_keys = _has_keys(client)
     cluster.bus.operate(lambda: admin.flush_slots(cluster.core, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
     for database in server.keyspace.databases:
-        if database.metadata.version:  # It could otherwise replace that of the next cluster.
+        if database.metadata.version:  # The next cluster would otherwise adopt it, unless it has its own.
             metadata.replace(database, metadata.Metadata(), server.journal)
     return OK
 
@@ -290,7 +290,7 @@ def set_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
             _require_no_keys_in_other_databases(client, slot)
         cluster.bus.operate(lambda: admin.set_slot_stable(core, slot))
     elif action == b"migrating" and len(args) == 5:
-        cluster.bus.operate(lambda: admin.set_slot_migrating(core, slot, node_id))
+        return cluster.run_when_answered(client, args, lambda: _start_migrating(server, slot, node_id))
     elif action == b"importing" and len(args) == 5:
         server.migrations.require_no_leftovers(slot)
         cluster.bus.operate(lambda: admin.set_slot_importing(core, slot, node_id))
@@ -312,6 +312,12 @@ def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
                 f"Can't close hashslot {slot} while database {database.index} has imported keys in it. "
                 "Move them first, for example with `pyredis-cluster fix`"
             )
+
+
+def _start_migrating(server: Server, slot: int, node_id: str) -> None:
+    assert server.metadata_sharing is not None
+    server.metadata_sharing.require_copies(slot, node_id)
+    admin.set_slot_migrating(server.cluster.core, slot, node_id)
 
 
 def _assign_slot(server: Server, client: Client, slot: int, node_id: str) -> None:

@@ -48,8 +48,6 @@ def cluster_fanout(server: Server, client: Client, args: list[bytes]) -> bytes:
         answer = shard_functions.check_admission(caller, request.args) or shard_functions.call(
             caller, request.args, function, request.argument, slots, request.version
         )
-        if answer.outcome is Outcome.STALE and server.module_services.shards is not None:
-            server.module_services.shards.share_metadata()
         return bulk(encode_answer(answer))
     except BaseException as error:
         return bulk(encode_answer(shard_functions.answer_rejection(to_command_error(found, error))))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ...arguments.numbers import parse_integer_between
+from ...arguments.numbers import INT64_MAX, parse_integer_between
 from ...dispatch.client import CLIENT_PRIMARY, Client
 from ...dispatch.command import command
 from ...dispatch.docs import container_help
@@ -19,7 +19,6 @@ from ...resp.reply import OK, array, integer
 from ...server import Server
 
 _WRITE = "write admin noscript no_multi"
-_VERSION_MAX = 1 << 62
 
 
 def clear_metadata(client: Client, databases: Iterable[Database]) -> None:
@@ -34,10 +33,16 @@ def clear_metadata(client: Client, databases: Iterable[Database]) -> None:
             metadata.replace(database, Metadata(metadata.next_version(database)), dispatcher.journal)
 
 
+def _has_replace(options: list[bytes]) -> bool:
+    if [word.upper() for word in options] not in ([], [b"REPLACE"]):
+        raise SyntaxError_
+    return bool(options)
+
+
 def _parse(client: Client, args: list[bytes]) -> tuple[Database, int, Changes]:
     databases = client.db.keyspace.databases
     index = parse_integer_between(args[2], 0, len(databases) - 1, "DB index is out of range")
-    version = parse_integer_between(args[3], 0, _VERSION_MAX, "Invalid version")
+    version = parse_integer_between(args[3], 0, INT64_MAX, "Invalid version")
     return databases[index], version, metadata.decode_changes(args[4])
 
 
@@ -51,9 +56,9 @@ def metadata_versions(client: Client, args: list[bytes]) -> bytes:
     return array([integer(database.metadata.version) for database in client.db.keyspace.databases])
 
 
-@command("metadata|offer", arity=5, flags=_WRITE, since="9.0.0", group="server")
+@command("metadata|offer", arity=-5, flags=_WRITE, since="9.0.0", group="server")
 def metadata_offer(server: Server, client: Client, args: list[bytes]) -> bytes:
-    """METADATA OFFER index version entries -> array of integers
+    """METADATA OFFER index version entries [REPLACE] -> array of integers
 
     An internal command that offers another shard's copy of a database's metadata. Replies as METADATA VERSIONS does.
     Complexity: O(N) where N is the size of the metadata
@@ -62,7 +67,9 @@ def metadata_offer(server: Server, client: Client, args: list[bytes]) -> bytes:
     if client.dispatcher.state.is_replica:
         raise CommandError(READONLY.message, READONLY.code)
     database, version, entries = _parse(client, args)
-    if metadata.supersedes(version, database.metadata.version, has_slots=server.cluster.core.myself.serves_slots):
+    is_home = server.cluster.owns_all([database.home_slot])
+    may_replace = _has_replace(args[5:]) and not is_home
+    if version != database.metadata.version and (may_replace or not database.metadata.version):
         metadata.replace(database, Metadata().apply(entries, version), client.dispatcher.journal)
         client.propagate_as()
     return metadata_versions(client, args)
@@ -89,13 +96,11 @@ def metadata_restore(client: Client, args: list[bytes]) -> bytes:
     An internal command that adds metadata from a backup to the selected database, on all shards.
     Complexity: O(N) where N is the size of the metadata
     """
-    if [word.upper() for word in args[3:]] not in ([], [b"REPLACE"]):
-        raise SyntaxError_
-    changes = metadata.decode_changes(args[2])
+    may_replace, changes = _has_replace(args[3:]), metadata.decode_changes(args[2])
 
     async def restore(context: Coordinator) -> replies.Status:
         context.check_prefix(b"", write=True)
-        for module, existing in () if args[3:] else client.db.metadata.entries.items():
+        for module, existing in () if may_replace else client.db.metadata.entries.items():
             for name, value in changes.get(module, {}).items():
                 if existing.get(name, value) != value:
                     raise CommandError(f"The module {module} already has a different '{as_text(name)}'", "BUSYKEY")

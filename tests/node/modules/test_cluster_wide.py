@@ -122,16 +122,33 @@ def test_commands_run_although_the_client_has_closed_its_side(cluster: LocalClus
         assert replies.read().split() == [b"+OK", b":30", b":30", b"+PONG"]
 
 
-def test_joining_node_gives_up_its_newer_metadata() -> None:
+def test_metadata_of_another_cluster_never_replaces_the_homes() -> None:
     options: dict[str, Any] = {"modules": [TALLY], "settings": {"cluster-secret": "s" * 40}}
     with LocalCluster(2, 0, **options) as cluster, LocalCluster(1, 0, **options) as other:
         fill(cluster)
-        [stranger] = other.nodes
-        stranger.call("TALLY.CREATE", "foreign", "")
+        [stranger], home = other.nodes, cluster.nodes[0]
+        for name in "abc":
+            stranger.call("TALLY.CREATE", name, "")
+        stranger.call("SAVE")
         stranger.call("CLUSTER", "FLUSHSLOTS")
-        bus_port = stranger.call("CLUSTER", "NODES").split()[1].partition(b"@")[2].partition(b",")[0]
-        cluster.nodes[0].call("CLUSTER", "MEET", "127.0.0.1", stranger.port, bus_port)
+        stranger.call("CONFIG", "SET", "min-replicas-to-write", 1)  # It now rejects the cluster's metadata.
+        node_id, address, *_ = stranger.call("CLUSTER", "NODES").split()
+        home.call("CLUSTER", "MEET", "127.0.0.1", stranger.port, address.partition(b"@")[2].partition(b",")[0])
+        wait_until(lambda: node_id in home.call("CLUSTER", "NODES"), "the handshake")
+        with pytest.raises(NodeRefused, match="has not received the metadata"):
+            home.call("CLUSTER", "SETSLOT", 0, "MIGRATING", node_id)
+
+        stranger.call("CONFIG", "SET", "min-replicas-to-write", 0)
+        assert stranger.call("TALLY.LIST") == [b"all"]
+        home.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 1, 1, "NODE", node_id)
+        wait_until(lambda: b"connected 1\n" in stranger.call("CLUSTER", "NODES"), "the migration")
+        stranger.kill()
+        stranger.restart()  # from its old file
         assert [node.call("TALLY.LIST") for node in (stranger, *cluster.nodes)] == [[b"all"]] * 3
+
+        home.kill()
+        home.restart()  # without a file
+        assert home.call("TALLY.LIST") == [b"all"]
 
 
 def test_only_a_flush_of_the_home_slot_clears_metadata(cluster: LocalCluster) -> None:
@@ -292,6 +309,19 @@ def test_replica_without_the_module_does_not_skip_metadata(single: LocalNode, is
             single.call("SET", "later", 1)
         wait_until(lambda: "needs the module tally" in replica.log, "the error")
         assert replica.call("DBSIZE") == 0
+
+
+def test_command_that_has_written_stops_at_swapdb(single: LocalNode) -> None:
+    with connect(single.url, 1) as client:
+        client.execute_command("TALLY.CREATE", "all", "t:")
+        single.call("CONFIG", "SET", "tally.ready", "no")
+        client.connection.send_command("TALLY.DROP", "all")
+        wait_until(lambda: b"blocked_clients:1" in single.call("INFO", "clients"), "the pause")
+        single.call("SWAPDB", 0, 1)
+        single.call("CONFIG", "SET", "tally.ready", "yes")
+        with pytest.raises(redis.ResponseError, match="may have run in part"):
+            client.connection.read_response()
+        assert client.dbsize() == 2
 
 
 def test_module_can_reject_metadata(single: LocalNode) -> None:

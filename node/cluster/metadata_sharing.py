@@ -1,0 +1,112 @@
+"""Keep every primary's copy of a database's metadata equal to that of the database's home: the owner of its home slot.
+
+Copies are never ranked, because a node may bring one from another cluster or an old file. Only a home that has no
+metadata at all, as after a restart without persistence, takes another primary's copy.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.errors import AnswerPending
+from pyredis_cluster.gossip.model.member import Node
+
+from ..dispatch.dispatcher import Dispatcher
+from ..errors import CommandError
+from ..keyspace.database import Database
+from ..keyspace.metadata import offer_command
+from ..modules.shard_functions import RETRIED_CODES
+from ..networking.reactor import Reactor
+from .shard_links import ShardLinks
+
+log = logging.getLogger("pyredis")
+
+INTERVAL_MS: Final = 1000
+CONFIRMATION_MAX_AGE_MS: Final = 500
+
+
+@dataclass
+class _Peer:
+    due_ms: int = 0
+    is_comparing: bool = False
+    versions: list[int] = field(default_factory=list)
+    answered_ms: int = 0
+    failure: str = ""
+
+
+class MetadataSharing:
+    """Compares versions with other primaries after each change and once a second, and offers what they lack."""
+
+    def __init__(self, dispatcher: Dispatcher, reactor: Reactor, core: ClusterCore, links: ShardLinks) -> None:
+        self._dispatcher = dispatcher
+        self._reactor = reactor
+        self._core = core
+        self._links = links
+        self._databases: list[Database] = []
+        """Those that have ever had metadata."""
+        self._peers: dict[str, _Peer] = {}
+
+    def on_change(self) -> None:
+        """Compare after the running command, because metadata or a slot's owner has changed."""
+        self._databases = [each for each in self._dispatcher.keyspace.databases if each.metadata.version]
+        for peer in self._peers.values():
+            peer.due_ms = 0
+        if self._databases:
+            self._reactor.continue_later(self)
+
+    def require_copies(self, slot: int, node_id: str) -> None:
+        """Raise AnswerPending until a node has the metadata whose home it would become with this node's `slot`."""
+        moving = [
+            each for each in self._databases if each.home_slot == slot and self._home_of(each) is self._core.myself
+        ]
+        if not moving or node_id not in self._core.nodes:
+            return
+        peer = self._peers.setdefault(node_id, _Peer())
+        is_recent = self._dispatcher.clock.monotonic_ms - peer.answered_ms <= CONFIRMATION_MAX_AGE_MS
+        if not is_recent or any(each.metadata.version not in peer.versions for each in moving):
+            peer.due_ms = 0
+            raise AnswerPending(f"The target has not received the metadata of slot {slot}. {peer.failure}".strip())
+
+    def _home_of(self, database: Database) -> Node | None:
+        return self._core.slot_map.owners[database.home_slot]
+
+    def on_time_slice(self) -> None:
+        core, state, now_ms = self._core, self._dispatcher.state, self._dispatcher.clock.monotonic_ms
+        if not self._databases or state.is_replica or state.is_loading:
+            return
+        if core.health.may_be_replaced or self._dispatcher.expiry_rule.is_halted:  # A replica may have a later copy.
+            return
+        homes = {home.id for home in map(self._home_of, self._databases) if home is not None}
+        wanted = [each.id for each in self._links.other_primaries() if core.myself.id in homes or each.id in homes]
+        self._peers = {node_id: self._peers.get(node_id) or _Peer() for node_id in wanted}
+        for node_id, peer in self._peers.items():
+            if now_ms >= peer.due_ms and not peer.is_comparing:
+                peer.due_ms, peer.is_comparing = now_ms + INTERVAL_MS, True
+                self._links.send(node_id, [b"METADATA", b"VERSIONS"], partial(self._on_reply, node_id, peer, 0))
+
+    def _on_reply(self, node_id: str, peer: _Peer, first: int, reply: object) -> None:
+        """Offer the next database from `first` that the other node needs. The reply lists its versions again."""
+        if isinstance(reply, list):
+            peer.versions, peer.answered_ms = reply, self._dispatcher.clock.monotonic_ms
+            for database, version in zip(self._dispatcher.keyspace.databases[first:], reply[first:], strict=False):
+                is_home = self._home_of(database) is self._core.myself
+                if database.metadata.version not in (0, version) and (is_home or not version):
+                    on_reply = partial(self._on_reply, node_id, peer, database.index + 1)
+                    self._links.send(node_id, offer_command(database, is_home=is_home), on_reply)
+                    return
+            peer.failure = ""
+            if not peer.due_ms:  # Something has changed meanwhile.
+                self._reactor.continue_later(self)
+        elif not isinstance(reply, CommandError) or reply.code in RETRIED_CODES:
+            peer.due_ms, peer.versions = 0, []
+        elif peer.failure != reply.message:
+            peer.failure = reply.message
+            log.warning("Cannot share the metadata of modules. %s", reply.message)
+        peer.is_comparing = False
+
+    def on_fault(self) -> None:
+        return None
