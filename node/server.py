@@ -114,7 +114,7 @@ class Server:
     _migrations: Migrations | None = None
     _cluster: Cluster | None = None
     gateway: Gateway | Relay | None = None
-    metadata_sharing: MetadataSharing | None = None
+    _metadata_sharing: MetadataSharing | None = None
     sentinel: SentinelService | None = None
 
     def __init__(self, config: Config, table: CommandTable) -> None:
@@ -316,8 +316,8 @@ class Server:
 
     def _on_metadata_changed(self, database: Database) -> None:
         self.module_services.observers.on_metadata_changed(database)
-        if self.metadata_sharing is not None:
-            self.metadata_sharing.on_change()
+        if self._metadata_sharing is not None:
+            self._metadata_sharing.on_change()
 
     def _enable_cluster(self) -> None:
         bus = Bus(
@@ -350,7 +350,8 @@ class Server:
         )
         self.pubsub.peers = peers = Peers(self.pubsub, bus.core, self.connector, self.blocking, self.run_id)
         self.module_services.shards = links = ShardLinks(bus.core, self.connector)
-        self.metadata_sharing = sharing = MetadataSharing(self.dispatcher, self.reactor, bus.core, links)
+        self._metadata_sharing = sharing = MetadataSharing(self.dispatcher, self.reactor, bus.core, links)
+        bus.core.key_migration.can_take = sharing.can_take
         bus.router.on_refresh.append(sharing.on_change)
         self.faults.cut_off_bus = bus.cut_off
         self.after_loading.append(lambda: bus.on_data_loaded(self.loader.loaded_aux))

@@ -12,7 +12,6 @@ from functools import partial
 from typing import Final
 
 from pyredis_cluster.gossip.core import ClusterCore
-from pyredis_cluster.gossip.model.errors import AnswerPending
 from pyredis_cluster.gossip.model.member import Node
 
 from ..dispatch.dispatcher import Dispatcher
@@ -58,18 +57,19 @@ class MetadataSharing:
         if self._databases:
             self._reactor.continue_later(self)
 
-    def require_copies(self, slot: int, node_id: str) -> None:
-        """Raise AnswerPending until a node has the metadata whose home it would become with this node's `slot`."""
+    def can_take(self, node_id: str, slot: int) -> bool:
+        """Return whether a node has the metadata whose home it would become with this node's `slot`. Poll this."""
         moving = [
             each for each in self._databases if each.home_slot == slot and self._home_of(each) is self._core.myself
         ]
         if not moving or node_id not in self._core.nodes:
-            return
+            return True
         peer = self._peers.setdefault(node_id, _Peer())
         is_recent = self._dispatcher.clock.monotonic_ms - peer.answered_ms <= CONFIRMATION_MAX_AGE_MS
         if not is_recent or any(each.metadata.version not in peer.versions for each in moving):
             peer.due_ms = 0
-            raise AnswerPending(f"The target has not received the metadata of slot {slot}. {peer.failure}".strip())
+            return False
+        return True
 
     def _home_of(self, database: Database) -> Node | None:
         return self._core.slot_map.owners[database.home_slot]

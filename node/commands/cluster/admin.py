@@ -8,7 +8,7 @@ from __future__ import annotations
 from itertools import islice
 
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.model.errors import ClusterError
+from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...arguments.numbers import integer_or_none, parse_integer
@@ -315,8 +315,8 @@ def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
 
 
 def _start_migrating(server: Server, slot: int, node_id: str) -> None:
-    assert server.metadata_sharing is not None
-    server.metadata_sharing.require_copies(slot, node_id)
+    if not server.cluster.core.key_migration.can_take(node_id, slot):
+        raise AnswerPending(f"The target has not received the metadata of slot {slot}, see this node's log")
     admin.set_slot_migrating(server.cluster.core, slot, node_id)
 
 

@@ -137,6 +137,8 @@ def test_metadata_of_another_cluster_never_replaces_the_homes() -> None:
         wait_until(lambda: node_id in home.call("CLUSTER", "NODES"), "the handshake")
         with pytest.raises(NodeRefused, match="has not received the metadata"):
             home.call("CLUSTER", "SETSLOT", 0, "MIGRATING", node_id)
+        with pytest.raises(NodeRefused, match="has not confirmed"):
+            stranger.call("CLUSTER", "SETSLOT", 0, "NODE", node_id)
 
         stranger.call("CONFIG", "SET", "min-replicas-to-write", 0)
         assert stranger.call("TALLY.LIST") == [b"all"]
@@ -149,6 +151,12 @@ def test_metadata_of_another_cluster_never_replaces_the_homes() -> None:
         home.kill()
         home.restart()  # without a file
         assert home.call("TALLY.LIST") == [b"all"]
+
+
+def test_home_slot_moves_key_by_key(cluster: LocalCluster) -> None:
+    cluster.move_slot("", cluster.nodes[1], 0)
+    cluster.nodes[0].call("TALLY.CREATE", "more", "")
+    assert [node.call("TALLY.LIST") for node in cluster.nodes] == [[b"all", b"more"]] * 6
 
 
 def test_only_a_flush_of_the_home_slot_clears_metadata(cluster: LocalCluster) -> None:
