@@ -207,8 +207,11 @@ def _parse_time(value: Value, template: Value) -> Value:
     pattern = _require_time_format(template, "parsetime")
     # Python's strptime lacks these directives of POSIX.
     pattern = re.sub("%.", lambda match: _TIME_SHORTHANDS.get(match[0], match[0]), pattern)
+    text = decode(_require_string(value, "parsetime"))
+    if {"%Y", "%y", "%G", "%c", "%x"}.isdisjoint(re.findall("%.", pattern)):  # Python deprecates its default year.
+        text, pattern = f"1900:{text}", f"%Y:{pattern}"
     try:
-        date = time.strptime(decode(_require_string(value, "parsetime")), pattern)
+        date = time.strptime(text, pattern)
     except (ValueError, re.error):
         return None
     return float(calendar.timegm(date) - (date.tm_gmtoff or 0))
