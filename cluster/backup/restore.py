@@ -124,7 +124,9 @@ def _restore_metadata(snapshots: Sequence[Snapshot], primary: Member, *, replace
         ]
     for database, each in merged.items():
         primary.link.call("SELECT", database)
-        primary.link.call("METADATA", "RESTORE", msgpack.packb(each.entries), *["REPLACE"] * replace)
+        primary.link.call(
+            "METADATA", "RESTORE", msgpack.packb(each.entries), *["REPLACE"] * replace, timeout_ms=CALL_TIMEOUT_MS
+        )
     return []
 
 

@@ -12,6 +12,7 @@ from ..admin.connections import NodeLink
 from ..admin.topology import Member
 from ..backup.layout import Servers
 from ..backup.records import DatabaseMap
+from ..backup.restore import CALL_TIMEOUT_MS
 from ..errors import NodeRefused, OperatorError
 from .errors import is_transient
 
@@ -176,7 +177,7 @@ def _copy_index(source: NodeLink, target: NodeLink, name: bytes) -> str:
     except (LookupError, ValueError, TypeError, AttributeError):
         raise OperatorError("the source's FT.INFO does not show its whole definition") from None
     if name not in target.call("FT._LIST"):
-        target.call(*command)
+        target.call(*command, timeout_ms=CALL_TIMEOUT_MS)
     elif not definition.is_met_by(Definition.from_info(target.call("FT.INFO", name))):
         return f"differs in the cluster, and was kept. The source has: {b' '.join(map(quote, command)).decode()}"
     existing = _read_synonyms(target, name)

@@ -13,6 +13,9 @@ from ..local import processes
 from ..local.launcher import LaunchedNode
 from .group import HOST, RECORDED_MAX, Lifecycle, Modules, NodeGroup, Settings, Users
 
+CALL_TIMEOUT_MS = 30_000.0
+"""A command may wait for other shards or for an index, for up to `fan-out-timeout-ms`."""
+
 
 class Node:
     """One node process, such as an element of `LocalCluster.nodes`.
@@ -100,7 +103,7 @@ class Node:
             NodeUnreachable: If the node does not respond.
         """
         with self._group.lock:
-            return self._group.link(self._index).call(*args)
+            return self._group.link(self._index).call(*args, timeout_ms=CALL_TIMEOUT_MS if self.responsive else None)
 
     def kill(self) -> None:
         """Kill the process with SIGKILL. In a cluster, one of its replicas then takes over."""
