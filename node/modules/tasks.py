@@ -26,9 +26,6 @@ class Tasks:
         self._journal = journal
         self._running: dict[Task, tuple[object, Callable[[], None]]] = {}
 
-    def __len__(self) -> int:
-        return len(self._running)
-
     def start(self, task: Task, owner: object, on_failure: Callable[[], None] = lambda: None) -> None:
         self._running[task] = owner, on_failure
         self._reactor.continue_later(self)

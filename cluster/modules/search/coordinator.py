@@ -1,5 +1,7 @@
 """The coordinator's preparation of a query, which makes its results independent of the number of shards."""
 
+from collections.abc import Sequence
+
 from pyredis_cluster.modules import Context
 
 from . import catalog, commands
@@ -29,3 +31,8 @@ async def prepare(context: Context, schema: Schema, query: Query, *, is_scored: 
     if is_scored and query.scorer == "BM25STD.NORM":
         query.top_score = max(await context.fan_out(commands.find_top_score, query.pack())) or 1.0
     return plan
+
+
+def format_resp3_reply(results: Sequence[object], total: int) -> dict[bytes, object]:
+    """Return the map in which FT.SEARCH and FT.AGGREGATE send their results."""
+    return {b"attributes": [], b"format": b"STRING", b"results": results, b"total_results": total, b"warning": []}

@@ -10,7 +10,7 @@ from pyredis_cluster.modules import CommandError, Context
 from . import catalog, commands
 from .arguments import Arguments, decode, format_number, unsupported
 from .base import RESULTS_MAX
-from .coordinator import prepare
+from .coordinator import format_resp3_reply, prepare
 from .highlighting import parse_highlight, parse_summary
 from .pages import DISTANCE, FIELDS, KEY, PAYLOAD, SCORE, SORT_VALUE, Hit, Page
 from .query.explain import explain_plan
@@ -116,7 +116,7 @@ def _format_reply(total: int, hits: list[Hit], page: Page, protocol: int) -> Any
     if protocol == 2:
         return [total, *chain.from_iterable(rows)]
     results = [dict(zip(columns, row, strict=True)) | {b"values": ()} for row in rows]
-    return {b"attributes": [], b"format": b"STRING", b"results": results, b"total_results": total, b"warning": []}
+    return format_resp3_reply(results, total)
 
 
 def _format_sort_key(value: float | bytes | None) -> bytes | None:

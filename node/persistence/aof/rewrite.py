@@ -16,7 +16,6 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...datatypes.rewrite import rewrite_key
 from ...files import temporary_rdb_path, write_snapshot_file
-from ...keyspace import metadata
 from ..fork import Child, Report
 from ..rdb.writer import Progress
 
@@ -67,7 +66,8 @@ class AofRewriter:
         journal = self._dispatcher.journal
         # Only a snapshot records these. Loading goes by a file's content, not by its name.
         has_marks = journal.has_partial_transaction or journal.has_local_writes
-        if self._config.aof_use_rdb_preamble or has_marks or metadata.to_aux(self._dispatcher.keyspace):
+        has_metadata = any(database.metadata.version for database in self._dispatcher.keyspace.databases)
+        if self._config.aof_use_rdb_preamble or has_marks or has_metadata:
             return self._file.persistence.snapshot(progress, more_aux={b"aof-base": b"1"})
         return self._commands(progress or Progress())
 

@@ -8,7 +8,7 @@ from pyredis_cluster.modules import CommandError, Context
 from .. import catalog
 from ..arguments import Arguments, unsupported
 from ..base import RESULTS_MAX
-from ..coordinator import prepare
+from ..coordinator import format_resp3_reply, prepare
 from ..deadline import Deadline
 from ..query.plan import Plan
 from ..query.request import Query
@@ -93,4 +93,4 @@ def format_reply(rows: list[Any], total: int, protocol: int) -> Any:
     if protocol == 2:
         return [total, *rows]
     results = [{b"extra_attributes": row, b"values": []} for row in rows]
-    return {b"attributes": [], b"format": b"STRING", b"results": results, b"total_results": total, b"warning": []}
+    return format_resp3_reply(results, total)
