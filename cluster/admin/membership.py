@@ -23,23 +23,30 @@ FAILOVER_REPEAT_S = 5.5
 FORGET_TIMEOUT_S = 10.0
 
 
-def add_node(topology: Topology, new_node: NodeLink, primary: Member | None) -> Member:
-    """Add an empty node as a replica of `primary`, or as a primary without slots.
-
-    Waits until all nodes know it and, for a replica, until it is in sync.
+def prepare_node(topology: Topology, new_node: NodeLink, primary: Member | None) -> None:
+    """Make a node ready for `add_node`. The cluster does not learn of it.
 
     Raises:
-        OperatorError: If the node is not empty, has too few databases or does not join in time.
+        OperatorError: If the node is not empty, or has too few databases.
     """
-    member = read_member(new_node)
-    require_empty(member)
-    links = [known.link for known in topology.members.values()]
-    if not links:
+    require_empty(read_member(new_node))
+    if not topology.members:
         raise OperatorError("no node of the cluster is reachable")
     if owner := next((each for each in topology.primaries if each.myself.slot_count), None):
         _require_enough_databases(owner.link, new_node)
         if primary is None:
             _copy_functions(owner.link, new_node)
+
+
+def add_node(topology: Topology, new_node: NodeLink, primary: Member | None) -> Member:
+    """Add a prepared node as a replica of `primary`, or as a primary without slots.
+
+    Waits until all nodes know it and, for a replica, until it is in sync.
+
+    Raises:
+        OperatorError: If the node does not join in time. It may still do so later.
+    """
+    member, links = read_member(new_node), [known.link for known in topology.members.values()]
     for link in links:  # Each member bans a removed node for a minute, unless it invites that node itself.
         meet(link, member)
     links.append(new_node)

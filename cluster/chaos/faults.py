@@ -21,7 +21,7 @@ from typing import Any
 
 from ..admin.connections import NodeLink
 from ..admin.durability import Durability, wait_for_aof
-from ..admin.membership import add_node, fail_over, forget_node
+from ..admin.membership import add_node, fail_over, forget_node, prepare_node
 from ..admin.plan import Address, Move
 from ..admin.topology import Member, parse_info
 from ..admin.waiting import describe_unready, wait_for, wait_until_members
@@ -768,6 +768,7 @@ def _join(run: Injection, primary: Member | None) -> Member:
     node = arena.cluster.add_node(arena.spare_ports.popleft())
     arena.start_new([node])
     with closing(NodeLink(Address(arena.cluster.host, node.port), arena.access)) as link:
+        prepare_node(run.topology, link, primary)
         return add_node(run.topology, link, primary)
 
 

@@ -10,9 +10,9 @@ from ..._util import interrupts
 from ..._util.invocation import format_command
 from ...admin.acl import copy_users, read_login
 from ...admin.bootstrap import require_empty
-from ...admin.connections import Access, NodeLink
+from ...admin.connections import NodeLink
 from ...admin.durability import copy_min_replicas
-from ...admin.membership import add_node, choose_primary, fail_over, forget_node
+from ...admin.membership import add_node, choose_primary, fail_over, forget_node, prepare_node
 from ...admin.plan import Address
 from ...admin.recovery import choose_successor
 from ...admin.sentinel import fail_over_group
@@ -74,24 +74,19 @@ def start_and_join_node(
         local.save()
         with operator.console.status("starting the node"):
             local.start([node], target.access)
-        return join_node(operator, target, topology, address, replica, replica_of)
+        primary = _prepare(operator, target, topology, address, replica, replica_of)
     except BaseException:
-        if node.alive and _may_have_joined(address, target.access):  # It may be a voter or hold data by now.
-            command = format_command("del-node", node.port, *target.where)
-            operator.console.print(
-                f"{address} has joined, but is not fully set up. To remove it: `{command}`", soft_wrap=True
-            )
-        else:
-            local.remove_node(node)
+        local.remove_node(node)
         raise
-
-
-def _may_have_joined(address: Address, access: Access) -> bool:
     try:
-        with closing(NodeLink(address, access)) as link:
-            return len(read_member(link).views) > 1
-    except OperatorError:
-        return True
+        return _invite(operator, target, topology, address, primary)
+    except BaseException:  # An invitation may be on its way, even if no node shows the new member yet.
+        add, remove = (format_command(name, address, *target.where) for name in ("add-node", "del-node"))
+        operator.console.print(
+            f"{address} is not fully set up. If it has joined, `{remove}` removes it. Otherwise, run `{add}`.",
+            soft_wrap=True,
+        )
+        raise
 
 
 def join_node(
@@ -103,13 +98,25 @@ def join_node(
     replica_of: str | None,
 ) -> Member:
     """Give a running, empty node the cluster's settings and add it."""
+    primary = _prepare(operator, target, topology, address, replica, replica_of)
+    return _invite(operator, target, topology, address, primary)
+
+
+def _invite(operator: Operator, target: Target, topology: Topology, address: Address, primary: Member | None) -> Member:
+    with closing(NodeLink(address, target.access)) as link, operator.console.status("joining"):
+        return add_node(topology, link, primary)
+
+
+def _prepare(
+    operator: Operator, target: Target, topology: Topology, address: Address, replica: bool, replica_of: str | None
+) -> Member | None:
+    """Set a node up without telling the cluster, and return the primary that it is to follow, if any."""
     primary: Member | None = None
     if replica_of is not None:
         primary = topology.find(replica_of)
         if not primary.is_primary:
             raise OperatorError(f"{primary.address} is a replica, not a primary")
-    link = NodeLink(address, target.access)
-    try:
+    with closing(NodeLink(address, target.access)) as link:
         member = read_member(link)
         require_empty(member)
         if replica and primary is None:
@@ -122,10 +129,8 @@ def join_node(
             operator.console.print(f"{address} now has the cluster's ACL users")
         if not copy_min_replicas(topology, link):  # Before the join, because an interrupted one may leave a member.
             warn_of_unsaved_setting(operator, [address])
-        with operator.console.status("joining"):
-            return add_node(topology, link, primary)
-    finally:
-        link.close()
+        prepare_node(topology, link, primary)
+    return primary
 
 
 def _copy_settings(operator: Operator, link: NodeLink, values: dict[str, str]) -> None:
