@@ -278,9 +278,11 @@ class Selector:
         """Return whether the selector grants `wanted` on all keys."""
         return self.all_keys or self.patterns.get(b"*", Permission.NONE) & wanted == wanted
 
-    def allows_prefix(self, prefix: bytes, wanted: Permission) -> bool:
-        """Return whether one pattern grants `wanted` on all keys that start with `prefix`."""
-        return self.allows_every_key(wanted) or any(
+    def allows_prefix(self, prefix: bytes | None, wanted: Permission) -> bool:
+        """Return whether one pattern grants `wanted` on all keys with `prefix`, or for None on all non-empty keys."""
+        if prefix is None:
+            return self.allows_every_key(wanted)
+        return self.all_keys or any(
             permission & wanted == wanted and matches_all_with_prefix(pattern, prefix)
             for pattern, permission in self.patterns.items()
         )

@@ -157,7 +157,9 @@ class User:
             for selector in self.selectors
         )
 
-    def allows_prefix(self, command: Command, args: list[bytes], database: int, prefix: bytes, *, write: bool) -> bool:
+    def allows_prefix(
+        self, command: Command, args: list[bytes], database: int, prefix: bytes | None, *, write: bool
+    ) -> bool:
         """Return whether one selector allows both the command and reading, or also writing, all keys with a prefix."""
         return any(
             selector.allows_prefix(prefix, _FULL if write else Permission.READ)

@@ -86,6 +86,7 @@ class Database:
         "slots",
         "subexpires",
         "unpacked",
+        "was_metadata_flushed",
         "watched",
     )  # fmt: skip
 
@@ -109,6 +110,7 @@ class Database:
         self.unpacked = PackingQueue()
         self.size = 0
         self.metadata = Metadata()
+        self.was_metadata_flushed = False
         self.watched: dict[bytes, list[Watch]] = {}
         self.blocked: dict[bytes, dict[Any, None]] = {}
         """The clients that are blocked on each key, in order of arrival."""

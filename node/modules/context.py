@@ -96,7 +96,11 @@ class Context:
     def can_access_prefix(self, prefix: bytes, *, write: bool = False) -> bool:
         """Return whether the caller may read every key that starts with `prefix` and, with `write`, change it."""
         user = self._caller.user
-        return user.is_unrestricted or user.allows_prefix(self._command, self._args, self.database, prefix, write=write)
+        if user.is_unrestricted:
+            return True
+        # The pattern of `%R~*` matches all keys but the empty one, which matters only if that exists.
+        wanted = prefix if prefix or self._caller.db.get_raw(b"") is not None else None
+        return user.allows_prefix(self._command, self._args, self.database, wanted, write=write)
 
     def check_prefix(self, prefix: bytes, *, write: bool = False) -> None:
         """Raise a `CommandError` with the code NOPERM, and add to the ACL log, unless `can_access_prefix` holds."""

@@ -27,10 +27,10 @@ def clear_metadata(client: Client, databases: Iterable[Database]) -> None:
     if client.flags & CLIENT_PRIMARY or dispatcher.state.is_replica:
         return
     for database in databases:
-        if database.metadata.entries and (
-            dispatcher.router is None or dispatcher.router.is_in_shard(database.home_slot)
-        ):
-            metadata.replace(database, Metadata(metadata.next_version(database)), dispatcher.journal)
+        if dispatcher.router is None or dispatcher.router.is_in_shard(database.home_slot):
+            database.was_metadata_flushed = True
+            if database.metadata.entries:
+                metadata.replace(database, Metadata(metadata.next_version(database)), dispatcher.journal)
 
 
 def _has_replace(options: list[bytes]) -> bool:
@@ -70,6 +70,8 @@ def metadata_offer(server: Server, client: Client, args: list[bytes]) -> bytes:
     is_home = server.cluster.owns_all([database.home_slot])
     may_replace = _has_replace(args[5:]) and not is_home
     if version != database.metadata.version and (may_replace or not database.metadata.version):
+        if is_home and database.was_metadata_flushed:  # since it restarted without a copy
+            version, entries = metadata.next_version(database), {}
         metadata.replace(database, Metadata().apply(entries, version), client.dispatcher.journal)
         client.propagate_as()
     return metadata_versions(client, args)

@@ -153,6 +153,18 @@ def test_metadata_of_another_cluster_never_replaces_the_homes() -> None:
         assert home.call("TALLY.LIST") == [b"all"]
 
 
+def test_home_that_was_flushed_does_not_take_another_shards_copy() -> None:
+    with LocalCluster(2, 0, modules=[TALLY]) as cluster:
+        fill(cluster)
+        home, other = cluster.nodes
+        other.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")  # It cannot offer its copy.
+        home.kill()
+        home.restart()
+        home.call("FLUSHALL")
+        other.call("CONFIG", "SET", "masteruser", "", "masterauth", "")
+        assert [node.call("TALLY.LIST") for node in cluster.nodes] == [[], []]
+
+
 def test_home_slot_moves_key_by_key(cluster: LocalCluster) -> None:
     cluster.move_slot("", cluster.nodes[1], 0)
     cluster.nodes[0].call("TALLY.CREATE", "more", "")
@@ -330,6 +342,17 @@ def test_command_that_has_written_stops_at_swapdb(single: LocalNode) -> None:
         with pytest.raises(redis.ResponseError, match="may have run in part"):
             client.connection.read_response()
         assert client.dbsize() == 2
+
+
+def test_pattern_does_not_cover_the_empty_key(single: LocalNode) -> None:
+    single.call("TALLY.CREATE", "everything", "")
+    single.call("ACL", "SETUSER", "reader", "on", "nopass", "+@all", "%R~*")
+    with redis.Redis(port=single.port, username="reader", password="any") as client:
+        assert client.execute_command("TALLY.SUM", "everything") == 3
+        single.call("HSET", "", "n", 4)
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            client.execute_command("TALLY.SUM", "everything")
+        assert client.execute_command("TALLY.SUM", "all") == 3
 
 
 def test_module_can_reject_metadata(single: LocalNode) -> None:
