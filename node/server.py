@@ -304,6 +304,7 @@ class Server:
         observers = Observers(self.keyspace, tasks, self.modules.observer_types)
         self.dispatcher.module_services = self.module_services = Services(tasks, observers, self.users.log)
         self.cron.append(observers.cron)
+        self.replication.find_unusable_modules = self.modules.find_unusable
         self.keyspace.check_metadata = self.modules.check_metadata
         self.keyspace.on_metadata_changed = self._on_metadata_changed
         self.keyspace_listeners.reload()

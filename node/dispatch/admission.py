@@ -21,6 +21,7 @@ class Admission(IntEnum):
     AOF_REBUILD = auto()  # TRYAGAIN
     MIN_REPLICAS = auto()  # NOREPLICAS
     MIN_SYNC_REPLICAS = auto()  # NOREPLICAS
+    REPLICA_LIBRARIES = auto()  # ERR
     UNSHARDED_DATABASES = auto()  # TRYAGAIN
     READ_ONLY = auto()  # READONLY
     STALE_REPLICA = auto()  # MASTERDOWN

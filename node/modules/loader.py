@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from importlib.util import find_spec
 from typing import Any, NamedTuple
 
 from ..config.config import Config, ConfigFileError
@@ -62,6 +63,10 @@ class Modules:
     @property
     def has_custom_in_place_commands(self) -> bool:
         return any(each.module._has_in_place_commands and not each.is_built_in for each in self)
+
+    def find_unusable(self) -> set[str]:
+        """Return the names of the modules whose libraries are not installed."""
+        return {each.module.name for each in self if not all(map(find_spec, each.module.requires))}
 
     def observer_types(self) -> list[ObserverType[Any]]:
         return [kind for each in self for kind in each.module._observer_types]

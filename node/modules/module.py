@@ -68,12 +68,22 @@ class Module:
         version: The version in MODULE LIST. `pyredis-cluster check` reports nodes on which it differs.
         check_metadata: Receives the name of each new entry, also from a file or another node, and the module's
             metadata with it. Any exception rejects the entry, and so stops a load.
+        requires: The top-level packages that it imports on first use. A primary rejects the module's writes while one
+            of its replicas lacks any of them.
     """
 
-    def __init__(self, name: str, version: int = 1, *, check_metadata: MetadataCheck | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        version: int = 1,
+        *,
+        check_metadata: MetadataCheck | None = None,
+        requires: tuple[str, ...] = (),
+    ) -> None:
         _check_name(name, _NAME, "module", "a word such as 'counters'")
         self.name = name
         self.version = version
+        self.requires = requires
         self._commands: list[Command] = []
         self._has_in_place_commands = False
         self._value_types: list[ModuleType] = []

@@ -226,6 +226,7 @@ class PrimarySide:
     def _enter(self, link: ReplicaLink) -> None:
         link.enter(no_delay=not self._config.repl_disable_tcp_nodelay)
         self.links[link.client] = link
+        self.update_admission_check()
 
     def _attach(self, link: ReplicaLink, sync: FullSync) -> None:
         """Let a replica share the RDB file that is being written for others."""
@@ -343,6 +344,7 @@ class PrimarySide:
         """Handle REPLCONF ACK. `synced_offset` is the offset that the replica has fsynced."""
         link = self.links.get(client)
         if link is not None:
+            link.has_acknowledged = True
             link.synced_offset = max(link.synced_offset, synced_offset)
             link.acknowledge(offset, self._clock.monotonic_ms)
             if self._replication.shard and link.node_id and may_commit:
@@ -371,7 +373,7 @@ class PrimarySide:
         return sum(link.in_sync and link.ack_time_ms >= oldest_ms for link in self.links.values())
 
     def update_admission_check(self) -> None:
-        """Reject or allow writes according to `min-replicas-to-write`."""
+        """Reject or allow writes according to `min-replicas-to-write`, and to what the replicas can apply."""
         config = self._config
         dispatcher = self._dispatcher
         # As in Redis, setting either directive to 0 disables the check.
@@ -380,6 +382,20 @@ class PrimarySide:
             dispatcher.add_admission_check(Admission.MIN_REPLICAS, CHECK_WRITE, self._reject_write)
         else:
             dispatcher.remove_admission_check(Admission.MIN_REPLICAS)
+        if any(link.unusable_modules for link in self.links.values()):
+            dispatcher.add_admission_check(Admission.REPLICA_LIBRARIES, CHECK_WRITE, self._reject_unreplicable)
+        else:
+            dispatcher.remove_admission_check(Admission.REPLICA_LIBRARIES)
+
+    def _reject_unreplicable(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        """Reject a write at which a working replica would stop, so that a failover would lose all later ones."""
+        for link in self.links.values():
+            if command.is_write and link.has_acknowledged and command.module in link.unusable_modules:
+                return CommandError(
+                    f"The replica {link.name} lacks the libraries of the module {command.module}. "
+                    "Install them there, and restart it."
+                )
+        return None
 
     @staticmethod
     def _reject_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:

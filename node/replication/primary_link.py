@@ -44,6 +44,9 @@ VALKEY_VERSION = b"9.0.0"
 VOLATILE = b"VOLATILE"
 """Marks an ACK for data that `appendfsync always` should have put on disk, but could not. It commits nothing."""
 
+LACKS = b"lacks:"
+"""Followed by a name, the capability of a replica that lacks the libraries of that module."""
+
 ACK_INTERVAL_MS = 1000
 OUTPUT_MAX_BYTES = 64 * 1024
 """The link is closed if the primary leaves more acknowledgements than this unread."""
@@ -210,6 +213,8 @@ class PrimaryLink:
         self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis rejects this.
         if self.claim and config.replica_priority and self._replication.restart_guard.is_monitored:
             self._request([b"REPLCONF", b"capa", self.claim], self._on_optional_reply)
+        for module in self._replication.find_unusable_modules():
+            self._request([b"REPLCONF", b"capa", LACKS + module.encode()], self._on_optional_reply)
         self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._on_capa_reply)
 
     def _request(self, args: list[bytes], on_reply: Callable[[bytes], bool]) -> None:

@@ -52,6 +52,7 @@ class ReplicaLink:
         "answers_psync",
         "claim",
         "client",
+        "has_acknowledged",
         "incarnation",
         "listening_port",
         "next_offset",
@@ -61,6 +62,7 @@ class ReplicaLink:
         "state",
         "streaming",
         "synced_offset",
+        "unusable_modules",
         "version",
     )
 
@@ -84,6 +86,10 @@ class ReplicaLink:
         self.snapshot_parts: frozenset[bytes] | None = None
         """What a snapshot without keys should contain (`redis-cli --functions-rdb`), or None for a full one."""
         self.version = b""
+        self.unusable_modules: set[str] = set()
+        """The modules whose libraries this node has, and the replica lacks."""
+        self.has_acknowledged = False
+        """Whether it has sent an ACK, which shows that it could load the data."""
         self.ack_offset = 0
         self.synced_offset = 0
         """The offset that its AOF has fsynced, or 0 without an AOF."""

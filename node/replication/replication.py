@@ -92,6 +92,7 @@ class Replication:
         self.on_replica_lost: list[Callable[[], None]] = []
         """Called in the next event-loop iteration after a replica's connection has closed."""
         self.on_ack: Callable[[], None] = lambda: None
+        self.find_unusable_modules: Callable[[], set[str]] = set
         self.failover = Failover(self)
         self.restart_guard = RestartGuard(self.dispatcher.clock, self.dispatcher, self.pubsub)
         self._incarnation = 0

@@ -21,7 +21,9 @@ def _create_indexes(database: Database) -> "Indexes":
     return Indexes(database)
 
 
-module = Module("search", version=80800, check_metadata=_check_metadata)
+module = Module(
+    "search", version=80800, check_metadata=_check_metadata, requires=("numpy", "faiss", "pyroaring", "lark", "Stemmer")
+)
 
 INDEXES: Final = module.observer(_create_indexes)
 

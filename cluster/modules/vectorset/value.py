@@ -13,7 +13,7 @@ from .arguments import Layout
 if TYPE_CHECKING:
     from .elements import Elements
 
-module = Module("vectorset")
+module = Module("vectorset", requires=("numpy", "faiss"))
 
 
 # The encoding is far from Redis's, so that Redis rejects our payloads instead of misreading them.

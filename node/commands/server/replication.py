@@ -14,7 +14,7 @@ from ...dispatch.client import CLIENT_PRIMARY, CLIENT_REPLICA, Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...replication.failover import FailoverState
-from ...replication.primary_link import VOLATILE, LinkState
+from ...replication.primary_link import LACKS, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
 from ...replication.restart_guard import ASSIGNED, SYNCED
 from ...resp.quoting import split_args
@@ -253,6 +253,9 @@ def replconf(server: Server, client: Client, args: list[bytes]) -> bytes:
     link.accepts_eof |= b"eof" in options.capabilities
     link.accepts_psync2 |= b"psync2" in options.capabilities
     link.claim = next((each for each in (SYNCED, ASSIGNED) if each in options.capabilities), link.claim)
+    for name in (loaded.module.name for loaded in server.modules):
+        if LACKS + name.lower().encode() in options.capabilities and name not in server.modules.find_unusable():
+            link.unusable_modules.add(name)
     if options.introduction is None:
         return OK
     durability = server.cluster.durability

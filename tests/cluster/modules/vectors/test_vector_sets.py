@@ -188,5 +188,17 @@ def test_replica_without_the_extra_does_not_skip_a_write(processes: Processes, t
         replica.call("VADD", "k", "VALUES", 1, 1, "a")
     replica.call("REPLICAOF", "127.0.0.1", primary.port)
     wait_until(lambda: b"master_link_status:up" in replica.call("INFO"), "the replica is in sync")
-    primary.call("VADD", "k", "VALUES", 1, 1, "a")
+    with redis.Redis(port=primary.port) as client:
+        client.set("other", 1)
+        assert client.wait(1, 0) == 1
+    for write in ("VADD k VALUES 1 1 a", "FT.CREATE i SCHEMA a TAG"):
+        with pytest.raises(ResponseError, match="lacks the libraries"):
+            primary.call(*write.split())
+        with pytest.raises(ResponseError, match="lacks the libraries"):
+            primary.call("EVAL", "return redis.call(unpack(ARGV))", 0, *write.split())
+    with redis.Redis(port=primary.port) as client:  # A write while the replica is away
+        away = client.pipeline(transaction=False).client_kill_filter(_type="replica")
+        away.execute_command("VADD", "k", "VALUES", 1, 1, "a").execute()
+    wait_until(lambda: primary.call("INFO", "stats").count(b"sync_full:1\r") == 0, "the replica needs a full sync")
+    assert primary.call("VADD", "k", "VALUES", 1, 1, "b")
     wait_until(lambda: b"master_link_status:down" in replica.call("INFO"), "the replica has stopped")
