@@ -23,7 +23,7 @@ INSTALLED_PYTHONS = ROOT / "build" / "pythons"
 MACHINES = ("x86_64", "aarch64")
 GLIBC = "2.17"
 """The glibc version of manylinux2014, the oldest for which the dependencies have wheels."""
-CHECK = Path(__file__).with_name("test_wheel.py")
+CHECK = Path(__file__).with_name("test_distribution.py")
 COMPILER = """#!/bin/sh
 exec {zig} cc -target {machine}-linux-gnu.{glibc} "$@"
 """
@@ -129,21 +129,28 @@ def build(pythons: dict[str, str], output: Path, work: Path) -> None:
     run(sys.executable, "-m", "twine", "check", "--strict", *sorted(output.iterdir()), log=work / "twine.log")
 
 
-def check(version: str, python: str, output: Path, work: Path) -> None:
-    """Install the wheel for `version` in a new environment without a compiler and run the smoke tests."""
-    home = work / f"check-{version}"
+def check(version: str, python: str, pattern: str, output: Path, work: Path) -> None:
+    """Install the distribution that matches `pattern` in a new environment, and test it there.
+
+    It is tested first without its extras and then with them. Only a source distribution may use a compiler.
+    """
+    found = [*output.glob(pattern)]
+    if len(found) != 1:
+        raise ReleaseError(f"{output} has {len(found)} files named {pattern}")
+    [package] = found
+    home = work / f"check-{version}{package.suffix}"
     home.mkdir()
     log, programs = home / "log", home / "venv" / "bin"
-    tag = f"cp{version.replace('.', '')}"
-    found = [*output.glob(f"*-{tag}-{tag}-*{platform.machine()}.whl")]
-    if len(found) != 1:
-        raise ReleaseError(f"{output} has {len(found)} wheels for Python {version} on {platform.machine()}")
     run(python, "-m", "venv", home / "venv", log=log)
-    only = {"PATH": str(programs), "PIP_ONLY_BINARY": ":all:"}
-    run(programs / "pip", "install", "--disable-pip-version-check", found[0], "redis", "pytest", log=log, **only)
     shutil.copy(CHECK, home)
-    run(programs / "pytest", "-p", "no:cacheprovider", CHECK.name, log=log, **only)
-    print(f"checked {found[0].name}", flush=True)
+    bare = {"PATH": str(programs), "PIP_ONLY_BINARY": ":all:"}
+    install = (programs / "pip", "install", "--disable-pip-version-check")
+    test = (programs / "pytest", "-p", "no:cacheprovider", CHECK.name, "-k")
+    run(*install, package, "pytest", log=log, **(bare if package.suffix == ".whl" else {}))
+    run(*test, "not extras", log=log, **bare)
+    run(*install, "pyredis-cluster[all]", log=log, **bare)  # The installed version satisfies the name.
+    run(*test, "extras", log=log, **bare)
+    print(f"checked {package.name} on Python {version}", flush=True)
 
 
 def main() -> int:
@@ -160,7 +167,9 @@ def main() -> int:
             build(pythons, options.output.absolute(), work)
         if options.step != "build":
             for version, python in pythons.items():
-                check(version, python, options.output.absolute(), work)
+                wheel = f"*-cp{version.replace('.', '')}-*{platform.machine()}.whl"
+                for pattern in (wheel, "*.tar.gz"):
+                    check(version, python, pattern, options.output.absolute(), work)
     except ReleaseError as error:
         print(error, file=sys.stderr)
         return 1
