@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 unexport PYTHONPATH
 
 .PHONY: help cluster stop test test-fast test-slow test-interop test-long coverage check format sanitize docs
-.PHONY: redis-8 valkey-9 lock bench profile soak simulate measure release pythons clean
+.PHONY: redis-8 valkey-9 lock bench pictures profile soak simulate measure release pythons clean
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -79,6 +79,9 @@ bench: $(BIN)/.runtime valkey-9 build/traffic/.recorded ## Regenerate docs/bench
 	$(BIN)/python -m tests.bench --redis build/redis-8/bin/redis-server --traffic build/traffic \
 		--valkey build/valkey-9/bin/valkey-server $(or $(ARGS),--output docs/benchmarks.md)
 
+pictures: $(BIN)/.interop ## Regenerate the pictures of `status` and the dashboard
+	$(BIN)/python scripts/take_pictures.py
+
 profile: $(BIN)/.runtime ## Profile a node [ARGS="--tests get,set --cprofile"]
 	$(BIN)/python -m tests.bench.profile $(ARGS)
 
@@ -97,7 +100,7 @@ measure: build/compiled/.built ## Regenerate docs/failure-detection.md [ARGS="--
 
 PYTHONS ?= 3.11 3.12 3.13 3.14
 
-release: $(BIN)/.test ## Build and test the wheels in dist/ [PYTHONS="3.12 3.13", STEP=check]
+release: $(BIN)/.test ## Build and test the wheels and the sdist in dist/ [PYTHONS="3.12 3.13", STEP=check]
 	$(PIP) 'auditwheel>=6' build patchelf twine ziglang
 	$(BIN)/python deploy/release.py --pythons $(PYTHONS) $(STEP)
 

@@ -55,6 +55,7 @@ nav:
   - Reference:
       - reference/api.md
       - reference/cli.md
+      - command-line-details.md
       - reference/directives.md
       - reference/commands.md
       - compatibility.md

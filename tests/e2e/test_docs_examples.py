@@ -83,7 +83,7 @@ class Folder:
 
     def run_line(self, line: str, status: int) -> str:
         """Like `run`, for a line of shell. The CLI runs in this process, to save its start-up time."""
-        if not re.fullmatch(r"pyredis-cluster (?!verify)[\w ./:=-]+", line):
+        if not re.fullmatch(r"pyredis-cluster (?!verify|chaos)[\w ./:=-]+", line):
             return self.run("bash", "-c", line, status=status)
         with chdir(self.path):
             result = run(*line.split()[1:], answer="y\n")
@@ -142,6 +142,7 @@ def localize(command: str, folder: Folder, http_port: int, cleanup: ExitStack) -
         r"\bPATH\b": str(folder.path / DEFAULT_DIRECTORY / SECRET_NAME),
         r"\bFILE\b": "tests/scenarios/kill.txt",
         r"docs/examples/shop\.py &": shop,
+        r"(chaos .*--duration) \d+": r"\1 0.1",
         r"^curl ": "curl --silent --fail --noproxy localhost ",
         r"localhost:8000": f"localhost:{http_port}",
     }
@@ -156,7 +157,7 @@ def run_commands(block: Block, folder: Folder) -> None:
     with ExitStack() as cleanup:
         for line, expected in split_commands(block):
             documented, _, comment = (part.strip() for part in line.partition(" #"))
-            if documented == CREATE:
+            if documented in (CREATE, f"{CREATE} --nodes 6 --replicas 1"):
                 continue  # The fixture has run it.
             if (program := documented.split()[0]) in REQUIREMENTS:
                 require(program)

@@ -166,7 +166,7 @@ def test_pods_meet_restricted_pod_security_standard() -> None:
 
 def test_docs_do_not_install_the_unpublished_pypi_name() -> None:
     pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md"), *(path for path in DEPLOY.rglob("*") if path.is_file())]
-    assert not [page.name for page in pages if re.search(r"pip install (-\S+ )*pyredis-cluster", page.read_text())]
+    assert not [page.name for page in pages if re.search(r"pip install (-\S+ )*'?pyredis-cluster", page.read_text())]
 
 
 def test_relative_links_in_docs_resolve() -> None:
