@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from xml.etree import ElementTree
 
-from .servers import SIDES, Server, running
+from .servers import SIDES, Server, running, with_tls
 
 HERE = Path(__file__).parent
 NO_OPTIONS = ("-o", "addopts=", "-o", "asyncio_default_fixture_loop_scope=function")
@@ -38,7 +38,19 @@ class Suite:
 
 
 SUITES = {
-    "redis-py": Suite(("tests/test_commands.py", "--redis-url", "redis://127.0.0.1:6379/1"), (Server(6379),)),
+    "redis-py": Suite(
+        (
+            *("-m", "not onlycluster and not fixed_client and not multidb_integration and not redismod"),
+            *("--ignore-glob=*/test_scenario", "--redis-url", "redis://localhost:6379/0"),
+        ),
+        (
+            Server(6379, settings={"enable-debug-command": "yes", "enable-module-command": "yes"}, tls_port=6666),
+            Server(6380, settings={"enable-debug-command": "yes", "replicaof": "127.0.0.1 6379"}),
+            *(Server(port, monitors="redis-py-test 127.0.0.1 6379 2") for port in (26379, 26380, 26381)),
+        ),
+        ("node", "redis"),
+    ),
+    "redis-py-commands": Suite(("tests/test_commands.py", "--redis-url", "redis://127.0.0.1:6379/1"), (Server(6379),)),
     "redis-py-cluster": Suite(
         (
             *(
@@ -151,7 +163,8 @@ def outcomes(report: Path) -> dict[str, str]:
 
 def run(suite: Suite, side: str, checkout: Path, python: str, more: list[str]) -> dict[str, str]:
     """Run the suite against one kind of server, with `more` as extra pytest arguments, and return the outcomes."""
-    with tempfile.TemporaryDirectory(prefix="suite-") as directory, running(suite.servers, side):
+    servers = tuple(with_tls(server, checkout) if server.tls_port else server for server in suite.servers)
+    with tempfile.TemporaryDirectory(prefix="suite-") as directory, running(servers, side):
         report = Path(directory) / "junit.xml"
         command = [
             python,
@@ -195,7 +208,7 @@ def main() -> None:
     expected = found.get("redis", {})
     for side in found.keys() - {"redis"}:
         for name, outcome in found[side].items():
-            if outcome not in ("passed", "skipped") and expected.get(name, "passed") == "passed":
+            if outcome != "passed" and expected.get(name, "skipped" if outcome == "skipped" else "passed") == "passed":
                 print(f"{side}: {name}: {outcome}")
 
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import redis
+from pyredis_cluster.local.certificates import Authority
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster, LocalNode
 
@@ -28,6 +31,31 @@ class Server:
     shards: int = 0
     replicas: int = 1
     settings: Mapping[str, str] = field(default_factory=dict)
+    tls_port: int = 0
+    monitors: str = ""
+    """For a Sentinel, the arguments of `sentinel monitor`."""
+
+
+def with_tls(server: Server, checkout: Path) -> Server:
+    """Write certificates where redis-py's tests expect them, and return a server that uses them."""
+    target = checkout / "dockers/standalone/tls"
+    target.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory() as directory:
+        authority = Authority(Path(directory))
+        for name in ("redis", "client", "test_user"):
+            issued = authority.issue(name, ["localhost"])
+            shutil.copy(issued.certificate, target / f"{name}.crt")
+            shutil.copy(issued.key, target / f"{name}.key")
+        shutil.copy(authority.certificate_path, target / "ca.crt")
+    settings = {
+        "tls-port": str(server.tls_port),
+        "tls-cert-file": str(target / "redis.crt"),
+        "tls-key-file": str(target / "redis.key"),
+        "tls-ca-cert-file": str(target / "ca.crt"),
+        "tls-auth-clients": "optional",
+        "tls-auth-clients-user": "CN",
+    }
+    return replace(server, settings={**server.settings, **settings})
 
 
 @contextmanager
@@ -35,7 +63,9 @@ def running(servers: tuple[Server, ...], side: str) -> Iterator[None]:
     """Run the servers until the context exits. For side "gateway", a cluster's gateway replaces each standalone."""
     with ExitStack() as stack:
         for server in servers:
-            if side == "redis":
+            if server.monitors or server.tls_port or "replicaof" in server.settings:
+                stack.enter_context(_from_config_file(server, side))
+            elif side == "redis":
                 stack.enter_context(_redis(server))
             elif server.shards:
                 size = {"shards": server.shards, "replicas": server.replicas}
@@ -72,6 +102,25 @@ def _redis(server: Server) -> Iterator[None]:
             command += ["--cluster-replicas", str(server.replicas), "--cluster-yes"]
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
             time.sleep(2)  # Let every node learn about all the others.
+        yield
+
+
+@contextmanager
+def _from_config_file(server: Server, side: str) -> Iterator[None]:
+    """Run a Sentinel, or a server with settings that `LocalNode` does not accept."""
+    if side == "gateway":
+        sys.exit("This suite cannot run through a gateway")
+    program = [REDIS_BINARIES / "redis-server"] if side == "redis" else [sys.executable, "-m", "pyredis_cluster.node"]
+    with ExitStack() as stack:
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="server-"))
+        lines = ["bind 127.0.0.1", f"port {server.port}", *map(" ".join, server.settings.items())]
+        lines.append(f"sentinel monitor {server.monitors}" if server.monitors else 'save ""')
+        (config := Path(directory) / "server.conf").write_text("\n".join(lines) + "\n")
+        mode = ["--sentinel"] if server.monitors else []
+        process = subprocess.Popen([*program, config, *mode], cwd=directory, stdout=subprocess.DEVNULL)
+        stack.callback(process.wait)
+        stack.callback(process.kill)
+        _wait_for(redis.Redis(port=server.port))
         yield
 
 
