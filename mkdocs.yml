@@ -33,6 +33,7 @@ nav:
       - migrating-tests.md
       - client.md
       - recipes.md
+      - notifications.md
       - json.md
       - probabilistic.md
       - search.md

@@ -27,9 +27,7 @@ UNSHARDED_DATABASES_MAX = 1024
 PORT_MAX = 65535
 NOTIFY_ALL = "g$lshzxetda"
 """The classes of keyspace events that A stands for."""
-_NOTIFY_CLASSES = f"A{NOTIFY_ALL}nKEm"
-_UNSUPPORTED_NOTIFY_CLASSES = "ocSTIV"
-"""Redis's `overwritten` and `type_changed` events, and its four channels for subkey notifications."""
+_NOTIFY_CLASSES = f"A{NOTIFY_ALL}nocKEmSTIV"
 _SIGNED = re.compile(r"\s*[+-]?[0-9]+")
 _BUFFER_CLASSES = {"normal": "normal", "slave": "replica", "replica": "replica", "pubsub": "pubsub"}
 
@@ -139,25 +137,23 @@ class OomScoreValues(Directive):
 
 
 class NotifyEvents(Directive):
-    """`notify-keyspace-events KEA`, normalized so that A stands for all classes but n and m.
+    """`notify-keyspace-events KEA`, normalized so that A stands for all classes but n, o, c and m.
 
-    As in Redis, CONFIG GET omits n when A is set.
+    As in Redis, CONFIG GET omits n, o and c when A is set.
     """
 
     def parse(self, args: Sequence[str], current: Any) -> str:
         if len(args) != 1:
             raise ConfigError("wrong number of arguments")
         classes = set(args[0])
-        if not classes <= set(_NOTIFY_CLASSES + _UNSUPPORTED_NOTIFY_CLASSES):
+        if not classes <= set(_NOTIFY_CLASSES):
             raise ConfigError("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.")
-        if unsupported := "".join(letter for letter in _UNSUPPORTED_NOTIFY_CLASSES if letter in classes):
-            raise ConfigError(f"The event classes '{unsupported}' are not supported. Remove them.")
         if "A" in classes or set(NOTIFY_ALL) <= classes:
             classes = classes.difference(NOTIFY_ALL) | {"A"}
         return "".join(letter for letter in _NOTIFY_CLASSES if letter in classes)
 
     def text(self, value: Any) -> str:
-        return str(value).replace("An", "A")
+        return re.sub("A[noc]+", "A", value)
 
     def file_text(self, value: Any) -> str:
         return quote_text(value)

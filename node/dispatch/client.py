@@ -198,6 +198,7 @@ class Client:
         "clock",
         "close_reason",
         "command",
+        "commands_processed",
         "config",
         "connection",
         "created_ns",
@@ -212,12 +213,17 @@ class Client:
         "lib_version",
         "module_calls",
         "name",
+        "net_input_bytes",
+        "net_output_bytes",
         "no_evict",
         "only_slot",
         "out",
         "peer",
+        "pipelined_commands",
+        "pipelines",
         "propagated",
         "pushed",
+        "reads_processed",
         "replica",
         "reply_mode",
         "resp",
@@ -287,6 +293,19 @@ class Client:
         """The slot to which a script is confined, or -1 until it uses a key. None if it may use any."""
         self.module_calls = 0
         """The number of module commands started, which identifies the running one."""
+        self.net_input_bytes = self.net_output_bytes = self.reads_processed = 0
+        self.commands_processed = 0
+        """The number of finished commands, including those in transactions and scripts."""
+        self.pipelines = self.pipelined_commands = 0
+        """The number of reads that completed a request, and the number of those requests."""
+
+    def count_read(self, size_bytes: int, requests: int) -> None:
+        """Count a read from the socket and the requests that it completed."""
+        self.net_input_bytes += size_bytes
+        self.reads_processed += 1
+        if requests:
+            self.pipelines += 1
+            self.pipelined_commands += requests
 
     def push(self, message: bytes) -> None:
         """Send an out-of-band message: a published message, an invalidation or a MONITOR line."""

@@ -191,6 +191,12 @@ def info_line(client: Client, running: list[bytes] | None = None) -> bytes:
         "lib-name": client.lib_name.decode("ascii"),
         "lib-ver": client.lib_version.decode("ascii"),
         "io-thread": 0,
+        "tot-net-in": client.net_input_bytes,
+        "tot-net-out": client.net_output_bytes,
+        "tot-cmds": client.commands_processed,
+        "read-events": client.reads_processed,
+        "avg-pipeline-len-sum": client.pipelined_commands,
+        "avg-pipeline-len-cnt": client.pipelines,
     }
     line = " ".join(f"{name}={value}" for name, value in fields.items())
     return line.encode("utf-8", "surrogateescape")

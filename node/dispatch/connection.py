@@ -192,6 +192,7 @@ class Connection:
         stats = self.stats
         stats.net_input_bytes += size_bytes
         stats.reads_processed += 1
+        client.count_read(size_bytes, len(commands))
         if commands:
             if client.flags & CLIENT_BLOCKED:
                 self._enqueue(commands, size_bytes)
@@ -360,6 +361,7 @@ class Connection:
             self._on_write_failed(error.errno)
             return 0
         self.stats.net_output_bytes += sent
+        self.client.net_output_bytes += sent
         return sent
 
     def send_later(self) -> None:
@@ -393,6 +395,7 @@ class Connection:
         """Account for `sent` bytes of the output having been sent."""
         out = self.client.out
         self.stats.net_output_bytes += sent
+        self.client.net_output_bytes += sent
         if sent == len(out):
             out.clear()
             if self.messages and not self._send_messages():

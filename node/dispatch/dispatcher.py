@@ -271,6 +271,7 @@ class Dispatcher:
             client.waiting_offset = journal.offset
         if reply or client.blocked is None:  # A blocked command is counted when it ends.
             command.count(took_ns := perf_counter_ns() - began_ns)
+            client.commands_processed += 1
             if took_ns >= self.slow_ns or len(reply) >= self.reply_max_bytes:
                 self.on_slow_command(client, command, args, took_ns, len(reply))
         client.command, self.caller = outer_command, outer_caller
@@ -456,6 +457,7 @@ class Dispatcher:
     def count_unblocked(self, client: Client, blocked: BlockedState, took_ns: int = 0, reply_bytes: int = 0) -> None:
         """Count a blocked command that ends without being retried."""
         blocked.command.count(took_ns)
+        client.commands_processed += 1
         if took_ns >= self.slow_ns or reply_bytes > self.reply_max_bytes:
             self.on_slow_command(client, blocked.command, blocked.args, took_ns, reply_bytes)
 

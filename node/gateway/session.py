@@ -138,6 +138,7 @@ class Session:
             count = 1
             self._driver.reply(self._dispatcher.reject(client, commands[0], error))
         else:
+            client.commands_processed += count
             if not self._routes.writes.isdisjoint(commands):
                 self._forwarder.record_writes(batch.node, sum(1 << slot for slot in {*slots[:count]}))
         # While a slot is migrating, most of a large batch would be sent only to be skipped.
@@ -187,7 +188,7 @@ class Session:
         self._driver.reply(dispatcher.filter_reply(client, args, reply))
 
     def _execute(self, command: Command, args: Args) -> Operation[bytes]:
-        client, forwarder, name = self._client, self._forwarder, command.name
+        client, name = self._client, command.name
         route = route_of(command, args)
         if name == "script|exists" and client.db.pinned_slot is not None:
             route = Route.PRIMARY
@@ -203,9 +204,15 @@ class Session:
                 return (yield from self._exec(client.transaction, args))
         elif name == "watch":
             return (yield from self._watch(command, args))
+        if route is Route.LOCAL:
+            return (yield from self._run_locally(command, args))
+        reply = yield from self._forward(command, args, route)
+        client.commands_processed += 1
+        return reply
+
+    def _forward(self, command: Command, args: Args, route: Route) -> Operation[bytes]:
+        forwarder = self._forwarder
         match route:
-            case Route.LOCAL:
-                return (yield from self._run_locally(command, args))
             case Route.SLOT | Route.PRIMARY:
                 return (yield from self._run_on_owner(command, args, route))
             case Route.KEYSPACE:
@@ -260,6 +267,7 @@ class Session:
     def _watch(self, command: Command, args: Args) -> Operation[bytes]:
         slot = self._only_slot(slots_of(command, args, self._client.db.pinned_slot))
         _, batch = yield from self._forwarder.send(slot, [args], is_repeatable=True)
+        self._client.commands_processed += 1
         if batch.replies == OK:
             self._watched_slots.add(slot)
             self._watching_nodes.add(batch.node)
@@ -300,6 +308,8 @@ class Session:
         )
         if commands & self._routes.writes:
             self._forwarder.record_writes(batch.node, required | 1 << slot)
+        count = len(transaction.commands)
+        self._client.commands_processed += 1 + (count if batch.replies.startswith(b"*%d\r" % count) else 0)
         self._client.end_transaction()
         return batch.replies
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag
 
 from ..config.config import Config
+from ..datatypes.base import type_of
 from ..datatypes.string import SHARED_MAX_DIGITS, SHARED_STRINGS
 from ..errors import WrongTypeError
 from ..native.binding import overridden_in_c
@@ -201,6 +202,13 @@ class Database:
         if self.listener is not None:
             self.listener(key, False, event)
 
+    def notify_overwritten(self, key: bytes, old: Value | None, new: Value) -> None:
+        """Emit `overwritten` and `type_changed` for a value that replaces another as a whole, if there was one."""
+        if old is not None and self.keyspace.reports_overwrites:
+            self.keyspace.publish_event(self, key, b"overwritten")
+            if type_of(old) is not type_of(new):
+                self.keyspace.publish_event(self, key, b"type_changed")
+
     # Listeners
 
     def update_listener(self) -> None:
@@ -238,6 +246,8 @@ class Database:
             if self.listener is not None and self.is_expired(key):
                 self.lookup_write(key)  # emits the `expired` event first
             self.expires.discard(key)
+        if self.keyspace.reports_overwrites:
+            self.notify_overwritten(key, self.get_raw(key), value)
         self.put(key, value)
 
     @overridden_in_c("database_put")
@@ -277,12 +287,18 @@ class Database:
         if type(value) is not bytes:
             self.index_field_ttls(key, value)
 
-    def replace(self, key: bytes, value: Value) -> None:
-        """Like `store`, but report the key as new, because Redis deletes the old one first."""
-        if self.listener is not None and self.get_raw(key) is not None:
+    def replace(self, key: bytes, value: Value) -> Value | None:
+        """Like `store`, but report the key as new, because Redis deletes the old one first.
+
+        Returns:
+            The old value if there is a listener. Pass it to `notify_overwritten` after the command's own events.
+        """
+        old = None if self.listener is None else self.get_raw(key)
+        if old is not None:
             self.drop(key, event=b"")
             self.keyspace.dirty -= 1
         self.store(key, value)
+        return old
 
     @overridden_in_c("database_delete")
     def delete(self, key: bytes, counted: int = 0) -> bool:

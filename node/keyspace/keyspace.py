@@ -43,6 +43,8 @@ class Keyspace:
         "on_miss",
         "publish_event",
         "ready",
+        "reports_overwrites",
+        "reports_subkeys",
         "rng",
     )
 
@@ -78,6 +80,10 @@ class Keyspace:
         """If set, called with each key that a read command did not find."""
         self.publish_event: Callable[[Database, bytes, bytes], None] = lambda database, key, event: None
         """Publish a keyspace event without notifying the observers."""
+        self.reports_overwrites = False
+        """Whether `overwritten` or `type_changed` events are enabled."""
+        self.reports_subkeys = False
+        """Whether the events of hashes must be `SubkeyEvent`s."""
         self.free_later: Callable[[object, int], None] | None = None
         """If set, called to free a removed value in the background, with the number of objects it counts as."""
         self.check_metadata: Callable[[Changes, Entries], None] = lambda changes, entries: None

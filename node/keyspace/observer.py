@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, Self
 
 if TYPE_CHECKING:
     from .database import Database
 
 Event = bytes | None
 """The name of a keyspace event. None means the running command's default event, and b"" means no event."""
+
+
+class SubkeyEvent(bytes):
+    """The name of an event, with the hash fields that it concerns."""
+
+    subkeys: list[bytes]
+
+    def __new__(cls, name: bytes, subkeys: list[bytes]) -> Self:
+        event = super().__new__(cls, name)
+        event.subkeys = subkeys
+        return event
 
 
 class Observer(Protocol):

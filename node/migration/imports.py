@@ -104,6 +104,7 @@ class SlotImport:
         self._migrations.stats.net_input_bytes += len(data)
         self._migrations.stats.reads_processed += 1
         commands = self._parser.feed(data)
+        connection.client.count_read(len(data), len(commands))
         if self._parser.error is not None:
             self.abort(f"the source's stream is broken: {self._parser.error}")
         elif commands:

@@ -175,6 +175,7 @@ class Context:
             command.rejected += 1
             raise CommandError(rejection.message, rejection.code)
         reply = dispatcher.call(client, command, request)
+        caller.commands_processed += client.commands_processed
         if reply.startswith(b"-"):
             raise decode_reply(reply)
         return decode_reply(reply)

@@ -18,6 +18,7 @@ from collections.abc import Collection, Iterable
 from ..errors import WrongTypeError
 from ..keyspace.database import Database, Value
 from ..keyspace.expiry_rule import ExpiryPolicy
+from ..keyspace.observer import SubkeyEvent
 from ..values.hash import LISTPACK, NO_FIELD, NO_TTL, Hash
 from ..values.packed import (
     EMPTY_HASH,
@@ -182,7 +183,7 @@ def _sample_unexpired(db: Database, key: bytes, count: int, value: Hash) -> list
     assert value.expiries is not None
     due = value.expiries.due(keyspace.clock.unix_ms, DELETED_MAX_FIELDS)
     if due and keyspace.expiry_policy is ExpiryPolicy.DELETE:
-        _expire(db, key, value, due)
+        _expire(db, key, value, due, due)
     if type(fields) is dict or abs(count) * SAMPLE_ALL_FACTOR > len(fields):
         return random_keys(_unexpired(db, value), count, keyspace.rng)
     chosen: list[bytes] = []
@@ -197,13 +198,22 @@ def _sample_unexpired(db: Database, key: bytes, count: int, value: Hash) -> list
 # Writing
 
 
-def put(db: Database, key: bytes, pairs: list[bytes], when_ms: int = NO_TTL, found: Found | None = None) -> int:
+def put(
+    db: Database,
+    key: bytes,
+    pairs: list[bytes],
+    when_ms: int = NO_TTL,
+    found: Found | None = None,
+    event: bytes = b"hset",
+) -> int:
     """Set alternating fields and values, and return the number of new fields.
 
     Args:
         when_ms: Their expiry time, `NO_TTL` or `KEEP_TTL`.
     """
     value: Value = db.lookup_write(key) if found is None else found
+    if db.keyspace.reports_subkeys:
+        event = SubkeyEvent(event, pairs[::2])
     edit = None
     if type(value) is not Hash:
         if value is None:
@@ -215,15 +225,15 @@ def put(db: Database, key: bytes, pairs: list[bytes], when_ms: int = NO_TTL, fou
             value = Hash() if value is EMPTY_HASH else db.unpack_for_write(key, value, Hash)
     if edit is not None:
         value, added = edit
-        db.put(key, value)
+        db.put(key, value, event)
     else:
         added = value.update(pairs, db.config)
         if when_ms >= 0 or (value.expiries is not None and when_ms == NO_TTL):
             _set_expiries(db, key, value, pairs[::2], when_ms)
         if added > 0 and added == len(value.fields):
-            db.put(key, value)
+            db.put(key, value, event)
         else:
-            db.mark_modified(key)
+            db.mark_modified(key, event)
     if when_ms >= 0:
         db.schedule_field_expiry(key, when_ms)
     if len(pairs) > 2:
@@ -236,16 +246,23 @@ def delete(db: Database, key: bytes, fields: list[bytes], found: Found | None = 
     value = db.lookup_write(key) if found is None else found
     if value is None or value is EMPTY_HASH:
         return 0
+    event = SubkeyEvent(b"hdel", _stored_fields(value, fields)) if db.keyspace.reports_subkeys else b"hdel"
     if type(value) is Packed and value[0] in HASH_FORMATS and (edit := without_entries(value, fields)):
         value, deleted = edit
     else:
         value = value if type(value) is Hash else db.unpack_for_write(key, value, Hash)
         deleted = _remove(db, key, value, fields)
     if deleted:
-        db.mark_shrunk(key, value, b"hdel")
+        db.mark_shrunk(key, value, event)
     if deleted > 1:
         db.keyspace.dirty += deleted - 1
     return deleted
+
+
+def _stored_fields(value: Value, fields: list[bytes]) -> list[bytes]:
+    """Return those of the fields that a value has, even if they have expired, each once and in order."""
+    stored = unpacked(value).fields if kind_of(value) is Hash else ()
+    return [field for field in dict.fromkeys(fields) if field in stored]
 
 
 def _remove(db: Database, key: bytes, value: Hash, fields: list[bytes]) -> int:
@@ -287,6 +304,8 @@ def expiry_times(db: Database, key: bytes, fields: list[bytes], value: Found) ->
 def set_expiry(db: Database, key: bytes, fields: list[bytes], when_ms: int, value: Found) -> None:
     """Set the expiry time of existing fields, or remove it with `NO_TTL`. This counts as one change."""
     event = b"hpersist" if when_ms == NO_TTL else b"hexpire"
+    if db.keyspace.reports_subkeys:
+        event = SubkeyEvent(event, fields)
     if type(value) is not Hash and (edited := with_expiry(value, fields, when_ms)):
         db.put(key, edited, event)
     else:
@@ -320,13 +339,20 @@ def _expire_lazily(db: Database, key: bytes, value: Hash, fields: list[bytes]) -
     expired = _expired(db, value, fields)
     if expired and db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
         for index, field in enumerate(expired):
-            _expire(db, key, value, [field], b"" if index else b"hexpired")
+            _expire(db, key, value, [field], () if index else expired)
     return expired
 
 
-def _expire(db: Database, key: bytes, value: Hash, fields: list[bytes], event: bytes = b"hexpired") -> None:
-    """Delete expired fields, and the key if none remain. Count and propagate the deletion."""
+def _expire(db: Database, key: bytes, value: Hash, fields: list[bytes], reported: Collection[bytes]) -> None:
+    """Delete expired fields, and the key if none remain. Count and propagate the deletion.
+
+    Args:
+        reported: The fields to emit `hexpired` for, if any.
+    """
     keyspace = db.keyspace
+    event = b"hexpired" if reported else b""
+    if keyspace.reports_subkeys:
+        event = SubkeyEvent(event, [*reported])
     keyspace.expired_subkeys += _remove(db, key, value, fields)
     if not value.fields:
         value.encoding = LISTPACK  # The running command may store it again, as a new hash.
@@ -350,7 +376,7 @@ def expire_due(db: Database, limit: int) -> bool:
         assert value.expiries is not None
         fields = value.expiries.due(now_ms, limit)
         if fields:
-            _expire(db, key, value, fields)
+            _expire(db, key, value, fields, fields)
         elif fields is None:
             db.subexpires.set(key, max(value.expiries.first_ms(), now_ms + 1))
     return keys is not None

@@ -14,13 +14,17 @@ from ..datatypes.base import VALUE_TYPES
 from ..dispatch.dispatcher import Dispatcher
 from ..keyspace.database import Database
 from ..keyspace.keyspace import Keyspace
-from ..keyspace.observer import Event
+from ..keyspace.observer import Event, SubkeyEvent
 
 if TYPE_CHECKING:
     from .channels import PubSub
 
 CLASS_OF_GROUP = {"bitmap": "$", "hyperloglog": "$", "geo": "z", "module": "d"}
 """The event classes of command groups without a value type of their own. All other such groups are GENERIC."""
+
+SUBKEY_CHANNELS = frozenset("STIV")
+CHANNELS = SUBKEY_CHANNELS | {"K", "E"}
+"""The letters of notify-keyspace-events that choose channels. The others choose classes of events."""
 
 GENERIC = "g"
 CLASS_OF_EVENT = {
@@ -30,6 +34,8 @@ CLASS_OF_EVENT = {
     b"expired": "x",
     b"evicted": "e",
     b"new": "n",
+    b"overwritten": "o",
+    b"type_changed": "c",
     b"keymiss": "m",
 }
 """The classes of events that do not follow from a command's definition. Unknown events are never published."""
@@ -45,8 +51,8 @@ class KeyspaceEvents:
         self._pubsub = pubsub
         self._wanted: frozenset[bytes] = frozenset()
         """The events in the enabled classes."""
-        self._by_key = self._by_event = False
-        """Whether to publish on `__keyspace@0__:key` and on `__keyevent@0__:event`."""
+        self._channels: frozenset[str] = frozenset()
+        """The enabled `CHANNELS`."""
         self._config.on_change("notify-keyspace-events", self.configure)
         self.configure()
 
@@ -58,11 +64,13 @@ class KeyspaceEvents:
         by_group = CLASS_OF_GROUP | {each.group: each.event_class for each in VALUE_TYPES}
         classes = {command.event: by_group.get(command.group, GENERIC) for command in commands} | CLASS_OF_EVENT
         self._wanted = frozenset(event for event, letter in classes.items() if letter in letters and event)
-        self._by_key, self._by_event = "K" in letters, "E" in letters
-        is_enabled = self._by_key or self._by_event
+        self._channels = CHANNELS.intersection(letters)
+        reports_keys = "K" in letters or "E" in letters
         keyspace = self._keyspace
-        keyspace.observe(self, wanted=is_enabled and not self._wanted <= {b"keymiss"})
-        keyspace.on_miss = self._on_miss if is_enabled and b"keymiss" in self._wanted else None
+        keyspace.reports_overwrites = reports_keys and ("o" in letters or "c" in letters)
+        keyspace.reports_subkeys = "h" in letters and not SUBKEY_CHANNELS.isdisjoint(letters)
+        keyspace.observe(self, wanted=keyspace.reports_subkeys or (reports_keys and not self._wanted <= {b"keymiss"}))
+        keyspace.on_miss = self._on_miss if reports_keys and b"keymiss" in self._wanted else None
 
     def on_key_changed(self, database: Database, key: bytes, created: bool, event: Event) -> None:
         """Publish the event of a change, preceded by `new` if the key was created."""
@@ -73,7 +81,13 @@ class KeyspaceEvents:
                 self.publish(database, key, b"new")
             if event is None:
                 event = command.event
-        if event in self._wanted:
+        if event not in self._wanted:
+            return
+        if type(event) is SubkeyEvent:
+            name = bytes(event)  # The reply encoders take no subclasses.
+            self.publish(database, key, name)
+            self._publish_subkeys(database.index, key, name, event.subkeys)
+        else:
             self.publish(database, key, event)
 
     def on_db_emptied(self, database: Database) -> None:
@@ -86,7 +100,20 @@ class KeyspaceEvents:
         """Publish an event if its class is enabled."""
         if event not in self._wanted:
             return
-        if self._by_key:
+        if "K" in self._channels:
             self._pubsub.publish(b"__keyspace@%d__:%b" % (database.index, key), event)
-        if self._by_event:
+        if "E" in self._channels:
             self._pubsub.publish(b"__keyevent@%d__:%b" % (database.index, event), key)
+
+    def _publish_subkeys(self, index: int, key: bytes, event: bytes, subkeys: list[bytes]) -> None:
+        publish, channels = self._pubsub.publish, self._channels
+        listing = b",".join([b"%d:%b" % (len(subkey), subkey) for subkey in subkeys])
+        if "S" in channels:
+            publish(b"__subkeyspace@%d__:%b" % (index, key), b"%b|%b" % (event, listing))
+        if "T" in channels:
+            publish(b"__subkeyevent@%d__:%b" % (index, event), b"%d:%b|%b" % (len(key), key, listing))
+        if "I" in channels and b"\n" not in key:  # The channel's name would be ambiguous.
+            for subkey in subkeys:
+                publish(b"__subkeyspaceitem@%d__:%b\n%b" % (index, key, subkey), event)
+        if "V" in channels:
+            publish(b"__subkeyspaceevent@%d__:%b|%b" % (index, event, key), listing)

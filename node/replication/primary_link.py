@@ -225,6 +225,7 @@ class PrimaryLink:
         if self._connection is not None:
             data = encode_command(args)
             self._replication.stats.net_repl_output_bytes += len(data)
+            self.client.net_output_bytes += len(data)
             self._connection.send(data)
 
     def _on_reply_line(self, line: bytes) -> bool:
@@ -371,6 +372,7 @@ class PrimaryLink:
         if held:
             unapplied += data
         commands = parser.feed(data)
+        self.client.count_read(len(data), len(commands))
         if parser.error is not None:
             log.warning("Protocol error (Master using the inline protocol?) in the stream: %s", parser.error)
             self.disconnect("protocol error in the stream")

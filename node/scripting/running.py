@@ -185,6 +185,8 @@ class ScriptRunner:
             journal.commit()
             self.caller, client.resp, client.tracking = None, RESP2, None
             self.args, caller.propagated = [], []
+            caller.commands_processed += client.commands_processed
+            client.commands_processed = 0
             if self.is_busy:
                 self._dispatcher.remove_admission_check(Admission.BUSY_SCRIPT)
 

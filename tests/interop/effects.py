@@ -17,7 +17,9 @@ from pyredis_cluster.client.transport.connection import Connection
 
 STREAM_TIMEOUT_S = 60.0
 MARK = b"mark"
-MARK_EVENT = [b"pmessage", b"__key*", b"__keyevent@0__:set", MARK]
+MARK_EVENT = [b"pmessage", b"__*key*", b"__keyevent@0__:set", MARK]
+MARK_OTHER_EVENTS = 3
+"""The number of events before `MARK_EVENT` when the mark is overwritten."""
 UNIX_MS = re.compile(rb"\d{13}")
 
 DATA = """
@@ -120,7 +122,7 @@ def words(command: str) -> list[bytes]:
 
 def effects(port: int, cases: Sequence[Case], more_data: Sequence[str] = ()) -> dict[Case, Effect]:
     """Run each case and return its effects. This deletes all data on the server."""
-    commands = [[b"CONFIG", b"SET", b"notify-keyspace-events", b"KEAnm"], [b"DEBUG", b"SET-ACTIVE-EXPIRE", b"0"]]
+    commands = [[b"CONFIG", b"SET", b"notify-keyspace-events", b"KEAnmocSTIV"], [b"DEBUG", b"SET-ACTIVE-EXPIRE", b"0"]]
     for number, case in enumerate(cases):
         commands += [[b"FLUSHALL"], *map(words, [*DATA, *more_data]), [b"SET", MARK, b"%d" % number]]
         commands += [[b"WATCH", case.watched.encode()], [b"INFO", b"persistence"], words(case.command)]
@@ -128,9 +130,9 @@ def effects(port: int, cases: Sequence[Case], more_data: Sequence[str] = ()) -> 
         commands.append([b"SET", MARK, b"end"])
     size = len(commands) // len(cases)
     found = {}
-    subscriber = Listener(port, b"PSUBSCRIBE __key*\r\n")
+    subscriber = Listener(port, b"PSUBSCRIBE __*key*\r\n")
     with subscriber, Replica(port) as replica, Connection("127.0.0.1", port) as link:
-        subscriber.until([b"psubscribe", b"__key*", 1])
+        subscriber.until([b"psubscribe", b"__*key*", 1])
         replies = link.pipeline(commands, timeout_ms=STREAM_TIMEOUT_S * 1000)
         for number, case in enumerate(cases):
             before, reply, after, _, executed, _ = replies[(number + 1) * size - 4 : (number + 1) * size + 2]
@@ -138,7 +140,7 @@ def effects(port: int, cases: Sequence[Case], more_data: Sequence[str] = ()) -> 
             stream = replica.until([b"SET", MARK, b"end"])
             changes = _changes(after) - _changes(before)
             subscriber.until(MARK_EVENT)
-            events = tuple((*words,) for _, _, *words in subscriber.until(MARK_EVENT)[:-1])
+            events = tuple((*words,) for _, _, *words in subscriber.until(MARK_EVENT)[:-MARK_OTHER_EVENTS])
             found[case] = Effect(_plain(reply), executed is None, changes, _plain_stream(stream), events)
     return found
 

@@ -151,6 +151,7 @@ COMMANDS_8 = {
         HGETDEL {h} FIELDS 1 f | HGETDEL {h} FIELDS 2 f g | HGETDEL timed FIELDS 1 none
         HSETEX {h} EX 100 FIELDS 1 f 2 | HSETEX {h} PXAT 1 FIELDS 1 f 2 | HSETEX timed KEEPTTL FIELDS 2 f 2 g 3
         HSETEX {h} FXX EX 100 FIELDS 2 f 2 none 3 | HSETEX {h} FNX EX 100 FIELDS 2 f 2 none 3
+        HEXPIRE h 100 FIELDS 3 f g f | HGETEX h EX 100 FIELDS 3 f g f
         HINCRBY timed f 1 | HINCRBYFLOAT timed f 1.5 | HSET timed f 2 | HDEL timed f | COPY timed other | RENAME timed h
     """,
 }

@@ -76,6 +76,16 @@ def test_command_metadata_matches(links: Links) -> None:
     assert {name: (ours[name], theirs[name]) for name in names if ours[name] != theirs[name]} == {}
 
 
+def test_no_other_command_is_missing(links: Links) -> None:
+    ours, theirs = ({name.lower() for name in ask(link, "COMMAND LIST")} for link in links)
+    assert theirs - ours <= {b"cluster|migration", b"trimslots"}
+
+
+def test_client_info_has_the_same_fields(links: Links) -> None:
+    ours, theirs = (re.findall(rb"(\S+)=", ask(link, "CLIENT INFO")) for link in links)
+    assert ours == theirs
+
+
 def test_config_get_lists_the_same_directives(links: Links) -> None:
     ours, theirs = ({*ask(link, "CONFIG GET *")[::2]} for link in links)
     assert {name for name in theirs - ours if not name.startswith((b"vset-", b"array-"))} == set()

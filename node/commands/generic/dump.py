@@ -108,7 +108,8 @@ def _restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
             database.drop(name)
             client.propagate_as([b"UNLINK" if client.config.lazyfree_lazy_server_del else b"DEL", name])
         return OK
-    database.replace(name, value)
+    if (old := database.replace(name, value)) is not None:
+        database.notify_overwritten(name, old, value)
     database.pack(name)
     if ttl_ms:
         database.set_expiry(name, when_ms)

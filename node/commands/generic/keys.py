@@ -165,12 +165,13 @@ def _move(source: Database, name: bytes, target: Database, new_name: bytes, even
     before = keyspace.dirty
     when_ms = source.expires.get(name)
     value = source.remove(name, b"")
-    target.replace(new_name, value)
+    old = target.replace(new_name, value)
     if when_ms is not None:
         target.set_expiry(new_name, when_ms)
     if keyspace.observers:
         source.notify(name, event + b"_from")
         target.notify(new_name, event + b"_to")
+        target.notify_overwritten(new_name, old, value)
     keyspace.dirty = before + 1
 
 
@@ -307,7 +308,8 @@ def copy(client: Client, args: list[bytes]) -> bytes:
     if value is None or (target.lookup_write(new_name) is not None and not options.replace):
         return ZERO
     when_ms = db.expiry_ms(name)
-    target.replace(new_name, copy_value(value))
+    if (old := target.replace(new_name, copy_value(value))) is not None:
+        target.notify_overwritten(new_name, old, value)
     if when_ms is not None:
         target.set_expiry(new_name, when_ms)
     return ONE

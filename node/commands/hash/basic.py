@@ -101,7 +101,7 @@ def hincrby(client: Client, args: list[bytes]) -> bytes:
     number += delta
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError("increment or decrement would overflow")
-    hashes.put(db, name, [field, format_integer(number)], KEEP_TTL, value)
+    hashes.put(db, name, [field, format_integer(number)], KEEP_TTL, value, b"hincrby")
     return integer(number)
 
 
@@ -132,7 +132,7 @@ def hincrbyfloat(client: Client, args: list[bytes]) -> bytes:
     if string is None:
         raise CommandError("increment would produce NaN or Infinity")
     has_ttl = hashes.has_ttl(value, field)
-    hashes.put(db, name, [field, string], KEEP_TTL, value)
+    hashes.put(db, name, [field, string], KEEP_TTL, value, b"hincrbyfloat")
     if has_ttl:
         client.propagate_as([b"HSETEX", name, b"KEEPTTL", b"FIELDS", b"1", field, string])
     else:

@@ -14,6 +14,7 @@ from ...arguments.options import Options, choice, flag, one_of, option
 from ...dispatch.client import Client
 from ...dispatch.command import command, key
 from ...errors import CommandError, NotIntegerError, as_text
+from ...keyspace.observer import SubkeyEvent
 from ...operations import hashes
 from ...resp.reply import ONE, ZERO, array, integer
 from ...values.hash import KEEP_TTL, NO_FIELD, NO_TTL
@@ -124,7 +125,7 @@ def _delete_fields(client: Client, name: bytes, fields: list[bytes], value: hash
 
 
 def _expire_fields(client: Client, name: bytes, fields: list[bytes], when_ms: int, value: hashes.Found) -> None:
-    """Set the expiry time of distinct, existing fields."""
+    """Set the expiry time of existing fields. As in Redis, a repeated field is counted and reported each time."""
     if fields:
         hashes.set_expiry(client.db, name, fields, when_ms, value)
         client.db.keyspace.dirty += len(fields) - 1
@@ -161,6 +162,7 @@ def _expire(client: Client, args: list[bytes], command_name: str, unit: TimeUnit
     options.check()
     passed = client.db.has_passed(when_ms)
     chosen: dict[bytes, int] = {}
+    changed: list[bytes] = []
     replies: list[bytes] = []
     for stored_ms in hashes.expiry_times(client.db, name, options.fields, value):
         field = options.fields[len(replies)]
@@ -169,13 +171,14 @@ def _expire(client: Client, args: list[bytes], command_name: str, unit: TimeUnit
             replies.append(integer(NO_FIELD))
         elif options.allows(None if current_ms == NO_TTL else current_ms, when_ms):
             chosen[field] = NO_FIELD if passed else when_ms
+            changed.append(field)
             replies.append(DELETED if passed else TTL_SET)
         else:
             replies.append(CONDITION_NOT_MET)
     if passed:
-        _delete_fields(client, name, [*chosen], value)
+        _delete_fields(client, name, changed, value)
     else:
-        _expire_fields(client, name, [*chosen], when_ms, value)
+        _expire_fields(client, name, changed, when_ms, value)
     return array(replies)
 
 
@@ -368,19 +371,17 @@ def hgetex(client: Client, args: list[bytes]) -> bytes:
         return _get_and_delete(client, name, fields, value)
     strings = hashes.get_many(client.db, name, fields, value)
     if when_ms is not None:
-        _expire_fields(client, name, [*_existing(fields, strings)], when_ms, value)
+        existing = [fields[at] for at, string in enumerate(strings) if string is not None]
+        _expire_fields(client, name, existing, when_ms, value)
     elif options.persist:
         _persist_fields(client, name, fields, value)
     return client.resp.bulks(strings)
 
 
-def _existing(fields: list[bytes], strings: list[bytes | None]) -> dict[bytes, bytes]:
-    return {fields[at]: string for at, string in enumerate(strings) if string is not None}
-
-
 def _get_and_delete(client: Client, name: bytes, fields: list[bytes], value: hashes.Found) -> bytes:
     """Run HGETDEL. A repeated field is null, because its first occurrence deletes it."""
-    existing = _existing(fields, hashes.get_many(client.db, name, fields, value))
+    strings = hashes.get_many(client.db, name, fields, value)
+    existing = {fields[at]: string for at, string in enumerate(strings) if string is not None}
     _delete_fields(client, name, [*existing], value)
     return client.resp.bulks([existing.pop(field, None) for field in fields])
 
@@ -444,7 +445,8 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
         db.keyspace.dirty -= len(fields)  # each pair counts once
     else:
         hashes.put(db, name, pairs, when_ms, value)
-        db.notify(name, b"hexpire")
+        if db.listener is not None:
+            db.notify(name, SubkeyEvent(b"hexpire", pairs[::2]) if db.keyspace.reports_subkeys else b"hexpire")
         if client.dispatcher.journal.active:
             count = format_integer(len(pairs) // 2)
             client.propagated = [[b"HSETEX", name, b"PXAT", format_integer(when_ms), b"FIELDS", count, *pairs]]

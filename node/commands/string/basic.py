@@ -105,7 +105,9 @@ def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int) -> byt
     """Set a key with an expiry time and return OK. Propagate as SET with PXAT."""
     db = client.db
     if db.listener is not None or db.accesses is not None:
-        db.lookup_write(name)  # as in `Database.set`
+        old = db.lookup_write(name)  # as in `Database.set`
+        if db.keyspace.reports_overwrites:
+            db.notify_overwritten(name, old, value)
     db.put(name, value)
     db.set_expiry(name, when_ms)
     if db.listener is not None:

@@ -82,7 +82,9 @@ def set_(client: Client, args: list[bytes]) -> bytes:
 def _set(client: Client, name: bytes, value: bytes, keep_ttl: bool) -> None:
     """Set a key and keep or clear its TTL. Propagate as an unconditional SET."""
     if keep_ttl:
-        client.db.lookup_write(name)
+        old = client.db.lookup_write(name)
+        if client.db.keyspace.reports_overwrites:
+            client.db.notify_overwritten(name, old, value)
         client.db.put(name, value)
         client.propagated = [[b"SET", name, value, b"KEEPTTL"]]
     else:

@@ -47,7 +47,8 @@
 #define CLIENT_SLOTS(X) \
     X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) \
     X(pushed) X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(dispatcher) X(only_slot) \
-    X(transaction) X(user) X(waiting_offset)
+    X(transaction) X(user) X(waiting_offset) X(commands_processed) X(net_input_bytes) X(net_output_bytes) \
+    X(pipelined_commands) X(pipelines) X(reads_processed)
 #define CLOCK_SLOTS(X) X(monotonic_ms) X(stale_at_ns) X(unix_ms)
 #define COMMAND_SLOTS(X) \
     X(args_max) X(args_min) X(calls) X(function) X(is_write) X(key_count) X(key_first) X(key_last) \
@@ -65,7 +66,7 @@
 #define ENTRY_WRITER_SLOTS(X) X(expires) X(mappings) X(progress)
 #define EXPIRY_SLOTS(X) X(_buckets) X(_when) X(count)
 #define JOURNAL_SLOTS(X) X(active) X(database) X(held) X(offset) X(subscribers)
-#define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(on_miss) X(ready)
+#define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(on_miss) X(ready) X(reports_overwrites)
 #define LIST_SLOTS(X) X(encoding) X(length) X(nodes) X(size_bytes)
 #define NO_SLOTS(X)
 #define PARSER_SLOTS(X) \

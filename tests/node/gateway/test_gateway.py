@@ -270,3 +270,11 @@ def test_writer_gets_the_pushes_caused_by_the_client_that_it_unblocks(
 def test_rejected_exec_outside_multi_ends_watches(gateway: Deployment, through_gateway: bool) -> None:
     client = gateway.connect("WATCH a", "SET a 1", port=gateway.port if through_gateway else gateway.far.port)
     assert codes(client.pipeline("EXEC x", "MULTI", "GET a", "EXEC")) == ["-EXECABORT", "OK", "QUEUED", ["1"]]
+
+
+def test_client_info_counts_local_and_forwarded_commands(gateway: Deployment) -> None:
+    client = gateway.connect()
+    before = int(client.call("CLIENT INFO").partition("tot-cmds=")[2].split()[0])
+    calls = ("SET a 1", "SET b 1", "MGET a b", "PING", "DBSIZE", "WATCH a", "MULTI", "GET a", "GET a", "EXEC")
+    client.pipeline(*calls, "NOSUCH")
+    assert f" tot-cmds={before + 1 + len(calls)} " in client.call("CLIENT INFO")

@@ -120,6 +120,17 @@ def test_subscriptions_continue_without_duplicates(gateway: Deployment, change: 
     assert subscriber.call("RESET") == "RESET"
 
 
+@planned_changes
+def test_subkey_and_overwrite_events_arrive_once(gateway: Deployment, change: Change) -> None:
+    client = gateway.connect("CONFIG SET notify-keyspace-events EShoc", "HSET a f 0", "WAIT 1 0")
+    subscriber = gateway.connect("SUBSCRIBE __subkeyspace@0__:a", "SUBSCRIBE __keyevent@0__:overwritten")
+    change(gateway)
+    assert client.pipeline("HINCRBY a f 1", "SET a 1") == [1, "OK"]
+    assert subscriber.read() == ["message", "__subkeyspace@0__:a", "hincrby|1:f"]
+    assert subscriber.read() == ["message", "__keyevent@0__:overwritten", "a"]
+    assert subscriber.call("RESET") == "RESET"
+
+
 def test_expiry_that_migrate_triggers_is_published(gateway: Deployment) -> None:
     gateway.far.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
     gateway.connect("CONFIG SET notify-keyspace-events Kx", "SET a 0 PX 1")

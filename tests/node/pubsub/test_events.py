@@ -45,6 +45,8 @@ def heard(node: Any) -> Events:
         ("Kg$lshzxetda", "AK"),
         ("KEAnm", "AKEm"),
         ("AgK", "AK"),
+        ("VITSmEKconA", "AKEmSTIV"),
+        ("VITSmEKconh", "hnocKEmSTIV"),
     ],
 )
 def test_event_classes_are_normalized_as_in_redis(node: Any, given: str, shown: str) -> None:
@@ -56,7 +58,6 @@ def test_unknown_event_class_is_rejected(node: Any) -> None:
     assert node.error("CONFIG", "SET", "notify-keyspace-events", "KEq").endswith(
         "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'."
     )
-    assert "'oS' are not supported" in node.error("CONFIG", "SET", "notify-keyspace-events", "KESo")
 
 
 def test_keyspace_listeners_are_installed_only_when_needed(node: Any) -> None:

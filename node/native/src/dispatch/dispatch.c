@@ -61,7 +61,8 @@ PyObject *native_call_command(PyObject *client, PyObject *command, PyObject *arg
     reply = check_reply(reply);
     long long took_ns = (*now_ns = native_now_ns()) - began_ns;
     if (reply != NULL && (PyBytes_GET_SIZE(reply) != 0 || FIELD(client, client, blocked) == Py_None)) {
-        int result = native_count_call(command, took_ns);
+        int result =
+            native_count_call(command, took_ns) < 0 ? -1 : native_add(&FIELD(client, client, commands_processed), 1);
         if (result == 0
             && (took_ns >= int_of(FIELD(self, dispatcher, slow_ns))
                 || PyBytes_GET_SIZE(reply) >= int_of(FIELD(self, dispatcher, reply_max_bytes)))) {

@@ -55,6 +55,7 @@ static int push(PyObject *self, PyObject *backlog) {
     }
     PyObject *stats = FIELD(connection, connection, stats);
     if (native_add(&FIELD(self, replica_link, next_offset), sent) < 0
+        || native_add(&FIELD(FIELD(self, replica_link, client), client, net_output_bytes), sent) < 0
         || native_add(&FIELD(stats, stats, net_output_bytes), sent) < 0) {
         return -1;
     }

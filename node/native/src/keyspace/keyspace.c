@@ -244,12 +244,17 @@ PyObject *database_put(PyObject *self, PyObject *const *args, Py_ssize_t count) 
     return put(self, args[0], args[1], count == 3 ? args[2] : NULL);
 }
 
+static bool reports_overwrites(PyObject *database) {
+    PyObject *keyspace = FIELD(database, database, keyspace);
+    return IS(keyspace, keyspace) && FIELD(keyspace, keyspace, reports_overwrites) == Py_True;
+}
+
 PyObject *database_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
         return PyErr_Format(PyExc_TypeError, "expected set(key, value)");
     }
     KeyExpiries *expires = expiries_of(self);
-    bool fast_path = expires != NULL;
+    bool fast_path = expires != NULL && (has_no_listener(self) || !reports_overwrites(self));
     if (fast_path && expires->count > 0 && !has_no_listener(self)) {
         native_lookup(self, args[0], &(Entry){0}, &fast_path);
     }

@@ -56,6 +56,15 @@ static Iteration *current_iteration(PyObject *self) {
     return iteration->stats == stats ? iteration : NULL;
 }
 
+/* Client.count_read */
+static int count_client_read(PyObject *client, Py_ssize_t size, Py_ssize_t requests) {
+    bool failed = native_add(&FIELD(client, client, net_input_bytes), size) < 0
+        || native_add(&FIELD(client, client, reads_processed), 1) < 0
+        || native_add(&FIELD(client, client, pipelines), requests > 0) < 0
+        || native_add(&FIELD(client, client, pipelined_commands), requests) < 0;
+    return failed ? -1 : 0;
+}
+
 static int count_read(PyObject *self, Py_ssize_t size) {
     Iteration *iteration = current_iteration(self);
     PyObject *stats = FIELD(self, connection, stats);
@@ -213,8 +222,8 @@ static PyObject *process_input(PyObject *self, PyObject *commands, const char *r
         result = hand_to_python(self, commands, size);
     } else if (needs_python == 0) {
         Py_INCREF(self);
-        int failed = count_read(self, size) < 0 || (PyList_GET_SIZE(commands) > 0 && run(self, commands) < 0)
-            || schedule_flush(self) < 0;
+        int failed = count_read(self, size) < 0 || count_client_read(client, size, PyList_GET_SIZE(commands)) < 0
+            || (PyList_GET_SIZE(commands) > 0 && run(self, commands) < 0) || schedule_flush(self) < 0;
         Py_DECREF(self);
         result = failed ? NULL : Py_NewRef(Py_None);
     }
@@ -360,7 +369,7 @@ static PyObject *finish_flush(PyObject *self, PyObject *out, Py_ssize_t sent) {
     } else if (native_add(&FIELD(FIELD(self, connection, stats), stats, net_output_bytes), sent) < 0) {
         return NULL;
     }
-    if (native_clear(out) < 0) {
+    if (native_add(&FIELD(client, client, net_output_bytes), sent) < 0 || native_clear(out) < 0) {
         return NULL;
     }
     Py_RETURN_NONE;

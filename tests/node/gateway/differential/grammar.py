@@ -79,7 +79,7 @@ VALUES = {
     r"z.*lex.*:(min|max)": "- + [x (y",
     r"bitfield.*:encoding": "u8 i5",
     r"(bitfield.*|setbit):value|.*:bit": "1 0",
-    r"p(un)?subscribe:pattern": "* a* __key*",
+    r"p(un)?subscribe:pattern": "* a* __*key*",
     r"sort.*:pattern": "# nosort {a}* *",
     r".*pattern": "* {a}* *s*",
     r".*:channel": CHANNELS,
@@ -117,7 +117,9 @@ SYNTAX = {
     "bitfield": "key [OVERFLOW SAT] <GET encoding offset | SET encoding offset value | INCRBY encoding offset value>",
     "auth": "<username password | username password | password | username =wrong>",
     "client|kill": "<ID client-id | USER username | TYPE PUBSUB> [SKIPME NO]",
-    "config|set": "<=notify-keyspace-events <=KEA | =$empty> | =requirepass <password | =$empty> | =port =1 | =no =1>",
+    "config|set": (
+        "<=notify-keyspace-events <=KEAocSTIV | =$empty> | =requirepass <password | =$empty> | =port =1 | =no =1>"
+    ),
     "config|get": "<=notify-keyspace-events | =port>",
     "debug": "<SLEEP =0 | HELP | =no>",
     **dict.fromkeys(("expire", "pexpire"), "key seconds [NX | XX]"),

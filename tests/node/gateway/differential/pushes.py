@@ -29,7 +29,7 @@ def _invalidated_keys(frame: Frame) -> set[bytes | None]:
 
 def _stream(frame: Frame) -> tuple[Frame, ...]:
     """Identify the messages that must stay in order: those of a channel, unless it has events of several nodes."""
-    return frame.value if frame.value[-2].value.startswith(b"__keyevent") else frame.value[:-1]
+    return frame.value if frame.value[-2].value.startswith((b"__keyevent", b"__subkeyevent")) else frame.value[:-1]
 
 
 class Pushes:

@@ -101,7 +101,7 @@ INTERPLAY = [
         ["PUBLISH %s 1;PUBLISH %s 2", "SPUBLISH %s 1;SPUBLISH %s 2", "PUBSUB NUMSUB a;PUBSUB SHARDCHANNELS"],
         "PING",
     ),
-    (["CONFIG SET notify-keyspace-events KEA;PSUBSCRIBE __key*"], WRITES, "PING"),
+    (["CONFIG SET notify-keyspace-events KEAocSTIV;PSUBSCRIBE __*key*"], WRITES, "PING"),
     (
         [f"HELLO 3;CLIENT TRACKING ON{mode};{READ}" for mode in ("", " BCAST", " OPTIN;CLIENT CACHING YES")],
         WRITES,
