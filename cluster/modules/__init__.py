@@ -21,11 +21,12 @@ from pyredis_cluster.node.errors import CommandError, MissingDependencyError, Wr
 from pyredis_cluster.node.modules.context import Context
 from pyredis_cluster.node.modules.module import Directive, Module
 from pyredis_cluster.node.modules.observers import Database, Observer, ObserverType
-from pyredis_cluster.node.modules.replies import OK, Status
+from pyredis_cluster.node.modules.replies import OK, EncodedReply, Status
 from pyredis_cluster.node.modules.shard_functions import NotReadyError, ShardFunction
 from pyredis_cluster.node.modules.signature import Counted
 from pyredis_cluster.node.modules.values import Key, Value, WritableKey
 from pyredis_cluster.node.process.allocated import NativeMemory
+from pyredis_cluster.node.resp.doubles import format_double
 
 __all__ = [
     "OK",
@@ -34,6 +35,7 @@ __all__ = [
     "Counted",
     "Database",
     "Directive",
+    "EncodedReply",
     "Key",
     "MissingDependencyError",
     "Module",
@@ -46,6 +48,7 @@ __all__ = [
     "Value",
     "WritableKey",
     "WrongTypeError",
+    "format_double",
     "parse_float",
     "parse_integer",
 ]

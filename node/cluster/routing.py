@@ -19,6 +19,7 @@ from ..dispatch.database_rules import databases_used
 from ..dispatch.dispatcher import Dispatcher
 from ..errors import SLOT_UNRELEASED, RedirectError
 from ..keyspace.database import Database
+from ..keyspace.links import linked_names
 from ..modules.listeners import KeyspaceListeners
 from ..pubsub.channels import PubSub
 from ..pubsub.tracking import Tracking
@@ -191,7 +192,7 @@ class ClusterRouter:
         """Reject a command in a half-migrated slot if it uses keys besides its arguments, which may have moved.
 
         Those are the keys of SORT's patterns, the destination of MOVE or COPY in another database, and any that a
-        module's write or listener may use.
+        module's write or listener may use, or that its values link to.
         """
         slot_map = self.core.slot_map
         if not (slot_map.migrating or slot_map.importing):
@@ -211,6 +212,9 @@ class ClusterRouter:
             has_implicit_keys = command.may_write and self.keyspace_listeners.modules.has_writes_that_call_commands
         else:
             has_implicit_keys = command.calls_commands and command.is_write
+        if command.module or command.group == "scripting" or command.name in ("rename", "renamenx"):
+            linked = [(database, name) for key in keys for name in linked_names(database, key)]
+            has_implicit_keys |= _count_missing(linked) > 0
         return TRYAGAIN if has_implicit_keys or self.keyspace_listeners.may_react_to(command, keys) else None
 
     def _route(

@@ -201,6 +201,8 @@ def _load(rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded
             _, after = read_parts(buffer, after)
             return OpaqueValue(type_id, buffer[position:after]), after
         remedy = "load its module with `loadmodule`, or delete such keys at the source"
+        if any(known >> 10 == type_id >> 10 for known in _by_id):
+            remedy = "the type of that name has another format here, so copy such keys with their own commands"
         raise MissingModuleError(f"no loaded module has the value type {describe_type_id(type_id)}: {remedy}", position)
     if type_id != value_type.type_id:
         return _ForeignReader(value_type), after

@@ -181,6 +181,8 @@ class Command:
     group: str
     event: bytes = b""
     """The default keyspace event of its changes, or b"" if each change names its own."""
+    other_events: tuple[bytes, ...] = ()
+    """Further events of the same class that a module's command emits."""
     tips: tuple[str, ...] = ()
     find_keys: KeyFinder | None = None
     effective_flags: EffectiveFlags | None = None

@@ -167,6 +167,14 @@ class User:
             for selector in self.selectors
         )
 
+    def allows_key(self, command: Command, args: list[bytes], database: int, key: bytes, *, write: bool) -> bool:
+        """Like `allows_prefix`, for one key."""
+        return any(
+            selector.allows_key(key, _FULL if write else Permission.READ)
+            and selector.denial(command, args, (), database) is None
+            for selector in self.selectors
+        )
+
     def allows_channel(self, name: bytes, *, is_pattern: bool) -> bool:
         """Return whether any selector allows the channel or pattern."""
         return any(selector.allows_channel(name, is_pattern=is_pattern) for selector in self.selectors)

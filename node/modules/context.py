@@ -11,18 +11,20 @@ from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLI
 from ..dispatch.command import CHECK_DENYOOM, Command
 from ..dispatch.scope import served_slots, serves_database
 from ..errors import CommandError
+from ..keyspace.links import find_linked
 from ..resp.doubles import format_double
 from ..resp.reply import RESP3
 from .replies import decode_reply, encode_text
 from .services import Services
 from .tasks import Task
-from .values import Key, check_is_running
+from .values import Key, Value, check_is_running
 
 if TYPE_CHECKING:
     from .shard_functions import ShardFunction
 
 A = TypeVar("A")
 R = TypeVar("R")
+V = TypeVar("V", bound=Value)
 
 Argument = bytes | bytearray | str | int | float | Key[Any]
 
@@ -57,6 +59,11 @@ class Context:
     def user(self) -> bytes:
         """The name of the caller's ACL user."""
         return self._caller.user.name
+
+    @property
+    def now_ms(self) -> int:
+        """The node's Unix time. An in-place command that writes it must use `replicate_as`."""
+        return self._caller.clock.unix_ms
 
     @property
     def metadata(self) -> Mapping[bytes, bytes]:
@@ -107,6 +114,40 @@ class Context:
         if not self.can_access_prefix(prefix, write=write):
             self._services.acl_log.add(self._caller, self._command, Reason.KEY, prefix + b"*", self.user)
             raise CommandError("No permissions to access a key", "NOPERM")
+
+    def check_key(self, name: bytes, *, write: bool = False) -> None:
+        """Like `check_prefix`, for one key that is not an argument of the command."""
+        user = self._caller.user
+        if not (user.is_unrestricted or user.allows_key(self._command, self._args, self.database, name, write=write)):
+            self._services.acl_log.add(self._caller, self._command, Reason.KEY, name, self.user)
+            raise CommandError("No permissions to access a key", "NOPERM")
+
+    def read_linked(self, key: bytes, name: bytes, cls: type[V]) -> V | None:
+        """Return the stored value of `name`, one of the `Value.linked_keys` of `key`. This checks no permissions.
+
+        Returns:
+            None unless the value has this type, links back to `key` and, in a cluster, is in the same slot.
+        """
+        database = self._caller.db
+        value: V | None = find_linked(database, key, name, cls._type.box)
+        return value if value is not None and database.exists(name) else None
+
+    def mark_modified(self, name: bytes, event: bytes) -> None:
+        """Report that an in-place command has changed a stored value, with one of its keyspace `events`."""
+        check_is_running(self._caller, self._call_number)
+        self._caller.db.mark_modified(name, event)
+
+    def replicate_as(self, *args: bytes) -> None:
+        """Replicate this request instead of the running in-place command. Several calls form a transaction.
+
+        Call it after the change that it describes. Nothing is replicated unless a key has changed.
+        """
+        caller = self._caller
+        check_is_running(caller, self._call_number)
+        if caller.propagated is None:
+            caller.propagated = [[*args]]
+        else:
+            caller.propagated.append([*args])
 
     def start_task(self, task: Task) -> None:
         """Advance a generator between commands until it ends. It must not use the context, or change stored data.

@@ -58,7 +58,12 @@ def in_place(signature: Signature) -> Function:
 def _fail_in_place(client: Client, args: list[bytes], error: BaseException, dirty: int) -> bytes:
     assert client.command is not None
     if client.command.is_write and (not isinstance(error, CommandError) or client.db.keyspace.dirty != dirty):
+        journal = client.dispatcher.journal
+        journal.begin()
+        if client.propagated and not client.silent:  # These may have changed linked keys.
+            journal.append_all(client.db.index, client.propagated)
         journal_written_keys(client, client.command, args)
+        journal.commit()
     return reply_to_exception(client, error)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -108,6 +108,7 @@ class Module:
         admin: bool = False,
         category: str | None = None,
         in_place: bool = False,
+        events: Iterable[str] = (),
         precheck: Callable[[list[bytes]], None] | None = None,
     ) -> Callable[[F], F]:
         """Register the decorated function as a command.
@@ -126,6 +127,7 @@ class Module:
             in_place: Work on the stored values instead of copies, and replicate the command instead of the values. The
                 function must then depend only on its arguments and its keys' values, call `WritableKey.set` after a
                 change, and raise `CommandError` only before one. It cannot call other commands.
+            events: The keyspace events that it passes to `Context.mark_modified`, other than names of commands.
             precheck: Receives the whole request before it is parsed, and may raise a more specific `CommandError` than
                 the parser would.
 
@@ -165,6 +167,7 @@ class Module:
                     since="",
                     group=GROUP,
                     event=full_name.replace("|", "-").encode(),
+                    other_events=tuple(map(encode_text, events)),
                     module=self.name,
                     arguments=arguments,
                     calls_commands=signature.takes_context and not (in_place or is_cluster_wide),
@@ -252,13 +255,16 @@ class Module:
 
         return register
 
-    def observer(self, factory: Callable[[Database], S]) -> ObserverType[S]:
+    def observer(self, factory: Callable[[Database], S], *, uses_metadata: bool = True) -> ObserverType[S]:
         """Register a factory of observers, and return the handle with which commands get them.
 
         A database has one while it has metadata of this module, or once a command has asked for it. When its keys are
         replaced, as by a flush, SWAPDB or a full sync, the observer is closed and a new one takes its place.
+
+        Args:
+            uses_metadata: If false, an observer is created only when a command asks for it, and ignores the metadata.
         """
-        self._observer_types.append(kind := ObserverType(self.name, factory))
+        self._observer_types.append(kind := ObserverType(self.name, factory, uses_metadata))
         return kind
 
     def shard_function(

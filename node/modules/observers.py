@@ -114,6 +114,7 @@ class ObserverType(NamedTuple, Generic[S]):
 
     module: str
     factory: Callable[[Database], S]
+    uses_metadata: bool = True
 
     def get(self, context: Context) -> S:
         """Return the observer of the caller's database, and create it if there is none."""
@@ -162,6 +163,8 @@ class Observers:
     def on_metadata_changed(self, database: stored.Database) -> None:
         """Notify or create the observers of the modules that have metadata, and close the others."""
         for kind in self._types():
+            if not kind.uses_metadata:
+                continue
             try:
                 if kind.module not in database.metadata.entries:
                     self._close(database, kind)

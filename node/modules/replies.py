@@ -20,6 +20,12 @@ class Status(str):
     __slots__ = ()
 
 
+class EncodedReply(bytes):
+    """Exactly one value in the RESP version of `Context.protocol`, which is sent as it is. For very large replies."""
+
+    __slots__ = ()
+
+
 OK: Final = Status("OK")
 """The reply `+OK`."""
 
@@ -58,6 +64,7 @@ _ENCODERS: Final[dict[type, Callable[[Any, Resp2], bytes]]] = {
     float: lambda value, resp: resp.double(value),
     bytes: lambda value, resp: bulk(bytes(value)),
     bytearray: lambda value, resp: bulk(bytes(value)),
+    EncodedReply: lambda value, resp: bytes(value),
     Status: lambda value, resp: simple(encode_text(value.replace("\r", " ").replace("\n", " "))),
     str: lambda value, resp: bulk(encode_text(value)),
     list: _encode_array,

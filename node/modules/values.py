@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import ClassVar, Generic, Self, TypeVar
 
 from ..datatypes.module import Box, ModuleType
@@ -43,6 +43,14 @@ class Value(ABC):
     def size_bytes(self) -> int:
         """Estimate the value's memory, for MEMORY USAGE and eviction. By default, this serializes it."""
         return len(self.to_bytes())
+
+    def linked_keys(self) -> Collection[bytes]:
+        """Return the names of the keys that commands on this value may reach with `Context.read_linked`."""
+        return ()
+
+    def rename_link(self, old: bytes, new: bytes) -> None:
+        """Replace one of `linked_keys`, because that key has been renamed. This must not fail."""
+        raise NotImplementedError
 
 
 V = TypeVar("V", bound=Value)

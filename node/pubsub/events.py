@@ -62,7 +62,9 @@ class KeyspaceEvents:
         letters += NOTIFY_ALL if "A" in letters else ""
         commands = self._dispatcher.table.each() if letters else ()
         by_group = CLASS_OF_GROUP | {each.group: each.event_class for each in VALUE_TYPES}
-        classes = {command.event: by_group.get(command.group, GENERIC) for command in commands} | CLASS_OF_EVENT
+        classes = {
+            event: by_group.get(each.group, GENERIC) for each in commands for event in (each.event, *each.other_events)
+        } | CLASS_OF_EVENT
         self._wanted = frozenset(event for event, letter in classes.items() if letter in letters and event)
         self._channels = CHANNELS.intersection(letters)
         reports_keys = "K" in letters or "E" in letters

@@ -16,6 +16,7 @@ from ...dispatch.command import KeySpec, command, key, keys
 from ...dispatch.scope import visible_slots
 from ...errors import CommandError, NoSuchKeyError, RedirectError
 from ...keyspace.database import Database
+from ...keyspace.links import rename_links
 from ...keyspace.slots import random_key
 from ...resp.reply import OK, ONE, ZERO, bulk, integer, simple
 
@@ -168,6 +169,8 @@ def _move(source: Database, name: bytes, target: Database, new_name: bytes, even
     old = target.replace(new_name, value)
     if when_ms is not None:
         target.set_expiry(new_name, when_ms)
+    if source is target:
+        rename_links(target, name, new_name)
     if keyspace.observers:
         source.notify(name, event + b"_from")
         target.notify(new_name, event + b"_to")
