@@ -40,6 +40,7 @@ nav:
       - aggregation.md
       - semantic-search.md
       - vector-sets.md
+      - time-series.md
       - modules.md
       - cluster-wide-modules.md
       - gateway.md

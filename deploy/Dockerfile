@@ -8,7 +8,7 @@ COPY cluster cluster
 COPY node node
 COPY gossip gossip
 COPY client client
-RUN python -m venv /opt/pyredis && /opt/pyredis/bin/pip install --no-cache-dir '.[search]'
+RUN python -m venv /opt/pyredis && /opt/pyredis/bin/pip install --no-cache-dir '.[search,timeseries]'
 # Fail the build if the C extension is missing.
 RUN /opt/pyredis/bin/python -c "import pyredis_cluster.node.server; \
     from pyredis_cluster.node.native.binding import native, describe_extension; assert native, describe_extension()"

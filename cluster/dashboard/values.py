@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, NamedTuple
@@ -21,6 +22,7 @@ SERIALIZED_MAX_BYTES = 32 << 20
 STRING_SHOWN_MAX_BYTES = 4096
 ITEMS_SHOWN_MAX = 256
 CHARACTERS_SHOWN_MAX = 1 << 20
+PLOTTED_SAMPLES_MAX = 2000
 
 
 def _truncate(reply: Reply) -> Reply:
@@ -38,6 +40,10 @@ def _format_scan(reply: Reply) -> str:
 
 def _format_json(reply: Reply) -> str:
     return "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in _truncate(reply).text)
+
+
+def _format_samples(reply: Reply) -> str:
+    return "\n".join("  ".join(part.text for part in sample.items) for sample in reply.items) or "(no samples)"
 
 
 def _format_dump(reply: Reply) -> str:
@@ -70,6 +76,9 @@ PREVIEWS = {
     "stream": Preview(b"XRANGE - + COUNT 100"),
     "ReJSON-RL": Preview(b"JSON.GET", _START, _format_json, reads_whole_value=True),
     "vectorset": Preview(b"VRANGE - + 100"),
+    "TSDB-TYPE": Preview(
+        b"TS.REVRANGE - + COUNT 10", f"Up to the latest {PLOTTED_SAMPLES_MAX:,} samples are plotted.", _format_samples
+    ),
     "PyBloom": Preview(b"BF.INFO", _SUMMARY),
     "PyCuckoo": Preview(b"CF.INFO", _SUMMARY),
     "PyCMS": Preview(b"CMS.INFO", _SUMMARY),
@@ -95,7 +104,15 @@ def describe_key(session: Session, key: bytes) -> dict[str, Any]:
         "address": str(session.address),
         "value": "" if kind == "none" else _read_value(session, key, preview, size_bytes or 0),
         "note": preview.note,
+        "samples": _read_samples(session, key) if kind == "TSDB-TYPE" else [],
     }
+
+
+def _read_samples(session: Session, key: bytes) -> list[tuple[int, float | None]]:
+    """Return the latest samples of a time series in ascending order, with None for what JSON cannot represent."""
+    reply = require_success(session.run([b"TS.REVRANGE", key, b"-", b"+", b"COUNT", b"%d" % PLOTTED_SAMPLES_MAX]))
+    samples = [(int(each.items[0].data), float(each.items[1].data)) for each in reversed(reply.items)]
+    return [(time_ms, value if math.isfinite(value) else None) for time_ms, value in samples]
 
 
 def _read_value(session: Session, key: bytes, preview: Preview, size_bytes: int) -> str:

@@ -1,4 +1,4 @@
-"""Import the libraries of the `search` extra on first use."""
+"""Import the libraries of an extra on first use."""
 
 from __future__ import annotations
 
@@ -21,21 +21,22 @@ _ENVIRONMENT: Final = {
     "VECLIB_MAXIMUM_THREADS": "1",
     "NUMPY_MADVISE_HUGEPAGE": "0",
 }
+_FEATURES: Final = {"search": "search and vector sets", "timeseries": "time series"}
 _environment_lock: Final = threading.Lock()
 
 
 @functools.cache
-def require(*libraries: str) -> None:
+def require(*libraries: str, extra: str = "search") -> None:
     """Load libraries such as "numpy", without thread pools. Call this before importing code that imports them.
 
     Raises:
         MissingDependencyError: If one is missing. The message says what to install.
     """
     with _environment_lock:
-        _import_libraries(libraries)
+        _import_libraries(libraries, extra)
 
 
-def _import_libraries(libraries: tuple[str, ...]) -> None:
+def _import_libraries(libraries: tuple[str, ...], extra: str) -> None:
     previous = {name: os.environ[name] for name in _ENVIRONMENT if name in os.environ}
     os.environ.update(_ENVIRONMENT)
     try:
@@ -44,7 +45,7 @@ def _import_libraries(libraries: tuple[str, ...]) -> None:
     except ImportError as error:
         reason = str(error).strip().partition("\n")[0]
         raise MissingDependencyError(
-            f"search and vector sets need the 'search' extra ({reason}). Run: pip install 'pyredis-cluster[search]'"
+            f"{_FEATURES[extra]} need the '{extra}' extra ({reason}). Run: pip install 'pyredis-cluster[{extra}]'"
         ) from None
     finally:
         for name in _ENVIRONMENT:

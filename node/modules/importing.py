@@ -17,6 +17,7 @@ BUILT_IN: Final = (
     "pyredis_cluster.modules.json",
     "pyredis_cluster.modules.probabilistic",
     "pyredis_cluster.modules.search",
+    "pyredis_cluster.modules.timeseries",
     "pyredis_cluster.modules.vectorset",
 )
 """The modules that every node loads."""

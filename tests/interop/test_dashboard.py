@@ -180,3 +180,15 @@ def test_login_and_stale_page(page: Page) -> None:
                 expect(page.locator("body")).to_contain_text("WRONGPASS" if password == "wrong" else "Healthy")
             expect(page.get_by_role("button", name="Reshard")).to_have_count(0)
         expect(page.locator("#freshness")).to_contain_text("Stale")
+
+
+def test_time_series_is_plotted(page: Page, cluster: LocalCluster) -> None:
+    series = {"gauge": {1000: 1, 2000: "nan", 3000: 2.5}, "single": {5: 7}, "extreme": {0: -1e300, 2**63 - 1: 42}}
+    for key, samples in series.items():
+        for time_ms, value in samples.items():
+            cluster.primary_for(key).call("TS.ADD", key, time_ms, str(value))
+    open_page(page, "Keys")
+    for key, samples in series.items():
+        page.get_by_role("button", name=key).click()
+        expect(page.locator("#value .u-legend")).to_contain_text(str(samples[max(samples)]))
+    open_page(page, "Overview")

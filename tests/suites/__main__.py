@@ -80,7 +80,7 @@ SUITES = {
         ("node",),
         plugin="our_client",
     ),
-    # Our build of Redis has no modules, so the next four suites have nothing to compare with.
+    # Our build of Redis has no modules, so the next suites have nothing to compare with.
     "redis-py-modules": Suite(
         (
             *("tests/test_json.py", "tests/test_bloom.py", "tests/test_commands.py"),
@@ -89,6 +89,17 @@ SUITES = {
         ),
         (Server(6379),),
         ("node",),
+    ),
+    "redis-py-time-series": Suite(
+        (
+            *("tests/test_timeseries.py", "tests/test_asyncio/test_timeseries.py"),
+            *("--redis-url", "redis://127.0.0.1:6379/0", "--redis-mod-url", "redis://127.0.0.1:6379/0"),
+        ),
+        (Server(6379),),
+        ("node",),
+    ),
+    "fakeredis-time-series": Suite(
+        ("test/test_stack", *NO_OPTIONS, "-m", "real", "-k", "test_timeseries"), (Server(6390),), ("node",)
     ),
     "redis-py-search": Suite(
         (

@@ -16,6 +16,7 @@ GROW: dict[bytes, str] = {
     b"PyTDigest": "TDIGEST.ADD key {n}",
     b"PySuggest": "FT.SUGADD key element-{n} 1",
     b"vectorset": "VADD key VALUES 2 1 {n} element-{n}",
+    b"TSDB-TYPE": "TS.ADD key {n} {n}.5",
     b"Tally": "TALLY.INCR key",
 }
 """For each type, a command that creates or changes a value. A new type needs an entry here."""

@@ -1,6 +1,7 @@
 // The pages that read from the nodes on request: the workload, the key browser and the console.
 
 import { api } from "./api.js";
+import { plotSamples } from "./metrics.js";
 import { age, badge, button, bytes, card, clock, count, counted, databaseInput, form, h, load, missingNotes, table, unquote } from "./ui.js";
 
 const TRANSCRIPT_ENTRIES_MAX = 100;
@@ -40,6 +41,7 @@ export function workload(root) {
 export function keys(root) {
   const [pattern, type, database] = [h("input.mono", { value: "*" }), h("input.mono", { placeholder: "any", size: 9 }), databaseInput()];
   const [list, value] = [h("div"), h("div", { id: "value" }, h("p.muted", "Select a key."))];
+  let plot = null;
 
   /** Show the page that starts at the last of `cursors`. The others lead back. */
   function showPage(query, cursors) {
@@ -59,24 +61,33 @@ export function keys(root) {
     });
   }
 
-  function showKey(database, key) {
-    load(value, async () => {
+  async function showKey(database, key) {
+    const holder = h("div");
+    let samples = [];
+    await load(value, async () => {
       const found = await api("key", { database, key });
       if (found.type === "none") return h("p.muted", "This key no longer exists.");
+      samples = found.samples;
       const ttl = found.ttl_ms == null ? "TTL unknown" : found.ttl_ms < 0 ? "no TTL" : `expires in ${age(found.ttl_ms / 1000)}`;
       return [
         h("p.mono", h("b", unquote(key))),
         h("p", badge("info", found.type), h("span.muted", ` ${bytes(found.size_bytes)} · ${ttl} · ${found.address}`)),
+        holder,
         h("pre", { tabindex: 0 }, found.value),
         h("p.muted.small", found.note),
       ];
     });
+    if (holder.isConnected && samples.length) {
+      plot?.destroy();
+      plot = plotSamples(samples, holder);
+    }
   }
 
   const search = () => showPage({ pattern: pattern.value || "*", type: type.value.trim(), database: database.valueAsNumber }, ["0"]);
   const fields = form(search, h("label.grow", "Pattern", pattern), h("label", "Type", type), h("label", "Database", database), h("button.primary", "Search"));
   root.append(h(".columns", card("Browse", null, fields, list), card("Value", null, value)));
   search();
+  return Object.assign(() => {}, { close: () => plot?.destroy() });
 }
 
 export function commandConsole(root) {

@@ -1,11 +1,13 @@
-// Charts of the last hour.
+// Charts of the last hour, and of a time series.
 
 import { api } from "./api.js";
 import { button, bytes, card, count, cssColor, h, patch } from "./ui.js";
 
 const KEPT_S = 3600;
+const DATE_MAX_MS = Date.UTC(10000, 0);
 const HEIGHT_PX = 170;
 const COLORS = ["#4c7df0", "#f0a63c"];
+const AXIS = { stroke: () => cssColor("--muted"), grid: { stroke: () => cssColor("--line"), width: 1 }, ticks: { show: false }, font: "11px Inter, system-ui" };
 const POWERS_OF_TWO = Array.from({ length: 50 }, (_, power) => 2 ** power);
 const withUnit = (unit) => (value) => count(value) + (value == null ? "" : unit);
 const CHARTS = [
@@ -57,7 +59,6 @@ export function metrics(root) {
 }
 
 function makePlot(holder, format, series) {
-  const axis = { stroke: () => cssColor("--muted"), grid: { stroke: () => cssColor("--line"), width: 1 }, ticks: { show: false }, font: "11px Inter, system-ui" };
   const time = (seconds) => new Date(seconds * 1000).toLocaleTimeString("en", { hourCycle: "h23" });
   const lines = Object.values(series).map((label, index) => ({
     label,
@@ -73,10 +74,33 @@ function makePlot(holder, format, series) {
     cursor: { drag: { x: false }, y: false },
     scales: { y: { range: (plot, min, max) => [0, (max || 1) * 1.1] } },
     axes: [
-      { ...axis, size: 28, space: 75, values: (plot, ticks) => ticks.map(time) },
-      { ...axis, size: 72, ...(format === bytes && { incrs: POWERS_OF_TWO }), values: (plot, ticks) => ticks.map(format) },
+      { ...AXIS, size: 28, space: 75, values: (plot, ticks) => ticks.map(time) },
+      { ...AXIS, size: 72, ...(format === bytes && { incrs: POWERS_OF_TWO }), values: (plot, ticks) => ticks.map(format) },
     ],
     series: [{ label: "Time", value: (plot, seconds) => (seconds == null ? "latest" : time(seconds)) }, ...lines],
   };
   return new uPlot(options, [[], ...lines.map(() => [])], holder);
+}
+
+/** Return a plot of [timestamp in ms, value] pairs. Timestamps that are too large for dates are shown by position. */
+export function plotSamples(samples, holder) {
+  const areDates = samples.at(-1)[0] < DATE_MAX_MS;
+  const number = (value) => (Math.abs(value) < 1e9 ? String(Number(value.toPrecision(8))) : value.toExponential(2));
+  const time = (at) => (areDates ? new Date(at).toLocaleString("en", { hourCycle: "h23" }) : samples[at][0]);
+  const options = {
+    width: holder.clientWidth,
+    height: 1.5 * HEIGHT_PX,
+    ms: 1,
+    cursor: { y: false },
+    scales: { x: { time: areDates } },
+    axes: [
+      { ...AXIS, space: 75 },
+      { ...AXIS, size: 72, values: (plot, ticks) => ticks.map(number) },
+    ],
+    series: [
+      { label: "Time", value: (plot, at) => (at == null ? "latest" : time(at)) },
+      { label: "Value", stroke: COLORS[0], width: 1.5, value: (plot, value, line, at) => samples.at(at ?? -1)[1] ?? "NaN" },
+    ],
+  };
+  return new uPlot(options, [samples.map(([at], index) => (areDates ? at : index)), samples.map(([, value]) => value)], holder);
 }

@@ -32,6 +32,7 @@ CALLS: dict[str, list[tuple[Any, ...]]] = {
     "cms": [("initbydim", 10, 3), ("incrby", ["x"], [2]), ("query", "x"), ("info",)],
     "topk": [("reserve", 2, 50, 3, 0.9), ("add", "x"), ("list",), ("info",)],
     "vset": [("vadd", [1.0, 2.0], "x"), ("vsim", "x", True), ("vemb", "x"), ("vlinks", "x"), ("vgetattr", "x")],
+    "ts": [("create",), ("add", 1, 2.5), ("incrby", 1, 5), ("get",), ("range", "-", "+"), ("info",)],
     "tdigest": [("create",), ("add", [1.5, 2.5]), ("min",), ("quantile", 0.5), ("info",)],
 }
 

@@ -22,6 +22,7 @@ SHOWN = {
     "PyCMS": "width",
     "PySuggest": "(integer) 1",
     "PyTDigest": "Observations",
+    "TSDB-TYPE": "7.5",
     "Tally": '"1"',
 }
 """A part of the preview, for the types that show something other than their element."""

@@ -40,6 +40,8 @@ MODULE_WRITES = """
     CMS.MERGE {c}1 2 {c}1 {c}2 WEIGHTS 1 2 | TOPK.RESERVE topk 2 | TOPK.ADD topk a b c | TOPK.INCRBY topk c 5
     TDIGEST.CREATE {t}1 | TDIGEST.ADD {t}1 1 2 | TDIGEST.MERGE {t}2 1 {t}1 | TDIGEST.RESET {t}1
     VADD v VALUES 2 1 2 a | VADD v VALUES 2 3 1 b | VSETATTR v a {} | VREM v b
+    TS.CREATE {s}1 | TS.ADD {s}2 1 1 | TS.CREATERULE {s}2 {s}1 AGGREGATION avg 5 | TS.MADD {s}2 2 2 {s}2 9 3
+    TS.INCRBY {s}2 1 | TS.DECRBY {s}2 3 | TS.DEL {s}2 1 1 | TS.ALTER {s}1 LABELS a b | TS.DELETERULE {s}2 {s}1
     FT.SUGADD s a 1 | FT.SUGADD s b 1 | FT.SUGDEL s a | FT.CREATE i SCHEMA t TEXT | FT.ALTER i SCHEMA ADD u TAG
     FT.ALIASADD x i | FT.ALIASUPDATE x i | FT.ALIASDEL x | FT.SYNUPDATE i g a b | FT.DROPINDEX i
 """
@@ -205,7 +207,7 @@ def test_every_module_write_is_followed_and_compared(
     names = {
         name.decode().upper() for name, _, flags, *_ in source.call("COMMAND") if {b"module", b"write"} <= {*flags}
     }
-    assert names == {line.split()[0] for line in lines} | {"BF.LOADCHUNK", "CF.LOADCHUNK"}
+    assert names == {line.split()[0] for line in lines} | {"BF.LOADCHUNK", "CF.LOADCHUNK", "TS._APPLY"}
     write(source, "JSON.SET document $ 1", "BF.ADD filter x")
     importer = start_import(url(source), target, "--follow")
     importer.wait_until_following([source])

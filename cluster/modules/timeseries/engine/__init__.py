@@ -1,0 +1,13 @@
+"""Everything about time series that a node imports on first use.
+
+| Layer | Files |
+| --- | --- |
+| Commands | `writes`, `reads`, and `selection` with its `index` |
+| Rules and syntax | `compaction`, `arguments`, `payload` |
+| Queries | `query`, `aggregation` |
+| Storage | `series`, `samples`, `chunks` |
+"""
+
+from ..._extras import require
+
+require("numpy", "pcodec", extra="timeseries")

@@ -1,0 +1,172 @@
+"""Compaction rules, which link a source series to its destinations.
+
+A bucket is aggregated from the source's samples when it closes, and again if they change. Whatever depends on a second
+key is replicated as one TS._APPLY for each changed key, so a replay needs no permissions, arithmetic or other keys.
+"""
+
+from __future__ import annotations
+
+from math import nan
+from typing import Final
+
+from pyredis_cluster.modules import CommandError, Context, WritableKey, parse_float
+
+from ..base import INVALID_TIMESTAMP, INVALID_VALUE, TIME_MAX_MS, TimeSeries, require_value
+from .aggregation import Sample
+from .arguments import parse_natural, parse_span
+from .payload import deserialize_links, serialize_links
+from .query import Query, View, run
+from .series import Rule, Series
+
+_EVENTS: Final = frozenset(
+    b"""ts.add ts.incrby ts.decrby ts.del ts.add:dest
+    ts.createrule:src ts.createrule:dest ts.deleterule:src ts.deleterule:dest""".split()
+)
+
+
+def apply(context: Context, name: bytes, series: Series, event: bytes, *effect: bytes) -> None:
+    """Make, report and replicate a change to one key."""
+    match effect if event in _EVENTS else ():
+        case (b"PUT", timestamp, value):
+            number = nan if value == b"nan" else parse_float(value, INVALID_VALUE)
+            series.put(parse_natural(timestamp, INVALID_TIMESTAMP), number)
+        case (b"DEL", start, end):
+            series.delete(*parse_span(start, end))
+        case (b"LINKS", links):
+            try:
+                series.source, series.rules = deserialize_links(links)
+            except ValueError:
+                raise CommandError("TSDB: invalid compaction rules") from None
+        case _:
+            raise CommandError("syntax error")
+    context.mark_modified(name, event)
+    context.replicate_as(b"TS._APPLY", name, event, *effect)
+
+
+# Links
+
+
+def find_source(context: Context, name: bytes, series: Series) -> Series | None:
+    linked = None if series.source is None else context.read_linked(name, series.source, TimeSeries)
+    return linked.series if linked is not None and name in linked.series.rules else None
+
+
+def find_destinations(context: Context, name: bytes, series: Series) -> dict[bytes, Series]:
+    """Return the destinations of the rules that are in effect."""
+    linked = {each: context.read_linked(name, each, TimeSeries) for each in series.rules}
+    return {each: value.series for each, value in linked.items() if value is not None and value.series.source == name}
+
+
+def find_rules(context: Context, name: bytes, series: Series) -> dict[bytes, Rule]:
+    return {each: series.rules[each] for each in find_destinations(context, name, series)}
+
+
+def create_rule(context: Context, key: WritableKey[TimeSeries], other: WritableKey[TimeSeries], rule: Rule) -> None:
+    if key.name == other.name:
+        raise CommandError("TSDB: the source key and destination key should be different")
+    source, destination = require_value(key).series, require_value(other).series
+    if find_source(context, key.name, source):
+        raise CommandError("TSDB: the source key already has a source rule")
+    if find_source(context, other.name, destination):
+        raise CommandError("TSDB: the destination key already has a src rule")
+    if find_destinations(context, other.name, destination):
+        raise CommandError("TSDB: the destination key already has a dst rule")
+    rules = find_rules(context, key.name, source)
+    rules[other.name] = rule._replace(open_ms=min(source.samples.last_ms + 1, TIME_MAX_MS))
+    apply(context, key.name, source, b"ts.createrule:src", b"LINKS", serialize_links(None, rules))
+    apply(context, other.name, destination, b"ts.createrule:dest", b"LINKS", serialize_links(key.name, {}))
+
+
+def delete_rule(context: Context, key: WritableKey[TimeSeries], other: bytes) -> None:
+    source = require_value(key).series
+    destinations = find_destinations(context, key.name, source)
+    if other not in destinations:
+        raise CommandError("TSDB: compaction rule does not exist")
+    rules = {each: source.rules[each] for each in destinations if each != other}
+    apply(context, key.name, source, b"ts.deleterule:src", b"LINKS", serialize_links(None, rules))
+    apply(context, other, destinations[other], b"ts.deleterule:dest", b"LINKS", serialize_links(None, {}))
+
+
+# Samples
+
+
+def open_view(context: Context, name: bytes, series: Series, *, latest: bool) -> View:
+    """Return the samples that have not expired and, with `latest`, the aggregate of the source's open bucket."""
+    extra = None
+    if latest and series.source is not None and (source := find_source(context, name, series)):
+        context.check_key(series.source)
+        rule = source.rules[name]
+        found = _aggregate(View(source.samples, source.needed_from_ms), rule, rule.open_ms, rule.open_ms)
+        extra = found[0] if found and found[0][0] > series.samples.last_ms else None
+    return View(series.samples, series.retained_from_ms, extra)
+
+
+def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: int, value: float) -> None:
+    """Store a sample, and update the buckets that it closes or changes."""
+    due = {each: rule for each, rule in series.rules.items() if series.is_due(rule, time_ms)}
+    destinations = _open_destinations(context, name, series) if due else {}
+    needed, retained = View(series.samples, series.needed_from_ms), View(series.samples, series.retained_from_ms)
+    apply(context, name, series, event, b"PUT", b"%d" % time_ms, b"%r" % value)
+    for each, destination in destinations.items():
+        if (rule := due.get(each)) is None:
+            continue
+        if time_ms < rule.open_ms or rule.aggregator == "twa":
+            _recompute(context, each, destination, retained, rule, (time_ms, time_ms))
+        if time_ms > rule.bucket_last(rule.open_ms):
+            _store(context, each, destination, _aggregate(needed, rule, rule.open_ms, rule.open_ms))
+
+
+def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: int) -> None:
+    """Delete a range that has samples, and update its closed buckets."""
+    destinations = _open_destinations(context, name, series)
+    view = View(series.samples, series.retained_from_ms)
+    if any(series.rules[each].bucket_start(from_ms) < view.from_ms for each in destinations):
+        raise CommandError("TSDB: cannot delete from a compaction bucket that is older than the retention period")
+    span = max(from_ms, view.find_first_ms() or 0), min(to_ms, series.samples.last_ms)
+    apply(context, name, series, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
+    for each, destination in destinations.items():
+        _recompute(context, each, destination, view, series.rules[each], span)
+
+
+def _open_destinations(context: Context, name: bytes, series: Series) -> dict[bytes, Series]:
+    destinations = find_destinations(context, name, series)
+    for each in destinations:
+        context.check_key(each, write=True)
+    return destinations
+
+
+def _recompute(
+    context: Context, name: bytes, destination: Series, view: View, rule: Rule, span: tuple[int, int]
+) -> None:
+    """Update the closed buckets that depend on the source's samples in `span`."""
+    closed_to_ms = rule.bucket_start(rule.open_ms) - 1
+    from_ms, to_ms = _include_neighbors(view, rule, destination, *span) if rule.aggregator == "twa" else span
+    if from_ms > closed_to_ms:
+        return
+    samples = _aggregate(view, rule, rule.bucket_start(from_ms), min(to_ms, closed_to_ms))
+    from_ms, to_ms = rule.bucket_start(span[0]), min(span[1], closed_to_ms)
+    replaced = sum(from_ms <= at <= to_ms and destination.samples.get(at) is not None for at, _ in samples)
+    if destination.samples.count(from_ms, to_ms) > replaced:
+        apply(context, name, destination, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
+    _store(context, name, destination, samples)
+
+
+def _include_neighbors(view: View, rule: Rule, destination: Series, from_ms: int, to_ms: int) -> tuple[int, int]:
+    """Extend a span to the adjacent numbers, but not into a bucket that has partly expired or predates the rule."""
+    before, after = view.find_neighbor(Query(), from_ms, before=True), view.find_neighbor(Query(), to_ms, before=False)
+    start_ms = -1 if before is None else rule.bucket_start(before[0])
+    if before is not None and start_ms >= view.from_ms and destination.samples.get(start_ms) is not None:
+        from_ms = before[0]
+    return from_ms, to_ms if after is None else after[0]
+
+
+def _aggregate(view: View, rule: Rule, from_ms: int, to_ms: int) -> list[Sample]:
+    """Aggregate the samples from `from_ms` to the end of the bucket of `to_ms`."""
+    query = Query(from_ms, rule.bucket_last(to_ms), (rule.aggregator,), rule.bucket_ms, rule.align_ms)
+    times, [values] = run(view, query, twa_to_ms=TIME_MAX_MS)
+    return [*zip(times.tolist(), values.tolist(), strict=True)]
+
+
+def _store(context: Context, name: bytes, destination: Series, samples: list[Sample]) -> None:
+    for time_ms, value in samples:
+        apply(context, name, destination, b"ts.add:dest", b"PUT", b"%d" % time_ms, b"%r" % value)

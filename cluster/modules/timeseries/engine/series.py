@@ -1,0 +1,151 @@
+"""One time series: its settings, its samples and its side of the compaction rules."""
+
+from __future__ import annotations
+
+from math import isnan
+from sys import getsizeof
+from typing import Final, NamedTuple
+
+from ..base import TIME_MAX_MS
+from .samples import Samples
+
+POLICIES: Final = ("block", "first", "last", "min", "max", "sum")
+ENCODINGS: Final = ("compressed", "uncompressed")
+CHUNK_SIZES: Final = range(48, (1 << 20) + 1, 8)
+
+_CHUNK_OVERHEAD_BYTES: Final = 250
+_RULE_BYTES: Final = 200
+
+Labels = dict[bytes, bytes]
+
+
+class Settings(NamedTuple):
+    """The options of TS.CREATE. `labels` is replaced, and never changed."""
+
+    retention_ms: int = 0
+    encoding: str = "compressed"
+    chunk_bytes: int = 4096
+    policy: str = "block"
+    ignore_ms: int = 0
+    ignore_difference: float = 0.0
+    labels: Labels = {}
+
+
+class Rule(NamedTuple):
+    """A compaction rule.
+
+    Attributes:
+        open_ms: The earliest timestamp that has yet to be compacted. Its bucket is open, and earlier ones are closed.
+    """
+
+    aggregator: str
+    bucket_ms: int
+    align_ms: int
+    open_ms: int = 0
+
+    def bucket_start(self, time_ms: int) -> int:
+        return max(0, time_ms - (time_ms - self.align_ms) % self.bucket_ms)
+
+    def bucket_last(self, time_ms: int) -> int:
+        return min(TIME_MAX_MS, time_ms + (self.align_ms - time_ms - 1) % self.bucket_ms)
+
+    def is_open(self, time_ms: int) -> bool:
+        return self.open_ms <= time_ms <= self.bucket_last(self.open_ms)
+
+
+class Series:
+    """A time series. Its methods use no other key.
+
+    Attributes:
+        samples: These include expired samples, until their whole chunk has expired and no open bucket needs it.
+        rules: The rules by destination key. One is in effect only while that key names this one as its `source`.
+        source: The key that is compacted into this one. A series with a source has no rules.
+    """
+
+    __slots__ = ("_is_unconditional", "rules", "samples", "settings", "source")
+
+    def __init__(self, settings: Settings) -> None:
+        self.samples = Samples()
+        self.rules: dict[bytes, Rule] = {}
+        self.source: bytes | None = None
+        self._adopt(settings)
+
+    def _adopt(self, settings: Settings) -> None:
+        self.settings = settings
+        self._is_unconditional = not (settings.policy == "last" and settings.ignore_ms)
+        self.samples.set_layout(settings.chunk_bytes, compress=settings.encoding == "compressed")
+
+    def copy_without_links(self) -> Series:
+        copy = Series(self.settings)
+        copy.samples.import_chunks(self.samples.export_chunks())
+        return copy
+
+    @property
+    def has_links(self) -> bool:
+        return bool(self.rules) or self.source is not None
+
+    @property
+    def retained_from_ms(self) -> int:
+        """The earliest timestamp that has not expired."""
+        retention_ms = self.settings.retention_ms
+        return max(0, self.samples.last_ms - retention_ms) if retention_ms else 0
+
+    @property
+    def needed_from_ms(self) -> int:
+        """The earliest timestamp that has not expired, or has yet to be compacted."""
+        return min([self.retained_from_ms, *(rule.open_ms for rule in self.rules.values())])
+
+    @property
+    def size_bytes(self) -> int:
+        samples, labels = self.samples, self.settings.labels
+        parts = self, samples, samples.times, samples.values, *self.settings, *labels, *labels.values(), *self.rules
+        chunks_bytes = sum(chunk.size_bytes + _CHUNK_OVERHEAD_BYTES for chunk in samples.chunks)
+        return sum(map(getsizeof, parts)) + chunks_bytes + _RULE_BYTES * len(self.rules)
+
+    def alter(self, settings: Settings) -> None:
+        self._delete_expired()
+        self._adopt(settings)
+
+    def try_append(self, time_ms: int, value: float) -> bool:
+        """Add a sample and return True if it is the latest, no policy applies to it, and it closes no bucket."""
+        samples = self.samples
+        if time_ms <= samples.last_ms or not self._is_unconditional:
+            return False
+        if self.rules and not self._needs_no_compaction(time_ms):
+            return False
+        retention_ms = self.settings.retention_ms
+        if retention_ms and samples.chunks and samples.chunks[0].last_ms < samples.last_ms - retention_ms:
+            samples.drop_chunks_before(self.needed_from_ms)
+        samples.append(time_ms, value)
+        return True
+
+    def _needs_no_compaction(self, time_ms: int) -> bool:
+        return not any(self.is_due(rule, time_ms) for rule in self.rules.values())
+
+    def is_due(self, rule: Rule, time_ms: int) -> bool:
+        """Return whether a sample at this time may close a bucket, or change a closed one."""
+        if not rule.is_open(time_ms):
+            return True
+        # A time-weighted average also depends on the first number after its bucket.
+        samples = self.samples
+        return rule.aggregator == "twa" and (not rule.open_ms <= samples.last_ms < time_ms or isnan(samples.values[-1]))
+
+    def put(self, time_ms: int, value: float) -> None:
+        """Add or replace a sample, and open its buckets. Those that it closes stay readable until the next write."""
+        retained_from_ms = self.retained_from_ms
+        if time_ms < retained_from_ms:
+            return
+        if retained_from_ms:
+            self.samples.drop_chunks_before(self.needed_from_ms)
+        self.samples.put(time_ms, value)
+        for name, rule in self.rules.items():
+            if not rule.is_open(time_ms) and time_ms >= rule.bucket_start(rule.open_ms):
+                self.rules[name] = rule._replace(open_ms=max(rule.bucket_start(time_ms), retained_from_ms))
+
+    def delete(self, from_ms: int, to_ms: int) -> None:
+        self._delete_expired()
+        self.samples.delete(from_ms, to_ms)
+
+    def _delete_expired(self) -> None:
+        """Keep expired samples from reappearing when the retention grows, or the latest sample is deleted."""
+        self.samples.delete(0, self.needed_from_ms - 1)

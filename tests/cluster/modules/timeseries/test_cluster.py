@@ -1,0 +1,123 @@
+"""Time series across shards, migrations, failovers and restarts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from math import nan
+from random import Random
+from typing import Any
+
+import pytest
+import redis
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.errors import NodeRefused
+from pyredis_cluster.testing import LocalCluster
+
+from tests.support.node import Node
+from tests.support.processes import Processes
+
+from .model import AGGREGATORS, Query, reduce
+from .support import KEYS, WRITES, assert_rows, fill_in, generate_write
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(2, 0) as cluster:
+        yield cluster
+
+
+def connect(cluster: LocalCluster) -> redis.Redis:
+    return redis.Redis.from_url(cluster.gateway_url.removesuffix("/1"), protocol=2, socket_timeout=60)
+
+
+def other_primary(cluster: LocalCluster, key: str) -> Any:
+    owner = cluster.primary_for(key, 0)
+    return next(node for node in cluster.nodes if node.port != owner.port and node.call("ROLE")[0] == b"master")
+
+
+def test_any_node_answers_for_the_whole_cluster(cluster: LocalCluster) -> None:
+    rng = Random(0)
+    data = {b"s%d" % n: {rng.randrange(50): rng.choice([nan, 1, 2.5, -7]) for _ in range(3 * n)} for n in range(8)}
+    filters = {"g=(0,1)": range(8), "g=1 n!=(1,7) x=": (3, 5), "n=(2,3,4) g!=1 g!=": (2, 4), "g=0 x!=": ()}
+    with connect(cluster) as gateway:
+        for n, (key, samples) in enumerate(data.items()):
+            gateway.execute_command("TS.CREATE", key, "LABELS", "g", n % 2, "n", n)
+            for sample in samples.items():
+                gateway.execute_command("TS.ADD", key, *sample)
+        for call in [gateway.execute_command, *(node.call for node in cluster.nodes)] * 25:
+            query, (text, numbers) = Query.generate(rng, 50), rng.choice([*filters.items()])
+            query.aggregators, query.label = query.aggregators[:1], "-"
+            request = ["TS.MREVRANGE" if query.reverse else "TS.MRANGE", *query.arguments(), "FILTER", *text.split()]
+            expected = {b"s%d" % n: query.run(data[b"s%d" % n]) for n in numbers}
+            assert call("TS.QUERYINDEX", *text.split()) == [*expected]
+            for (key, _, rows), wanted in zip(call(*request), expected.values(), strict=True):
+                assert_rows(rows, wanted, (key, request))
+            for key, _, sample in call("TS.MGET", "FILTER", *text.split()):
+                assert_rows([sample] if sample else [], Query(count=1, reverse=True).run(data[key]), key)
+            reducer = rng.choice([name for name in AGGREGATORS if name not in ("first", "last", "twa")])
+            groups = call(*request, "GROUPBY", "g", "REDUCE", reducer)
+            for (_, _, rows), group in zip(groups, sorted({n % 2 for n in numbers}), strict=True):
+                pairs = [row for n in numbers if n % 2 == group for row in expected[b"s%d" % n]]
+                times = sorted({time for time, _ in pairs}, reverse=query.reverse)[: query.count]
+                assert_rows(rows, [[t, reduce(reducer, [v for u, v in pairs if u == t])] for t in times], request)
+
+
+def test_rule_across_slots_is_rejected(cluster: LocalCluster) -> None:
+    with pytest.raises(NodeRefused, match="CROSSSLOT"):
+        cluster.primary_for("a", 0).call("TS.CREATERULE", "a", "b", "AGGREGATION", "sum", 1)
+
+
+def test_write_waits_while_a_migration_separates_linked_keys(cluster: LocalCluster) -> None:
+    source, target = cluster.primary_for("m", 0), other_primary(cluster, "m")
+    for line in ("TS.CREATE m", "TS.CREATE {m}d", "TS.CREATERULE m {m}d AGGREGATION sum 9", "TS.ADD m 1 5"):
+        source.call(*line.split())
+    slot, (source_id, target_id) = (
+        source.call("CLUSTER", "KEYSLOT", "m"),
+        (n.call("CLUSTER", "MYID") for n in (source, target)),
+    )
+    target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source_id)
+    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target_id)
+    source.call("TS.ADD", "m", 2, 1)
+    source.call("MIGRATE", target.host, target.port, "{m}d", 0, 60_000)
+    for line in ("TS.ADD m 9 1", "EVAL return 1 m"):
+        with pytest.raises(NodeRefused, match="TRYAGAIN"):
+            source.call(*line.split())
+    source.call("MIGRATE", target.host, target.port, "m", 0, 60_000)
+    for node in (target, source):
+        node.call("CLUSTER", "SETSLOT", slot, "NODE", target_id)
+    cluster.wait_until_ok()
+    with connect(cluster) as gateway:
+        gateway.execute_command("TS.ADD", "m", 9, 1)
+        assert gateway.execute_command("TS.GET", "{m}d") == [0, b"6"]
+
+
+@pytest.mark.slow
+def test_migration_under_load_and_failover_keep_every_byte() -> None:
+    rng, reference, time = Random(1), Node(), 0
+    with LocalCluster(2, 1) as cluster, connect(cluster) as gateway:
+        source, target = cluster.primary_for("t", 0), other_primary(cluster, "t")
+        slot = source.call("CLUSTER", "KEYSLOT", "t")
+        while time < 400 or source.call("CLUSTER", "COUNTKEYSINSLOT", slot):
+            pipeline = gateway.pipeline(transaction=rng.random() < 0.5)
+            for _ in range(10):
+                reference.ask(*(request := fill_in(rng, rng.choice(WRITES), time := time + 1)))
+                pipeline.execute_command(*request)
+            pipeline.execute(raise_on_error=False)
+            if time == 200:
+                source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.call("CLUSTER", "MYID"))
+        cluster.wait_until_ok()
+        promoted = cluster.failover("t", 0)
+        assert [promoted.call("DUMP", key) for key in KEYS] == [reference.ask("DUMP", key) for key in KEYS]
+
+
+@pytest.mark.slow
+def test_aof_reproduces_every_byte(processes: Processes) -> None:
+    rng, server = Random(2), processes.node(appendonly="yes", enable_debug_command="yes")
+    for time in range(1, 1001):
+        with suppress(ResponseError):
+            server.call(*generate_write(rng, time))
+        if time % 200 == 0:
+            before = [server.call("DUMP", key) for key in KEYS]
+            server.call("DEBUG", "LOADAOF")
+            assert [server.call("DUMP", key) for key in KEYS] == before

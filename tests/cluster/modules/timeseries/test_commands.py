@@ -1,0 +1,151 @@
+"""How time series interact with the rest of a node."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pyredis_cluster.node.datatypes.module import encode_type_id
+from pyredis_cluster.node.datatypes.payload import seal
+from pyredis_cluster.node.encodings import rdb
+
+from tests.support.node import Node
+from tests.support.processes import Processes
+
+
+def run(node: Node, lines: str) -> Any:
+    """Run commands, of which only the last may fail, and return its reply."""
+    *replies, last = [node.ask(*line.split()) for line in lines.split("|")]
+    assert not any(isinstance(reply, Exception) for reply in replies), replies
+    return str(last) if isinstance(last, Exception) else last
+
+
+@pytest.fixture
+def node() -> Node:
+    node = Node()
+    run(node, "HELLO 3 | TS.CREATE raw CHUNK_SIZE 48 LABELS a 1 | TS.CREATE sums LABELS a 2")
+    assert run(node, "TS.CREATERULE raw sums AGGREGATION sum 1000 | TS.ADD raw 0 1") == 0
+    return node
+
+
+def test_rule_follows_renamed_keys(node: Node) -> None:
+    assert run(node, "RENAME raw r | RENAMENX sums s | TS.ADD r 1000 1 | TS.GET s") == [0, 1]
+    assert run(node, "TS.INFO r")[b"rules"] == {b"s": [1000, b"SUM", 0]}
+
+
+@pytest.mark.parametrize("key", ["raw", "sums"])
+@pytest.mark.parametrize("lines", ["DEL K", "PEXPIRE K 1", "MOVE K 1", "COPY K c | RENAME c K"])
+def test_rule_ends_with_either_key(node: Node, key: str, lines: str) -> None:
+    run(node, lines.replace("K", key))
+    node.advance(2)
+    for _ in range(2):
+        info = run(node, "TS.INFO sums" if key == "raw" else "TS.INFO raw")
+        assert (info[b"rules"], info[b"sourceKey"]) == ({}, None)
+        node.ask("TS.CREATE", key)
+    assert run(node, "TS.ADD raw 1 1 | TS.ADD raw 1000 1 | TS.GET sums LATEST") == []
+    assert run(node, "TS.CREATERULE sums raw AGGREGATION sum 1") == b"OK"
+
+
+def test_rule_covers_only_later_samples(node: Node) -> None:
+    assert run(node, "TS.CREATE n | TS.CREATERULE raw n AGGREGATION sum 9 | TS.MADD raw 1 5 raw 9 1 | TS.GET n") == [
+        0,
+        5,
+    ]
+
+
+def test_open_bucket_outlives_the_retention(node: Node) -> None:
+    run(node, "TS.ALTER raw RETENTION 5")
+    for time in range(1, 1010):
+        node.ask("TS.ADD", "raw", time, 1)
+    assert run(node, "TS.GET sums") == [0, 1000]
+    assert run(node, "TS.INFO raw")[b"chunkCount"] < 6
+    assert "retention" in run(node, "TS.DEL raw 1008 1008")
+
+
+def test_compaction_notifies_watchers_trackers_and_subscribers(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    other, pushed = node.connect(), bytearray()
+    monkeypatch.setattr(type(other), "push", lambda client, message: pushed.extend(message))
+    for line in (
+        "HELLO 3",
+        "CLIENT TRACKING ON",
+        "TS.GET sums",
+        "SUBSCRIBE __keyspace@0__:sums",
+        "WATCH sums",
+        "MULTI",
+    ):
+        node.ask(*line.split(), client=other)
+    run(node, "CONFIG SET notify-keyspace-events Kd | TS.ADD raw 1000 1")
+    assert b"invalidate" in pushed and b"ts.add:dest" in pushed
+    assert node.ask("EXEC", client=other) is None
+
+
+@pytest.mark.parametrize(
+    ("allowed", "line"),
+    [
+        ("~raw %R~sums", "TS.ADD raw 1000 1"),
+        ("~raw (~sums +get)", "TS.DEL raw 0 0"),
+        ("~sums", "TS.GET sums LATEST"),
+        ("~sums", "TS.MGET FILTER a=(1,2)"),
+        ("~sums", "TS.QUERYINDEX a=1"),
+    ],
+)
+def test_keys_that_are_not_arguments_need_permission(node: Node, allowed: str, line: str) -> None:
+    run(node, f"ACL SETUSER u on nopass +@timeseries +acl {allowed} | AUTH u x")
+    node.propagated()
+    assert run(node, line).startswith("NOPERM")
+    assert not node.propagated()
+    assert not isinstance(run(node, f"ACL SETUSER u ~raw ~sums | {line}"), str)
+
+
+def test_label_index_follows_the_keys(node: Node) -> None:
+    for lines, expected in {
+        "PING": b"raw",
+        "TS.ALTER sums LABELS a 1 | RENAME raw r": b"r sums",
+        "SWAPDB 0 1": b"",
+        "SWAPDB 0 1 | SET r x": b"sums",
+        "COPY sums c | PEXPIRE sums 1": b"c",
+        "FLUSHALL | TS.ADD n 1 1 LABELS a 1": b"n",
+    }.items():
+        run(node, lines)
+        node.advance(2)
+        assert sorted(run(node, "MULTI | TS.QUERYINDEX a=1 | EXEC")[0]) == expected.split()
+
+
+def test_results_are_bounded(node: Node) -> None:
+    run(node, f"CONFIG SET ts.max-results 100 | TS.ADD raw {2**63 - 1} 1")
+    assert "ts.max-results" in run(node, "TS.RANGE raw - + AGGREGATION sum 1 EMPTY")
+    assert run(node, "TS.REVRANGE raw - + COUNT 2 AGGREGATION sum 1 EMPTY") == [[2**63 - 1, 1], [2**63 - 2, 0]]
+
+
+def test_only_deletions_run_above_maxmemory(node: Node) -> None:
+    assert run(node, "CONFIG SET maxmemory 1 | TS.ADD raw 1 1").startswith("OOM")
+    assert run(node, "TS.DEL raw - +") == 1
+
+
+def test_regular_counter_takes_under_two_bytes_a_sample(node: Node) -> None:
+    run(node, "TS.CREATE k")
+    node.ask("TS.MADD", *(word for n in range(10_000) for word in ("k", 10**12 + 1000 * n, 5 * n)))
+    assert run(node, "MEMORY USAGE k") < 20_000
+
+
+def test_payload_of_redis_is_rejected_with_the_reason(node: Node) -> None:
+    payload = seal(bytes([rdb.TYPE_MODULE_2]) + rdb.encode_length(encode_type_id("TSDB-TYPE", 8)) + b"\0")
+    assert "another format" in node.error("RESTORE", "k", 0, payload)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("appendonly", ["yes", "no"])
+def test_node_without_the_extra_says_what_to_install(processes: Processes, tmp_path: Path, appendonly: str) -> None:
+    server = processes.node(appendonly=appendonly)
+    server.call("TS.ADD", "k", 1, 1)
+    server.call("SAVE")
+    copy = shutil.copytree(server.directory, tmp_path / "copy")
+    (copy / "pcodec.py").write_text("raise ImportError('No module named pcodec')")
+    command = [sys.executable, "-m", "pyredis_cluster.node", "--port", "0", "--unixsocket", "socket"]
+    result = subprocess.run([*command, "--appendonly", appendonly], cwd=copy, capture_output=True, timeout=60)
+    assert result.returncode == 1
+    assert b"pyredis-cluster[timeseries]" in result.stdout + result.stderr

@@ -1,0 +1,150 @@
+"""Generated commands, compared with a model and with copies of the node."""
+
+from __future__ import annotations
+
+import gc
+from contextlib import suppress
+from math import nan
+from random import Random
+from typing import Any
+
+import numpy as np
+import pytest
+from pyredis_cluster.modules.timeseries.engine.chunks import Chunk
+
+from tests.support.node import Node
+
+from .model import AGGREGATORS, POLICIES, Query, Series
+from .support import KEYS, assert_rows, fill_in, generate_write
+
+OTHERS = [
+    "\n    TS.GET K LATEST ",
+    " TS.INFO K DEBUG ",
+    " TS.RANGE K T + LATEST COUNT N ALIGN N AGGREGATION A N BUCKETTIMESTAMP + EMPTY\n    ",
+    " TS.REVRANGE K - T FILTER_BY_TS T T FILTER_BY_VALUE V N ",
+    " TS.MGET LATEST SELECTED_LABELS l FILTER l=(1,3)\n    ",
+    " TS.MREVRANGE - + WITHLABELS COUNT N AGGREGATION A N EMPTY FILTER l=1 GROUPBY l REDUCE A ",
+    " TS.QUERYINDEX l=1 m=\n    ",
+    " TS._APPLY K ts.add PUT T V ",
+    " TS._APPLY K ts.add LINKS N\n",
+]
+HOSTILE = ("", "-1", "0", "inf", "1.7e308", "-1.7e308", 2**63 - 1, 2**63 - 1, 2**63, "LABELS", "x=(", b"\xff\r\n")
+
+
+def seeds(count: int) -> list[Any]:
+    return [*range(count), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(count, 25 * count))]
+
+
+def write_both(rng: Random, node: Node, model: Series) -> None:
+    time = rng.choice([rng.randint(0, model.last), *(model.last + step for step in (0, 1, 1, 2, 3, 15))])
+    value, policy = nan if rng.random() < 0.15 else rng.randint(-60, 60) / 10, rng.choice(POLICIES)
+    match rng.randrange(12):
+        case 0:
+            start = max(0, time - rng.choice([0, 5, 40]))
+            reply, expected = node.ask("TS.DEL", "k", start, time), model.delete(start, time)
+        case 1:
+            reply, expected = node.ask("TS.DECRBY", "k", value, "TIMESTAMP", time), model.increment(time, -value)
+        case 2 | 3:
+            reply, expected = (
+                node.ask("TS.ADD", "k", time, value, "ON_DUPLICATE", policy),
+                model.add(time, value, policy),
+            )
+        case 4:
+            [reply], expected = node.ask("TS.MADD", "k", time, value), model.add(time, value, model.policy)
+        case _:
+            reply, expected = node.ask("TS.ADD", "k", time, value), model.add(time, value, model.policy)
+    assert str(reply).startswith("ERR TSDB") if expected is None else reply == expected
+
+
+@pytest.mark.parametrize("seed", seeds(6))
+def test_writes_and_ranges_match_the_model(seed: int) -> None:
+    rng, node, model = Random(seed), Node(), Series(POLICIES[seed % 6], ignore=(2, 3))
+    node.ask("HELLO", rng.choice([2, 3]))
+    node.ask("TS.CREATE", "k", "CHUNK_SIZE", 48, "DUPLICATE_POLICY", model.policy, "IGNORE", *model.ignore)
+    for _ in range(200):
+        query = Query.generate(rng, model.last)
+        reply = node.ask("TS.REVRANGE" if query.reverse else "TS.RANGE", "k", *query.arguments())
+        assert_rows(reply, query.run(model.samples), query)
+        write_both(rng, node, model)
+        if rng.random() < 0.02:
+            model.retention = rng.choice([0, 30, 200])
+            model.expire()
+            node.ask("TS.ALTER", "k", "RETENTION", model.retention, "CHUNK_SIZE", rng.choice([48, 160]))
+    node.ask("HELLO", 3)
+    info = node.ask("TS.INFO", "k")
+    assert (info[b"totalSamples"], info[b"firstTimestamp"]) == (len(model.samples), min(model.samples, default=0))
+
+
+@pytest.mark.parametrize("seed", seeds(1))
+def test_compactions_equal_an_aggregation_of_the_source(seed: int) -> None:
+    rng, node, model, newest = Random(seed), Node(), Series("sum"), 0
+    node.ask("TS.CREATE", "k", "CHUNK_SIZE", 48, "DUPLICATE_POLICY", "sum")
+    rules = {name: Query(aggregators=[name], bucket=rng.choice([1, 5, 30]), align=seed + 2) for name in AGGREGATORS}
+    for name, rule in rules.items():
+        node.ask("TS.CREATE", name, "CHUNK_SIZE", 48)
+        assert node.ask("TS.CREATERULE", "k", name, "AGGREGATION", name, rule.bucket, rule.align) == b"OK"
+    for _ in range(120):
+        write_both(rng, node, model)
+        newest = max(newest, model.last)
+        for name in ("twa", rng.choice(AGGREGATORS)):
+            rows = rules[name].run(model.samples)
+            closed = [row for row in rows if row[0] < rules[name].bucket_of(newest)]
+            assert_rows(node.ask("TS.RANGE", name, "-", "+"), closed, name)
+            assert_rows(node.ask("TS.RANGE", name, "-", "+", "LATEST"), rows, name)
+
+
+@pytest.mark.parametrize("seed", seeds(1))
+def test_each_key_replays_alone_and_errors_change_nothing(seed: int) -> None:
+    rng, node, replica = Random(seed), Node(), Node()
+    replica.advance(-1000)
+    after = dict.fromkeys(KEYS)
+    for time in range(1000):
+        request = generate_write(rng, time) if rng.random() < 0.7 else fill_in(rng, rng.choice(OTHERS), time)
+        if rng.random() < 0.1:
+            request[rng.randrange(min(2, len(request) - 1), len(request))] = rng.choice(HOSTILE)
+        reply = node.ask(*request)
+        assert "see the server's log" not in str(reply), request
+        before, after = after, {key: node.ask("DUMP", key) for key in KEYS}
+        assert not isinstance(reply, Exception) or after == before, request
+        for args in node.propagated():
+            hidden = {*KEYS} - {args[1].decode("latin-1")} if args[0].startswith(b"TS.") else set()
+            payloads = {key: replica.ask("DUMP", key) for key in hidden}
+            replica.ask("DEL", "none", *hidden)
+            assert not isinstance(replica.ask(*args), Exception), args
+            assert all(replica.ask("RESTORE", key, 0, data) == b"OK" for key, data in payloads.items() if data)
+        assert {key: replica.ask("DUMP", key) for key in KEYS} == after, request
+
+
+def test_commands_leave_no_reference_cycles() -> None:
+    def run() -> None:
+        rng = Random(0)
+        for time in range(150):
+            for request in (generate_write(rng, time), fill_in(rng, rng.choice(OTHERS), time)):
+                node.run(*(str(word).encode() for word in request))
+        node.run(b"FLUSHALL")
+
+    node = Node()
+    run()  # An import may leave some.
+    gc.collect()
+    gc.disable()
+    try:
+        run()
+        assert gc.collect() == 0
+    finally:
+        gc.enable()
+
+
+@pytest.mark.parametrize("seed", seeds(1))
+def test_corrupt_chunk_is_rejected_without_a_panic(seed: int, capfd: pytest.CaptureFixture[str]) -> None:
+    rng, numbers = Random(seed), np.random.default_rng(seed)
+    for values in (np.arange(300.0), numbers.normal(size=300).round(2), numbers.random(300, "f").astype("d")):
+        chunk = Chunk.encode(numbers.integers(1, 9, 300).cumsum() * 1000, values, compress=True)
+        assert Chunk.load(*chunk[2:]) == chunk
+        for _ in range(2000):
+            columns = [bytearray(chunk.times), bytearray(chunk.values)]
+            column = rng.choice(columns)
+            for _ in range(rng.randint(1, 3)):
+                column[rng.randrange(min(len(column), rng.choice([16, 64, 9999])))] ^= 1 << rng.randrange(8)
+            with suppress(ValueError):
+                Chunk.load(rng.choice([300, 300, 1, 8192, 1 << 40]), *map(bytes, columns))
+    assert not capfd.readouterr().err
