@@ -31,11 +31,12 @@ from .resources import (
 from .sentinel import measure_sentinels
 from .servers import Programs, Samples, run_server
 from .sweep import CALL_BY_NAME
+from .timeseries import measure_time_series
 from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLOADS
 
 SECTIONS = (
     *("workloads", "production", "latency", "commands", "modules", "redis-benchmark"),
-    *("memory", "failover", "sentinel", "durability", "bulk", "search"),
+    *("memory", "failover", "sentinel", "durability", "bulk", "timeseries", "search"),
 )
 SLOW_ROUNDS_MAX = 3
 """The limit for the sweep of all commands, and for failovers, which take Redis and Valkey about 20 seconds."""
@@ -149,6 +150,8 @@ def _run_sections(
         yield report.render_bulk(
             {name: bulk.measure_bulk(pair, report.OURS, report.VALKEY, bulk.DATA_SETS[name]) for name in names}
         )
+    if "timeseries" in sections:
+        yield report.render_time_series(measure_time_series(programs[report.OURS], rounds))
 
 
 def _run_search(programs: Programs, documents: int, embeddings: Path | None, rounds: int) -> Iterator[str]:

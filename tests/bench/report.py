@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from . import durability, indexes, sentinel
+from . import durability, indexes, sentinel, timeseries
 from .chart import render_chart
 from .failover import POLL_S, PRIMARIES
 from .resources import (
@@ -125,6 +125,31 @@ def render_modules(results: CpuSamples) -> str:
 These ratios compare a read with this server's own HGET, and a write with its HSET, in the same round.
 
 {_table(header, rows.values())}
+"""
+
+
+def render_time_series(results: timeseries.Results) -> str:
+    def compare(samples: Samples, baseline: str, *names: str) -> list[str]:
+        ratios = (
+            [value / base for value, base in zip(samples[name], samples[baseline], strict=True)] for name in names
+        )
+        return [f"{median(samples[baseline]):.1f}", *(_spread(each, ".2f", _TIMES) for each in ratios)]
+
+    writes = [[str(depth), *compare(samples, "XADD", "TS.ADD")] for depth, samples in results.add_us.items()]
+    reads = [
+        [name, f"{results.bytes_per_sample[name]:.2f}", *compare(samples, timeseries.DECODING, *timeseries.AGGREGATORS)]
+        for name, samples in results.query_ms.items()
+    ]
+    return f"""## Time series
+
+The CPU time of TS.ADD with ascending timestamps, including compression, as a ratio to this server's own XADD:
+
+{_table(["Pipeline depth", "XADD, µs", "TS.ADD"], writes)}
+
+The MEMORY USAGE of {timeseries.SAMPLES:,} samples, and the CPU time of aggregating them into {timeseries.BUCKETS:,}
+buckets with TS.RANGE, as a ratio to only decoding them:
+
+{_table(["", "Bytes per sample", "Decoding, ms", *timeseries.AGGREGATORS], reads)}
 """
 
 

@@ -22,6 +22,7 @@ from tests.bench.chart import render_chart
 from tests.bench.failover import FAULTS, measure_failover
 from tests.bench.latency import send_at_rate
 from tests.bench.servers import run_server
+from tests.bench.timeseries import measure_time_series
 from tests.bench.workloads import CLIENTS, DATA_SETS, MODULE_WORKLOADS, WORKLOADS, Command, Workload
 from tests.support.node import Node
 from tests.support.processes import wait_until
@@ -196,3 +197,8 @@ def test_sigterm_stops_the_servers() -> None:
             bench.send_signal(signal.SIGTERM)
         assert bench.wait() == 1
     assert not any(server.is_running() for server in servers)
+
+
+@pytest.mark.slow
+def test_time_series_are_measured() -> None:
+    assert "A regular counter" in report.render_time_series(measure_time_series(NODE, rounds=1, samples=10_000))
