@@ -7,7 +7,7 @@ TEMPORARY_CODES = frozenset({"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING
 
 
 def as_text(value: bytes) -> str:
-    """Decode client bytes for an error message. `CommandError.encode` restores the original bytes."""
+    """Decode client bytes as UTF-8. Invalid bytes are restored when the text is sent in an error or a reply."""
     return value.decode("utf-8", "surrogateescape")
 
 

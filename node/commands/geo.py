@@ -21,6 +21,7 @@ from ..values.geohash import (
     CIRCLE,
     LATITUDE_MAX,
     LONGITUDE_MAX,
+    METERS_PER_UNIT,
     Match,
     Point,
     decode,
@@ -29,7 +30,6 @@ from ..values.geohash import (
 )
 from .zset.basic import AddOptions
 
-_UNITS_M = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 _ALPHABET = b"0123456789bcdefghjkmnpqrstuvwxyz"
 _DISTANCE, _MEMBER = itemgetter(0), itemgetter(1)
 _DISTANCE_SCALE = 10_000
@@ -49,7 +49,7 @@ def parse_coordinates(longitude: bytes, latitude: bytes) -> Point:
 
 def parse_unit(arg: bytes) -> float:
     """Return the length of a distance unit in meters."""
-    meters = _UNITS_M.get(arg.lower())
+    meters = METERS_PER_UNIT.get(arg.lower())
     if meters is None:
         raise CommandError("unsupported unit provided. please use M, KM, FT, MI")
     return meters

@@ -19,7 +19,12 @@ LATITUDE_MAX = 85.05112878
 STEPS_MAX = 26
 """The number of bits per coordinate."""
 
+METERS_PER_UNIT = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
+"""The units of the GEO* commands."""
+
 EARTH_RADIUS_M = 6372797.560856
+"""The radius of the sphere on which the GEO* commands measure distances."""
+
 _MERCATOR_MAX_M = 20037726.37
 _RADIANS = pi / 180.0
 _UINT64 = 1 << 64

@@ -5,7 +5,9 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any, Final
 
-from .arguments import decode, unsupported
+from pyredis_cluster.modules import decode_text
+
+from .arguments import unsupported
 
 # fmt: off
 STOP_WORDS: Final = frozenset({
@@ -62,7 +64,7 @@ def locate_words(text: str) -> Iterator[tuple[str, int, int]]:
 
 def parse_language(name: bytes) -> str:
     """Return a language's name in lower case, or raise CommandError."""
-    if (language := decode(name.lower())) not in LANGUAGES:
+    if (language := decode_text(name.lower())) not in LANGUAGES:
         raise unsupported(f"Invalid language: `{language}`")
     return language
 

@@ -1,18 +1,8 @@
-"""Reading the arguments of FT.* commands, and converting strings and numbers."""
+"""Reading the arguments of FT.* commands, and formatting numbers."""
 
 from collections.abc import Sequence
 
-from pyredis_cluster.modules import CommandError, parse_float, parse_integer
-
-
-def decode(data: bytes) -> str:
-    """Decode UTF-8 so that `encode` restores invalid bytes."""
-    return data.decode("utf-8", "surrogateescape")
-
-
-def encode(text: str) -> bytes:
-    """Reverse `decode`."""
-    return text.encode("utf-8", "surrogateescape")
+from pyredis_cluster.modules import CommandError, decode_text, parse_float, parse_integer
 
 
 def format_number(number: float) -> bytes:
@@ -39,7 +29,7 @@ class Arguments:
 
     def peek(self) -> str:
         """Return the next argument in upper case without taking it, or "" at the end."""
-        return decode(self._args[self._position].upper()) if self._position < len(self._args) else ""
+        return decode_text(self._args[self._position].upper()) if self._position < len(self._args) else ""
 
     def accept(self, keyword: str) -> bool:
         """Take the next argument if it is this keyword."""
@@ -55,7 +45,7 @@ class Arguments:
 
     def take_keyword(self, option: str = "the command") -> str:
         """Take an argument, and return it in upper case."""
-        return decode(self.take(option).upper())
+        return decode_text(self.take(option).upper())
 
     def take_choice(self, option: str, choices: Sequence[str]) -> str:
         if (word := self.take_keyword(option)) not in choices:
@@ -80,7 +70,7 @@ class Arguments:
 
     def unknown_error(self) -> CommandError:
         """Return the error for the argument that was taken last."""
-        return CommandError(f"Unknown argument `{decode(self._args[self._position - 1][:128])}`")
+        return CommandError(f"Unknown argument `{decode_text(self._args[self._position - 1][:128])}`")
 
 
 def _conversion_message(option: str) -> str:

@@ -14,10 +14,9 @@ from functools import lru_cache
 from typing import Final
 
 import msgpack
-from pyredis_cluster.modules import CommandError, Context
+from pyredis_cluster.modules import CommandError, Context, decode_text
 
 from .._extras import require
-from .arguments import decode
 from .schema import Schema, parse_schema
 from .synonyms import Synonyms
 
@@ -65,13 +64,13 @@ def check_entry(name: bytes, metadata: Mapping[bytes, bytes]) -> None:
     """Raise an exception unless this node can use an entry."""
     value, index = metadata[name], name.partition(b":")[2]
     if INDEX + index in metadata and ALIAS + index in metadata:  # A restore merges two catalogs.
-        raise CommandError(f"`{decode(index)}` would be both an index and an alias: delete one of them first")
+        raise CommandError(f"`{decode_text(index)}` would be both an index and an alias: delete one of them first")
     if name.startswith(INDEX):
         load_schema(name.removeprefix(INDEX), value)
     elif name.startswith(SYNONYMS):
         _load_synonyms(value)
     elif not name.startswith(ALIAS):
-        raise CommandError(f"Unknown search metadata `{decode(name)}`")
+        raise CommandError(f"Unknown search metadata `{decode_text(name)}`")
 
 
 def select_entries(metadata: Mapping[bytes, bytes], kind: bytes) -> dict[bytes, bytes]:
@@ -99,7 +98,7 @@ def resolve(context: Context, name: bytes, *, follows_alias: bool = True) -> Sch
     target = metadata.get(ALIAS + name, name) if follows_alias else name
     if (data := metadata.get(INDEX + target)) is None:
         # Clients look for either phrase, depending on the version of Redis that they were written for.
-        raise CommandError(f"Unknown index name {decode(name)}: no such index")
+        raise CommandError(f"Unknown index name {decode_text(name)}: no such index")
     schema = load_schema(target, data)
     check_access(context, schema)
     return schema

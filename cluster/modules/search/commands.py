@@ -4,10 +4,10 @@ import importlib
 from itertools import islice
 from typing import Any, Final
 
-from pyredis_cluster.modules import OK, CommandError, Context, NotReadyError, Status
+from pyredis_cluster.modules import OK, CommandError, Context, NotReadyError, Status, encode_text
 
 from .._extras import is_preloading
-from .arguments import Arguments, encode, unsupported
+from .arguments import Arguments, unsupported
 from .base import INDEXES, RESULTS_MAX, module
 
 _ENGINE: Final = f"{__package__}.index.observer"
@@ -195,7 +195,9 @@ def find_tags(context: Context, request: tuple[bytes, bytes, int]) -> list[bytes
     name, field, limit = request
     index = INDEXES.get(context).open(catalog.resolve(context, name).name, can_wait=context.can_wait)
     tags = index.get_field(field, TagIndex)
-    return [*map(encode, islice(index.select_terms(tags, tags.vocabulary, index.select_slots(context.slots)), limit))]
+    return [
+        *map(encode_text, islice(index.select_terms(tags, tags.vocabulary, index.select_slots(context.slots)), limit))
+    ]
 
 
 @module.command("ft.search")

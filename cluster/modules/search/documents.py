@@ -3,14 +3,14 @@
 from abc import ABC, abstractmethod
 from typing import Any, Final
 
-from pyredis_cluster.modules import Database
+from pyredis_cluster.modules import Database, decode_text
 from pyredis_cluster.modules.json.document import Document as JsonValue
 from pyredis_cluster.modules.json.limits import Budget
 from pyredis_cluster.modules.json.paths import parse_path
 from pyredis_cluster.modules.json.values import dump, measure
 
 from .analysis import LANGUAGES
-from .arguments import decode, format_number
+from .arguments import format_number
 from .schema import Schema
 
 _PATH_STEPS_MIN: Final = 20_000
@@ -44,7 +44,7 @@ class Document(ABC):
     def language(self) -> str:
         """The language in the LANGUAGE_FIELD if that is valid, or else the default of the index."""
         name = self.read(self._schema.language_field)
-        return language if name and (language := decode(name.lower())) in LANGUAGES else self._schema.language
+        return language if name and (language := decode_text(name.lower())) in LANGUAGES else self._schema.language
 
 
 class _HashDocument(Document):

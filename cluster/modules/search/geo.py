@@ -1,20 +1,14 @@
 """Points on the Earth, with the bounds and radius of the GEO* commands."""
 
 import math
-from typing import Final
 
 import numpy as np
-from pyredis_cluster.modules import CommandError, parse_float
+from pyredis_cluster.modules import EARTH_RADIUS_M, LATITUDE_MAX, CommandError, parse_float
 from pyredis_cluster.modules.vectors import Array
-
-METERS_PER_UNIT: Final = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
-
-EARTH_RADIUS_M: Final = 6372797.560856
-_LATITUDE_MAX: Final = 85.05112878
 
 
 def check_coordinates(longitude: float, latitude: float) -> None:
-    if abs(longitude) > 180 or abs(latitude) > _LATITUDE_MAX:
+    if abs(longitude) > 180 or abs(latitude) > LATITUDE_MAX:
         raise CommandError(f"Invalid geo coordinates: {longitude:f}, {latitude:f}")
 
 

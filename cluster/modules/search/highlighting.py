@@ -4,10 +4,10 @@ from bisect import bisect_left
 from collections.abc import Sequence, Set
 from typing import Final, NamedTuple
 
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import CommandError, decode_text, encode_text
 
 from .analysis import locate_words, stem_term
-from .arguments import Arguments, decode, encode
+from .arguments import Arguments
 from .deadline import Deadline
 
 MARKUP_BYTES_MAX: Final = 256
@@ -70,7 +70,7 @@ class MarkedText:
     """
 
     def __init__(self, value: bytes, terms: Set[str], language: str | None, deadline: Deadline) -> None:
-        self._text = decode(value)
+        self._text = decode_text(value)
         self._words = [*deadline.watch(locate_words(self._text))]
         self._hits = [
             position
@@ -82,7 +82,7 @@ class MarkedText:
         if summary is None or not self._words:
             return self._render_span(0, len(self._text), self._hits, highlight)
         if not self._hits:
-            return encode(self._text[: self._words[: summary.fragments * summary.length][-1][2]])
+            return encode_text(self._text[: self._words[: summary.fragments * summary.length][-1][2]])
         groups = sorted(self._group_hits(summary.length), key=self._rate, reverse=True)[: summary.fragments]
         groups.sort()
         parts, last = [], -1
@@ -109,6 +109,11 @@ class MarkedText:
         text, parts = self._text, []
         if highlight:
             for _, left, right in map(self._words.__getitem__, hits):
-                parts += [encode(text[start:left]), highlight.open_tag, encode(text[left:right]), highlight.close_tag]
+                parts += [
+                    encode_text(text[start:left]),
+                    highlight.open_tag,
+                    encode_text(text[left:right]),
+                    highlight.close_tag,
+                ]
                 start = right
-        return b"".join([*parts, encode(text[start:end])])
+        return b"".join([*parts, encode_text(text[start:end])])

@@ -3,11 +3,10 @@
 import sys
 from typing import Any, Final
 
-from pyredis_cluster.modules import Context
+from pyredis_cluster.modules import Context, encode_text
 
 from . import catalog
 from .analysis import STOP_WORDS
-from .arguments import encode
 from .base import INDEXES
 from .index.fields import TermIndex
 from .schema import FIELD_FLAGS, TAG, TEXT, VECTOR, Field, Schema
@@ -26,7 +25,7 @@ def measure_index(context: Context, name: bytes) -> dict[str, Any]:
     share = len(visible) / max(len(index.ids), 1)  # Sizes are not kept by slot.
     return {
         "progress": indexes.estimate_progress(schema.name),
-        "failure": [encode(index.failures[failures[-1]]), failures[-1]] if failures else None,
+        "failure": [encode_text(index.failures[failures[-1]]), failures[-1]] if failures else None,
         "sums": {
             "num_docs": len(visible),
             "max_doc_id": round(share * index.id_count),

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import CommandError, decode_text
 from pyredis_cluster.modules.json.paths import parse_path
 
 from .analysis import STOP_WORDS, fold_case, parse_language
-from .arguments import Arguments, decode, unsupported
+from .arguments import Arguments, unsupported
 
 TEXT: Final = "TEXT"
 TAG: Final = "TAG"
@@ -139,7 +139,7 @@ def _parse_index_option(schema: Schema, args: Arguments) -> None:
         case "PAYLOAD_FIELD":
             schema.payload_field = args.take(option)
         case "STOPWORDS":
-            schema.stop_words = frozenset(fold_case(decode(word)) for word in args.take_counted(option))
+            schema.stop_words = frozenset(fold_case(decode_text(word)) for word in args.take_counted(option))
         case "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFREQS":
             schema.flags.add(option)
         case "TEMPORARY" | "SKIPINITIALSCAN" | "NOFIELDS" | "INDEXALL":
@@ -154,7 +154,7 @@ def _add_fields(schema: Schema, args: Arguments) -> None:
     while args:
         added = _parse_field(args, schema.is_json)
         if schema.fields.setdefault(added.name, added) is not added:
-            raise CommandError(f"Duplicate field in schema - {decode(added.name)}")
+            raise CommandError(f"Duplicate field in schema - {decode_text(added.name)}")
         if len(schema.fields) > FIELDS_MAX:
             raise CommandError(f"Schema is limited to {FIELDS_MAX} fields")
 
@@ -163,19 +163,19 @@ def _parse_field(args: Arguments, is_json: bool) -> Field:
     path = args.take("SCHEMA")
     name = args.take("AS") if args.accept("AS") else path
     if not args:
-        raise CommandError(f"Field `{decode(name)}` does not have a type")
+        raise CommandError(f"Field `{decode_text(name)}` does not have a type")
     kind = args.take_keyword()
     if kind == "GEOSHAPE":
         raise unsupported(kind)
     if kind not in FIELD_FLAGS:
-        raise CommandError(f"Invalid field type for field `{decode(name)}`")
+        raise CommandError(f"Invalid field type for field `{decode_text(name)}`")
     parsed = Field(name, path, kind, separator="" if is_json else ",")
     if kind == VECTOR:
         parsed.vector = _parse_vector_options(args)
     while _parse_field_option(parsed, args):
         pass
     if {"NOINDEX", "INDEXMISSING"} <= parsed.flags:
-        raise CommandError(f"Field `{decode(name)}` cannot be defined with both `NOINDEX` and `INDEXMISSING`")
+        raise CommandError(f"Field `{decode_text(name)}` cannot be defined with both `NOINDEX` and `INDEXMISSING`")
     return parsed
 
 
@@ -187,7 +187,7 @@ def _parse_field_option(parsed: Field, args: Arguments) -> bool:
     elif parsed.type == TEXT and args.accept("PHONETIC"):
         raise unsupported("PHONETIC")
     elif parsed.type == TAG and args.accept("SEPARATOR"):
-        parsed.separator = decode(args.take("SEPARATOR"))
+        parsed.separator = decode_text(args.take("SEPARATOR"))
         if len(parsed.separator) != 1:
             raise CommandError(f"Tag separator must be a single character. Got `{parsed.separator}`")
     else:

@@ -5,10 +5,10 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any
 
-from pyredis_cluster.modules import CommandError, Context
+from pyredis_cluster.modules import CommandError, Context, decode_text
 
 from . import catalog, commands
-from .arguments import Arguments, decode, format_number, unsupported
+from .arguments import Arguments, format_number, unsupported
 from .base import RESULTS_MAX
 from .coordinator import format_resp3_reply, prepare
 from .highlighting import parse_highlight, parse_summary
@@ -25,7 +25,7 @@ async def search(context: Context, name: bytes, text: bytes, options: Sequence[b
     page.is_final = context.is_local
     plan = await prepare(context, schema, query, is_scored=page.is_scored)
     if page.sort_by is not None and page.sort_by not in schema.fields and page.sort_by not in plan.distance_names:
-        raise CommandError(f"Property `{decode(page.sort_by)}` not loaded nor in schema")
+        raise CommandError(f"Property `{decode_text(page.sort_by)}` not loaded nor in schema")
     parts = await context.fan_out(commands.find_page, [query.pack(), page.pack()])
     if page.is_final:
         [(total, hits)] = parts
@@ -58,7 +58,7 @@ def _parse_options(schema: Schema, text: bytes, options: Sequence[bytes]) -> tup
         if schema.is_json and (page.returned is None or query.dialect > 2):
             raise unsupported("HIGHLIGHT or SUMMARIZE of JSON, without RETURN or in DIALECT 3,")
         if unknown := [name for name in markup[0] if name not in schema.fields]:
-            raise CommandError(f"Property `{decode(unknown[0])}` is not in schema")
+            raise CommandError(f"Property `{decode_text(unknown[0])}` is not in schema")
     return query, page
 
 

@@ -6,12 +6,11 @@ from functools import cached_property
 from typing import Any
 
 import numpy as np
-from pyredis_cluster.modules import Context
+from pyredis_cluster.modules import Context, encode_text
 from pyredis_cluster.modules.vectors import Array
 from pyroaring import BitMap
 
 from . import catalog
-from .arguments import encode
 from .base import INDEXES
 from .deadline import Deadline
 from .documents import Document
@@ -95,7 +94,7 @@ def find_matches(context: Context, packed: Sequence[Any]) -> Matches:
 def measure_terms(context: Context, packed: Sequence[Any]) -> tuple[Any, list[list[bytes]]]:
     """Return this shard's statistics for a query, and the terms that each clause's patterns match."""
     matcher = _create_matcher(context, packed)
-    expansions = [[*map(encode, matcher.expand(node))] for node in matcher.plan.expanding]
+    expansions = [[*map(encode_text, matcher.expand(node))] for node in matcher.plan.expanding]
     return tuple(measure_statistics(matcher)), expansions
 
 

@@ -8,10 +8,9 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import Annotated, Final, NamedTuple, Self
 
-from pyredis_cluster.modules import CommandError, Key, Value, WritableKey, parse_float
+from pyredis_cluster.modules import CommandError, Key, Value, WritableKey, decode_text, parse_float
 from sortedcontainers import SortedList
 
-from .arguments import decode
 from .base import module
 
 PREFIX_MAX_BYTES: Final = 1024
@@ -114,7 +113,7 @@ class Suggestions(Value):
 
 
 def _fold(string: bytes) -> str:
-    return decode(string).casefold()
+    return decode_text(string).casefold()
 
 
 def _entry_size_bytes(string: bytes, entry: Entry) -> int:

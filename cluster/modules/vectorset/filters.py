@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import lark
 import numpy as np
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import CommandError, decode_text
 
 LENGTH_MAX_BYTES: Final = 1 << 16
 STEPS_MAX: Final = 1024
@@ -147,7 +147,7 @@ class Filter(NamedTuple):
 
 def _read_fields(attributes: bytes, fields: frozenset[str]) -> dict[str, object]:
     try:
-        document = _JSON.decode(attributes.decode(errors="surrogateescape"))
+        document = _JSON.decode(decode_text(attributes))
     except (ValueError, RecursionError):
         return {}
     values = {}
@@ -197,7 +197,7 @@ def compile_filter(expression: bytes) -> Filter:
 
 
 def _compile(expression: bytes) -> Filter:
-    text = expression.decode(errors="surrogateescape")
+    text = decode_text(expression)
     try:
         steps: Any = _PARSER.parse(text)
     except lark.UnexpectedInput as error:

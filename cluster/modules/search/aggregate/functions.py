@@ -13,10 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import EARTH_RADIUS_M, CommandError, decode_text, encode_text
 
-from ..arguments import decode, encode
-from ..geo import EARTH_RADIUS_M
 from .values import Value, format_number, order_key, to_number
 
 STRING_MAX_BYTES: Final = 1 << 20
@@ -113,7 +111,7 @@ def _numeric(function: Callable[[float], float]) -> Function:
 
 
 def _change_case(function: Callable[[str], str], value: Value) -> Value:
-    return encode(function(decode(value))) if isinstance(value, bytes) else None
+    return encode_text(function(decode_text(value))) if isinstance(value, bytes) else None
 
 
 def _starts_with(string: Value, prefix: Value) -> float:
@@ -164,11 +162,11 @@ def _format(template: Value, *values: Value) -> bytes:
 def _split(value: Value, separators: Value = b",", padding: Value = b" ") -> Value:
     string, separators, padding = (_require_string(each, "split") for each in (value, separators, padding))
     _check_length(max(len(string), len(separators), len(padding)), "split")
-    text, characters, strip = decode(string), decode(separators), "".join(set(decode(padding)))
+    text, characters, strip = decode_text(string), decode_text(separators), "".join(set(decode_text(padding)))
     parts = [text]
     if characters:
         parts = text.translate(dict.fromkeys(map(ord, characters), characters[0])).split(characters[0])
-    return [encode(stripped) for part in parts if (stripped := part.strip(strip))]
+    return [encode_text(stripped) for part in parts if (stripped := part.strip(strip))]
 
 
 def _to_date(seconds: float | None) -> time.struct_time | None:
@@ -190,7 +188,7 @@ def _dated(function: Callable[[int, time.struct_time], int]) -> Function:
 def _require_time_format(value: Value, function: str) -> str:
     if len(template := _require_string(value, function)) > _TIME_FORMAT_MAX_BYTES:
         raise CommandError(f"The format of function '{function}' is limited to {_TIME_FORMAT_MAX_BYTES} bytes")
-    return decode(template)
+    return decode_text(template)
 
 
 def _format_time(value: Value, template: Value = b"%FT%TZ") -> Value:
@@ -198,7 +196,7 @@ def _format_time(value: Value, template: Value = b"%FT%TZ") -> Value:
     if (date := _to_date(to_number(value))) is None:
         return None
     try:
-        return encode(time.strftime(pattern, date)) or None
+        return encode_text(time.strftime(pattern, date)) or None
     except (ValueError, OverflowError):
         return None
 
@@ -207,7 +205,7 @@ def _parse_time(value: Value, template: Value) -> Value:
     pattern = _require_time_format(template, "parsetime")
     # Python's strptime lacks these directives of POSIX.
     pattern = re.sub("%.", lambda match: _TIME_SHORTHANDS.get(match[0], match[0]), pattern)
-    text = decode(_require_string(value, "parsetime"))
+    text = decode_text(_require_string(value, "parsetime"))
     if {"%Y", "%y", "%G", "%c", "%x"}.isdisjoint(re.findall("%.", pattern)):  # Python deprecates its default year.
         text, pattern = f"1900:{text}", f"%Y:{pattern}"
     try:

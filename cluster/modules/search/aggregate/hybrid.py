@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from time import perf_counter
 from typing import Any, Final, NamedTuple, cast
 
-from pyredis_cluster.modules import CommandError, Context
+from pyredis_cluster.modules import CommandError, Context, decode_text
 
 from .. import catalog
-from ..arguments import Arguments, decode, format_number, unsupported
+from ..arguments import Arguments, format_number, unsupported
 from ..base import RESULTS_MAX
 from ..coordinator import prepare
 from ..deadline import Deadline
@@ -46,7 +46,7 @@ class _VectorSearch:
         """Return the equivalent query, with the parameters and the time limit of the text query."""
         vector = text.params.get(self.vector[1:]) if self.vector.startswith(b"$") else self.vector
         if vector is None:
-            raise CommandError(f"No such parameter `{decode(self.vector[1:])}`")
+            raise CommandError(f"No such parameter `{decode_text(self.vector[1:])}`")
         name = re.sub(rb"[^\w\x80-\xff]", rb"\\\g<0>", self.target.name)
         if self.radius is None:
             clause = b"=>[KNN %d @%b $%b]" % (min(self.count, window), name, _VECTOR_PARAMETER)
@@ -117,7 +117,7 @@ class _Request:
             raise unsupported("WITHCURSOR with APPLY, FILTER, GROUPBY, SORTBY or LIMIT in FT.HYBRID")
         names = [*filter(None, (self.text_score_name, self.vector.score_name, self.fusion.score_name))]
         if taken := [name for name in names if names.count(name) > 1 or name in schema.fields]:
-            raise CommandError(f"Property `{decode(taken[0])}` specified more than once")
+            raise CommandError(f"Property `{decode_text(taken[0])}` specified more than once")
         self.score_names = {SCORE, _COMBINED_SCORE, *names}
         if not (pipeline.loads or pipeline.loads_all):
             names = [KEY, self.fusion.score_name or SCORE, *names]
@@ -130,7 +130,7 @@ class _Request:
 def _parse_vector_search(schema: Schema, args: Arguments) -> _VectorSearch:
     name = parse_property(args.take("VSIM"))
     if (target := schema.fields.get(name)) is None or target.type != VECTOR:
-        raise CommandError(f"Expected a VECTOR field `{decode(name)}`")
+        raise CommandError(f"Expected a VECTOR field `{decode_text(name)}`")
     search = _VectorSearch(target, args.take("VSIM"))
     if (method := args.peek()) in ("KNN", "RANGE"):
         _parse_vector_options(search, method, Arguments(args.take_counted(args.take_keyword())))

@@ -5,12 +5,11 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from pyredis_cluster.modules import Context
+from pyredis_cluster.modules import Context, encode_text
 from pyredis_cluster.modules.vectors import Array
 from pyroaring import BitMap
 
 from ..analysis import STEM_MARK
-from ..arguments import encode
 from ..documents import Document
 from ..index.fields import NumericIndex, TextIndex
 from ..shard import Matches, find_matches
@@ -137,7 +136,7 @@ class _Loader:
         """The query's words and stems, each with the documents that have it in a field."""
         matches = self._matches
         return [
-            (encode(term.removeprefix(STEM_MARK)), matches.index.get_field(name, TextIndex).postings.get(term))
+            (encode_text(term.removeprefix(STEM_MARK)), matches.index.get_field(name, TextIndex).postings.get(term))
             for words in matches.plan.words
             for term in matches.deadline.watch(matches.matcher.list_terms(words))
             for name in words.fields

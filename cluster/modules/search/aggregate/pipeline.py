@@ -4,9 +4,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import CommandError, decode_text
 
-from ..arguments import Arguments, decode
+from ..arguments import Arguments
 from .cursors import CursorOptions
 from .expressions import MATCHED_TERMS
 from .rows import Select, parse_property, parse_sort_keys, take_limit
@@ -101,7 +101,7 @@ class Pipeline:
                 elif name not in computed:
                     is_known = name in self.loads or name in attributes or name in (KEY, MATCHED_TERMS)
                     if is_grouped or not (is_known or (self.loads_all and name != SCORE)):
-                        raise CommandError(f"Property `{decode(name)}` not loaded nor in pipeline")
+                        raise CommandError(f"Property `{decode_text(name)}` not loaded nor in pipeline")
                     self.loads.setdefault(name, name)
                     self.inputs.add(name)
             if isinstance(step, Apply):
@@ -119,7 +119,7 @@ def _parse_group(args: Arguments) -> Group:
         generated = b"__generated_alias" + (function + b",".join(map(parse_property, words))).lower()
         name = args.take("AS") if args.accept("AS") else generated
         if name in group.reductions or name in group.names:
-            raise CommandError(f"Property `{decode(name)}` specified more than once")
+            raise CommandError(f"Property `{decode_text(name)}` specified more than once")
         group.reductions[name] = [function, *words]
         _check_count(len(group.reductions), PROPERTIES_MAX, "reducers in a GROUPBY")
     return group

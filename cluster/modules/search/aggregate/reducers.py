@@ -16,9 +16,9 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
 
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import CommandError, decode_text
 
-from ..arguments import Arguments, decode
+from ..arguments import Arguments
 from .expressions import MATCHED_TERMS
 from .rows import Execution, Row, Select, parse_property, parse_sort_keys, take_limit
 from .values import Value, order_key, to_number
@@ -234,8 +234,10 @@ _REDUCERS: Final[dict[bytes, Callable[[Arguments], Reducer]]] = {
 def create_reducer(function: bytes, *words: bytes) -> Reducer:
     """Return the reducer with this name and these arguments, or raise CommandError."""
     if (create := _REDUCERS.get(function.upper())) is None:
-        raise CommandError(f"No such reducer: {decode(function)}")
+        raise CommandError(f"No such reducer: {decode_text(function)}")
     reducer = create(args := Arguments(words))
     if args:
-        raise CommandError(f"Bad arguments for {decode(function.upper())}: Unexpected `{decode(args.take('REDUCE'))}`")
+        raise CommandError(
+            f"Bad arguments for {decode_text(function.upper())}: Unexpected `{decode_text(args.take('REDUCE'))}`"
+        )
     return reducer

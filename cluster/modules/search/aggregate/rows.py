@@ -6,9 +6,9 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import CommandError, decode_text
 
-from ..arguments import Arguments, decode
+from ..arguments import Arguments
 from ..deadline import Deadline
 from .values import Value, order_key, size_bytes
 
@@ -81,7 +81,7 @@ def parse_sort_keys(words: Sequence[bytes]) -> SortKeys:
     while args or not keys:
         word = args.take("SORTBY")
         if keys and not word.startswith(b"@"):
-            raise CommandError(f"MISSING ASC or DESC after sort field ({decode(word)})")
+            raise CommandError(f"MISSING ASC or DESC after sort field ({decode_text(word)})")
         keys.append((parse_property(word), not args.accept("ASC") and args.accept("DESC")))
     if len(keys) > SORT_KEYS_MAX:
         raise CommandError(f"Cannot sort by more than {SORT_KEYS_MAX} fields")

@@ -8,7 +8,7 @@ from itertools import chain
 from typing import Any, Final
 
 import numpy as np
-from pyredis_cluster.modules import CommandError, parse_float
+from pyredis_cluster.modules import CommandError, decode_text, encode_text, parse_float
 from pyredis_cluster.modules.vectors import Array, HnswOptions, InvalidVectorError, VectorIndex, VectorSpace
 from pyredis_cluster.modules.vectors.column import Column
 from pyroaring import BitMap
@@ -16,7 +16,6 @@ from sortedcontainers import SortedList
 
 from .. import geo
 from ..analysis import STEM_MARK, split_words, stem_term
-from ..arguments import decode, encode
 from ..query.plan import GeoRadius, Knn, NumericRange, VectorRange
 from ..schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from .storage import Postings, Rows, store, to_array, to_bitmap
@@ -53,11 +52,11 @@ class FieldIndex(ABC):
         """Replace a document's values. An empty sequence removes them."""
 
     def _type_error(self) -> CommandError:
-        return CommandError(f"Invalid JSON type for the {self.field.type} field `{decode(self.field.name)}`")
+        return CommandError(f"Invalid JSON type for the {self.field.type} field `{decode_text(self.field.name)}`")
 
     def _to_string(self, value: Any) -> str:
         if isinstance(value, bytes):
-            return decode(value)
+            return decode_text(value)
         if not isinstance(value, str):
             raise self._type_error()
         return value
@@ -242,7 +241,7 @@ class NumericIndex(_ColumnIndex):
 
     def _to_number(self, value: Any) -> float:
         if isinstance(value, bytes):
-            return parse_float(value, f"Invalid numeric value: '{decode(value[:64])}'")
+            return parse_float(value, f"Invalid numeric value: '{decode_text(value[:64])}'")
         if type(value) is bool or not isinstance(value, int | float):
             raise self._type_error()
         return float(value)
@@ -265,7 +264,7 @@ class GeoIndex(_ColumnIndex):
     _ROW_SHAPE = (2,)
 
     def parse(self, values: list[Any], language: str) -> list[tuple[float, float]]:
-        return [geo.parse_point(encode(self._to_string(value))) for value in flatten(values)]
+        return [geo.parse_point(encode_text(self._to_string(value))) for value in flatten(values)]
 
     def find(self, node: GeoRadius, candidates: BitMap) -> BitMap:
         points, owners = self._read(candidates)

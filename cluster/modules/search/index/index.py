@@ -4,24 +4,21 @@ import math
 from array import array
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import numpy as np
-from pyredis_cluster.modules import CommandError, Database, NativeMemory
+from pyredis_cluster.modules import SLOT_COUNT, CommandError, Database, NativeMemory, decode_text, encode_text
 from pyredis_cluster.modules.vectors.column import Column
 from pyroaring import BitMap
 
 from ..aggregate.expressions import compile_expression
 from ..aggregate.values import Value, to_number
-from ..arguments import decode, encode
 from ..documents import Document, format_value, read_document
 from ..schema import NUMERIC, Field, Schema
 from .fields import FIELD_INDEXES, FieldIndex, TermIndex, TextIndex, VectorFieldIndex, flatten
 from .storage import store, to_array, to_bitmap
 
 F = TypeVar("F", bound=FieldIndex)
-
-_SLOT_COUNT: Final = 16384
 
 
 class Index:
@@ -82,7 +79,7 @@ class Index:
         """Return the documents in a bitmap of slots. If those are all, the result is `documents` itself."""
         if self._used_slots & slots == self._used_slots:
             return self.documents
-        packed = np.frombuffer(slots.to_bytes(_SLOT_COUNT // 8, "little"), np.uint8)
+        packed = np.frombuffer(slots.to_bytes(SLOT_COUNT // 8, "little"), np.uint8)
         ids = to_array(self.documents)
         return to_bitmap(ids.compress(np.unpackbits(packed, bitorder="little")[self._slots.array[ids]]))
 
@@ -191,4 +188,4 @@ def to_sort_key(field: Field, values: list[Any]) -> bytes | None:
     first = format_value(next(iter(flatten(values)), None))
     if first is None or "SORTABLE" not in field.flags or "UNF" in field.flags:
         return first
-    return encode(field.fold_case(decode(first)))
+    return encode_text(field.fold_case(decode_text(first)))

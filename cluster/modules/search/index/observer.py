@@ -4,11 +4,10 @@ from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from pyredis_cluster.modules import CommandError, Database, NotReadyError, Observer
+from pyredis_cluster.modules import CommandError, Database, NotReadyError, Observer, decode_text
 from sortedcontainers import SortedList
 
 from .. import catalog
-from ..arguments import decode
 from ..base import TIMEOUT_MS
 from ..deadline import Deadline
 from .index import Index
@@ -76,7 +75,7 @@ class Indexes(Observer):
             CommandError: If the caller cannot wait, and it takes longer than a query may.
         """
         if not self.catch_up(name, _CATCH_UP_MS if can_wait else TIMEOUT_MS.value):
-            message = f"Index {decode(name)} is being built: retry when FT.INFO reports that indexing is 0"
+            message = f"Index {decode_text(name)} is being built: retry when FT.INFO reports that indexing is 0"
             raise NotReadyError(message) if can_wait else CommandError(message)
         return self.indexes[name]
 

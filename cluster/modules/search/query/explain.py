@@ -3,8 +3,9 @@
 from collections.abc import Iterable
 from typing import Final
 
+from pyredis_cluster.modules import decode_text
+
 from ..analysis import STEM_MARK
-from ..arguments import decode
 from ..schema import Schema
 from . import plan as nodes
 
@@ -19,9 +20,9 @@ _GROUP_NAMES: Final = {
 def explain_plan(schema: Schema, plan: nodes.Plan) -> str:
     lines = _explain(schema, plan.root)
     if knn := plan.knn:
-        summary = f"K={knn.count} nearest vectors in @{decode(knn.field)}"
+        summary = f"K={knn.count} nearest vectors in @{decode_text(knn.field)}"
         lines = _enclose("VECTOR ", lines)
-        lines[-1] += f" => {{{summary}, yields distance as `{decode(knn.distance_name)}`}}"
+        lines[-1] += f" => {{{summary}, yields distance as `{decode_text(knn.distance_name)}`}}"
     return "\n".join([*lines, ""])
 
 
@@ -40,7 +41,7 @@ def _explain(schema: Schema, node: nodes.Node) -> list[str]:
                 attributes.append(f"$slop: {slop}; $inorder: {str(is_ordered).lower()};")
         lines = _enclose(name, (line for child in node.children for line in _explain(schema, child)))
     elif isinstance(node, nodes.Tags):
-        lines = _enclose(f"TAG:@{decode(node.fields[0])} ", [*node.terms, *map(_explain_pattern, node.patterns)])
+        lines = _enclose(f"TAG:@{decode_text(node.fields[0])} ", [*node.terms, *map(_explain_pattern, node.patterns)])
     elif isinstance(node, nodes.Words):
         lines = _explain_words(schema, node)
     else:
@@ -51,7 +52,7 @@ def _explain(schema: Schema, node: nodes.Node) -> list[str]:
 
 
 def _explain_words(schema: Schema, node: nodes.Words) -> list[str]:
-    scope = "" if node.fields is schema.text_fields else f"@{decode(b'|'.join(node.fields)) or 'NULL'}:"
+    scope = "" if node.fields is schema.text_fields else f"@{decode_text(b'|'.join(node.fields)) or 'NULL'}:"
     expanded = [term.replace(STEM_MARK, "+") + "(expanded)" for term in node.terms[1:]]
     lines = [scope + each for each in (*node.terms[:1], *expanded, *map(_explain_pattern, node.patterns))]
     return _enclose(scope + "UNION ", lines) if expanded else lines
@@ -72,15 +73,15 @@ def _explain_predicate(node: nodes.Node) -> str:
     match node:
         case nodes.NumericRange(field, low, high, excludes_low, excludes_high):
             above, below = ("<" if is_excluded else "<=" for is_excluded in (excludes_low, excludes_high))
-            return f"NUMERIC {{{low:f} {above} @{decode(field)} {below} {high:f}}}"
+            return f"NUMERIC {{{low:f} {above} @{decode_text(field)} {below} {high:f}}}"
         case nodes.GeoRadius(field, longitude, latitude, radius_m):
-            return f"GEO {decode(field)}:{{{longitude:f},{latitude:f} --> {radius_m:f} m}}"
+            return f"GEO {decode_text(field)}:{{{longitude:f},{latitude:f} --> {radius_m:f} m}}"
         case nodes.VectorRange(field, _, radius):
-            return f"VECTOR {{Vectors that are within {radius:g} distance radius in @{decode(field)}}}"
+            return f"VECTOR {{Vectors that are within {radius:g} distance radius in @{decode_text(field)}}}"
         case nodes.Missing(field):
-            return f"ISMISSING{{{decode(field)}}}"
+            return f"ISMISSING{{{decode_text(field)}}}"
         case nodes.Keys(keys):
-            return f"IDS {{{decode(b','.join(keys))}}}"
+            return f"IDS {{{decode_text(b','.join(keys))}}}"
         case nodes.Everything():
             return "<WILDCARD>"
     return "<empty>"

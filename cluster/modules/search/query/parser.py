@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from lark import Token, Tree
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import CommandError, decode_text, encode_text
 
 from ..analysis import STEM_MARK, WORD, fold_case, normalize_term, split_words, stem, unescape
-from ..arguments import decode, encode, unsupported
+from ..arguments import unsupported
 from ..schema import GEO, NUMERIC, TEXT, Schema
 from ..synonyms import Synonyms
 from .plan import Everything, Intersection, Keys, Node, Not, Optional, Plan, Union, VectorRange, Words
@@ -36,16 +36,16 @@ def parse_query(schema: Schema, query: Query, synonyms: Synonyms) -> Plan:
     plan = Plan(Intersection([root, *filters]) if filters else root, knn)
     for name in plan.distance_names:
         if name in schema.fields:
-            raise CommandError(f"Property `{decode(name)}` already exists in schema")
+            raise CommandError(f"Property `{decode_text(name)}` already exists in schema")
         if plan.distance_names.count(name) > 1:
-            raise CommandError(f"Property `{decode(name)}` specified more than once")
+            raise CommandError(f"Property `{decode_text(name)}` specified more than once")
     return plan
 
 
 def _build_filter(schema: Schema, name: bytes, *args: bytes) -> Node:
     kind = NUMERIC if len(args) == 2 else GEO
     if (field := schema.fields.get(name)) is None or field.type != kind:
-        raise CommandError(f"Unknown field '{decode(name)}': expected a {kind} field")
+        raise CommandError(f"Unknown field '{decode_text(name)}': expected a {kind} field")
     return build_range(field, args)
 
 
@@ -93,7 +93,7 @@ class _Builder:
 
     def _parse_scope(self, token: Token) -> list[bytes]:
         if self._query.dialect == 1:
-            names = {encode(unescape(name)) for name in _NAME.findall(token)}
+            names = {encode_text(unescape(name)) for name in _NAME.findall(token)}
         else:
             names = {self.predicates.find_field(token, name, TEXT).name for name in _NAME.findall(token)}
         return [name for name in self._fields if name in names]

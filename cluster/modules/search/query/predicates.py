@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from lark import Token
-from pyredis_cluster.modules import CommandError, parse_float
+from pyredis_cluster.modules import METERS_PER_UNIT, CommandError, decode_text, encode_text, parse_float
 
 from ..analysis import unescape
-from ..arguments import Arguments, decode, encode, unsupported
+from ..arguments import Arguments, unsupported
 from ..deadline import Deadline
-from ..geo import METERS_PER_UNIT, check_coordinates
+from ..geo import check_coordinates
 from ..schema import EF_MAX, GEO, NUMERIC, TAG, VECTOR, Field, Schema
 from . import syntax
 from .plan import GeoRadius, Knn, Missing, Node, Not, NumericRange, Pattern, Tags, Union, VectorRange
@@ -41,7 +41,7 @@ class Predicates:
         self.deadline = Deadline(query.timeout_ms)
 
     def find_field(self, token: Token, name: str, kind: str | None) -> Field:
-        field = self._schema.fields.get(encode(unescape(name)))
+        field = self._schema.fields.get(encode_text(unescape(name)))
         if field is None:
             raise error_at(token, "Unknown field", name)
         if kind not in (None, field.type):
@@ -51,10 +51,10 @@ class Predicates:
     def substitute(self, token: Token, text: str) -> bytes:
         """Return the value of a `$parameter`, or any other text without its escapes."""
         if not _PARAMETER.fullmatch(text):
-            return encode(unescape(text))
+            return encode_text(unescape(text))
         if self._query.dialect == 1:
             raise error_at(token)
-        if (value := self._query.params.get(encode(text[1:]))) is None:
+        if (value := self._query.params.get(encode_text(text[1:]))) is None:
             raise CommandError(f"No such parameter `{text[1:]}`")
         self._substituted_bytes += len(value)
         if self._substituted_bytes > SUBSTITUTED_BYTES_MAX:
@@ -63,7 +63,7 @@ class Predicates:
 
     def parse_string(self, token: Token, text: str) -> str:
         """Return the value of a word, a parameter or a string in quotes."""
-        return unescape(text[1:-1]) if _QUOTED.fullmatch(text) else decode(self.substitute(token, text))
+        return unescape(text[1:-1]) if _QUOTED.fullmatch(text) else decode_text(self.substitute(token, text))
 
     def parse_affix(self, token: Token, text: str) -> str | None:
         """Return the `fnmatch` pattern for a prefix, suffix or infix, or None if it is too short to match."""
@@ -75,7 +75,7 @@ class Predicates:
         """Return the `fnmatch` pattern for `w'...'`."""
         body = text[2:-1]
         if _PARAMETER.fullmatch(body):
-            body = decode(self.substitute(token, body))
+            body = decode_text(self.substitute(token, body))
         return re.sub(r"(?s)\\(.)|\[", lambda found: glob.escape(found[1] or "["), body)
 
     def parse_attributes(self, token: Token) -> Arguments:
@@ -85,13 +85,13 @@ class Predicates:
             name, _, value = map(str.strip, item.partition(":"))
             if not _PARAMETER.fullmatch(name) or not value:
                 raise error_at(token)
-            pairs += [encode(name[1:]), encode(self.parse_string(token, value))]
+            pairs += [encode_text(name[1:]), encode_text(self.parse_string(token, value))]
         return Arguments(pairs)
 
     def build_predicate(self, fields: Token, token: Token) -> Node:
         """Build `@field:{...}` or `@field:[...]`."""
         name = fields[1:-1].rstrip()
-        if self._query.dialect == 1 and encode(unescape(name)) not in self._schema.fields:
+        if self._query.dialect == 1 and encode_text(unescape(name)) not in self._schema.fields:
             return Union(())
         if token.type == "TAGS":
             return self._build_tags(self.find_field(fields, name, TAG), token)
@@ -107,7 +107,7 @@ class Predicates:
 
     def _substitute_bound(self, token: Token, word: str) -> bytes:
         prefix, dollar, name = word.partition("$")
-        bound = encode("".join(prefix.split())) + self.substitute(token, dollar + name)
+        bound = encode_text("".join(prefix.split())) + self.substitute(token, dollar + name)
         return bound.replace(b"--", b"").replace(b"+-", b"-").replace(b"-+", b"-") if dollar else bound
 
     def _build_tags(self, field: Field, token: Token) -> Node:
@@ -206,7 +206,7 @@ def build_range(field: Field, args: Sequence[bytes]) -> Node:
     """Build a clause from `min max` for a NUMERIC field, or from `longitude latitude radius unit` for a GEO field."""
     if field.type == NUMERIC:
         low, high = (
-            parse_float(bound.removeprefix(b"("), f"Bad {name} range: {decode(bound[:64])}")
+            parse_float(bound.removeprefix(b"("), f"Bad {name} range: {decode_text(bound[:64])}")
             for name, bound in zip(("lower", "upper"), args, strict=True)
         )
         return NumericRange(field.name, low, high, args[0].startswith(b"("), args[1].startswith(b"("))

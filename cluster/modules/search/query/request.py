@@ -3,10 +3,10 @@
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import CommandError, decode_text
 
 from ..analysis import parse_language
-from ..arguments import Arguments, decode, unsupported
+from ..arguments import Arguments, unsupported
 from ..base import DEFAULT_DIALECT, DIALECT_MAX, EXPANSIONS_MAX, TIMEOUT_MS
 from .plan import Plan
 
@@ -105,5 +105,5 @@ class Query:
             raise CommandError("Parameters must be specified in PARAM VALUE pairs")
         for name, value in zip(pairs[::2], pairs[1::2], strict=True):
             if name in self.params:
-                raise CommandError(f"Duplicate parameter `{decode(name)}`")
+                raise CommandError(f"Duplicate parameter `{decode_text(name)}`")
             self.params[name] = value

@@ -7,10 +7,9 @@ from typing import Any, Final
 
 from lark import Lark, Token, Tree, UnexpectedToken
 from lark.lexer import Lexer
-from pyredis_cluster.modules import CommandError
+from pyredis_cluster.modules import CommandError, decode_text
 
 from ..analysis import LETTER, WORD
-from ..arguments import decode
 
 QUERY_BYTES_MAX: Final = 1 << 20
 TOKENS_MAX: Final = 16_384
@@ -102,7 +101,7 @@ def _create_parser(rules: str) -> Lark:
 def _parse(data: bytes, dialect: int) -> Tree[Token]:
     if len(data) > QUERY_BYTES_MAX:
         raise CommandError(f"The query is longer than {QUERY_BYTES_MAX} bytes")
-    tokens: Any = _tokenize(decode(data), dialect)
+    tokens: Any = _tokenize(decode_text(data), dialect)
     match [token.type for token in tokens]:  # The parser would take a large part of the time of these lookups.
         case ["TERM"]:
             return Tree("start", tokens)
