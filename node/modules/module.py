@@ -11,7 +11,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from ..config import kinds
 from ..datatypes.module import GROUP, ModuleType
 from ..dispatch.command import WRITING_KEY_FLAGS, Command, Function
-from ..dispatch.syntax import format_syntax
+from ..dispatch.syntax import format_syntax, parse_syntax
 from .context import Context
 from .execution import in_place as run_in_place
 from .execution import replicating_effects
@@ -110,6 +110,7 @@ class Module:
         in_place: bool = False,
         events: Iterable[str] = (),
         precheck: Callable[[list[bytes]], None] | None = None,
+        syntax: str | None = None,
     ) -> Callable[[F], F]:
         """Register the decorated function as a command.
 
@@ -130,6 +131,8 @@ class Module:
             events: The keyspace events that it passes to `Context.mark_modified`, other than names of commands.
             precheck: Receives the whole request before it is parsed, and may raise a more specific `CommandError` than
                 the parser would.
+            syntax: The arguments for COMMAND DOCS, such as "key <ON | OFF> [COUNT count]", if the function parses
+                them itself.
 
         Raises:
             TypeError: If the signature does not describe a command.
@@ -152,7 +155,7 @@ class Module:
             is_write = write or not key_flags.isdisjoint(WRITING_KEY_FLAGS)
             flags = {"write": is_write, "readonly": not is_write, "denyoom": is_write and not allow_oom}
             flags |= {"fast": fast, "admin": admin, "module": True}
-            arguments = signature.arguments
+            arguments = signature.arguments if syntax is None else parse_syntax(syntax, 0)
             is_cluster_wide = inspect.iscoroutinefunction(function)
             handler.__doc__ = f"{format_syntax(name.upper(), arguments)}\n\n{function.__doc__ or ''}"
             self._has_in_place_commands |= in_place

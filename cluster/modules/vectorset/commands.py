@@ -34,7 +34,12 @@ def _to_score(distance: float) -> float:
     return max(0.0, 1 - distance / 2)
 
 
-@module.command("vadd", in_place=True)
+@module.command(
+    "vadd",
+    in_place=True,
+    syntax="key [REDUCE dim] <FP32 vector | VALUES count value [value ...]> element [CAS] [NOQUANT | Q8 | BIN] "
+    "[EF build-exploration-factor] [SETATTR attributes] [M numlinks]",
+)
 def vadd(
     context: Context, key: WritableKey[VectorSet], form: bytes, vector: bytes, element: bytes, *options: bytes
 ) -> bool:
@@ -81,7 +86,13 @@ def vsetattr(key: WritableKey[VectorSet], element: bytes, json: bytes) -> bool:
     return True
 
 
-@module.command("vsim", in_place=True)
+@module.command(
+    "vsim",
+    in_place=True,
+    syntax="key <ELE element | FP32 vector | VALUES count value [value ...]> [WITHSCORES] [WITHATTRIBS] [COUNT count] "
+    "[EPSILON max-distance] [EF search-exploration-factor] [FILTER expression] [FILTER-EF max-filtering-effort] "
+    "[TRUTH] [NOTHREAD]",
+)
 def vsim(context: Context, key: Key[VectorSet], form: bytes, vector: bytes, *options: bytes) -> Any:
     """Returns the elements that are most similar to a vector or to an element.
 

@@ -202,3 +202,11 @@ def test_replica_without_the_extra_does_not_skip_a_write(processes: Processes, t
     wait_until(lambda: primary.call("INFO", "stats").count(b"sync_full:1\r") == 0, "the replica needs a full sync")
     assert primary.call("VADD", "k", "VALUES", 1, 1, "b")
     wait_until(lambda: b"master_link_status:down" in replica.call("INFO"), "the replica has stopped")
+
+
+@pytest.mark.parametrize(("name", "token"), [("VADD", b"SETATTR"), ("VSIM", b"FILTER-EF")])
+def test_command_docs_list_the_options(name: str, token: bytes) -> None:
+    _, docs = Node().ask("COMMAND", "DOCS", name)
+    key, *others = docs[docs.index(b"arguments") + 1]
+    assert b"key_spec_index" in key
+    assert any(token in argument for argument in others)
