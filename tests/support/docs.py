@@ -35,7 +35,7 @@ class Runner(Enum):
     IMPORT = auto()
     """tests/cluster/importer/test_docs.py runs it against Redis."""
     MODULE = auto()
-    """tests/node/modules/test_tutorial.py loads the code into a node, and replays the sessions."""
+    """tests/node/modules/test_tutorial.py loads a page's module, if any, into a node, and replays the sessions."""
     NONE = auto()
     """It is not an example, or has a reason not to run."""
 
@@ -62,6 +62,8 @@ class Block:
             case "python", "docs/recipes.md":
                 return Runner.RECIPES
             case "python" | "redis", "docs/modules.md" | "docs/cluster-wide-modules.md":
+                return Runner.MODULE
+            case "redis", page if page != "docs/importing.md":
                 return Runner.MODULE
             case "python", _:
                 return Runner.PYTEST if "def test_" in self.code else Runner.PROGRAM
