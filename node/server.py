@@ -336,7 +336,8 @@ class Server:
         self._cluster = self.shutdown.cluster = Cluster(bus)
         self.replication.shard = bus.durability
         self.persistence.cluster_aux = bus.durability.snapshot_aux
-        self._enable_migrations()
+        self.module_services.shards = links = ShardLinks(bus.core, self.connector)
+        self._enable_migrations(links)
         bus.start(self.migrations)
         self.gateway = Gateway(
             self.dispatcher,
@@ -350,7 +351,6 @@ class Server:
             self.modules,
         )
         self.pubsub.peers = peers = Peers(self.pubsub, bus.core, self.connector, self.blocking, self.run_id)
-        self.module_services.shards = links = ShardLinks(bus.core, self.connector)
         self._metadata_sharing = sharing = MetadataSharing(self.dispatcher, self.reactor, bus.core, links)
         bus.core.key_migration.can_take = sharing.can_take
         bus.router.on_refresh.append(sharing.on_change)
@@ -362,7 +362,7 @@ class Server:
         self.cron += [self.gateway.cron, peers.cron, links.cron, sharing.on_time_slice]
         self.at_exit += [links.close, bus.close]
 
-    def _enable_migrations(self) -> None:
+    def _enable_migrations(self, links: ShardLinks) -> None:
         self._migrations = Migrations(
             self.dispatcher,
             self.reactor,
@@ -373,6 +373,7 @@ class Server:
             self.replication,
             self.shutdown,
             self.users.superuser,
+            links,
         )
         self.tasks.append(self._migrations.purge.run)
         self.cron.append(self._migrations.cron)

@@ -62,7 +62,7 @@ _IRREVERSIBLE_COMMANDS = frozenset(
         *("config|set", "acl|setuser", "acl|deluser", "acl|load", "client|pause", "shutdown", "replicaof", "slaveof"),
         *("failover", "cluster|addslots", "cluster|addslotsrange", "cluster|delslots", "cluster|delslotsrange"),
         *("cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet", "cluster|migrateslots"),
-        *("cluster|replicate", "cluster|reset", "cluster|set-config-epoch", "cluster|setslot"),
+        *("cluster|migration", "cluster|replicate", "cluster|reset", "cluster|set-config-epoch", "cluster|setslot"),
         *("module|load", "module|loadex", "module|unload"),
         *("sentinel|failover", "sentinel|monitor", "sentinel|remove", "sentinel|reset", "sentinel|set"),
         *("sentinel|config", "sentinel|debug", "sentinel|simulate-failure"),

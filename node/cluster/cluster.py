@@ -61,6 +61,11 @@ class Cluster:
         node = self.core.nodes.get(node_id)
         return node is not None and all(owners[slot] is node for slot in slots)
 
+    def owner_id(self, slot: int) -> str:
+        """Return the ID of the node that owns `slot`, or "" if it is unassigned."""
+        owner = self.core.slot_map.owners[slot]
+        return "" if owner is None else owner.id
+
     def has_open_slots(self, slots: Iterable[int]) -> bool:
         """Return whether CLUSTER SETSLOT has marked any of `slots` as migrating or importing."""
         slot_map = self.core.slot_map

@@ -1,6 +1,6 @@
-"""Connections to the other primaries, for the cluster-wide commands and the metadata of modules.
+"""Connections to the other primaries, for the cluster-wide commands and the metadata of modules, and for import tasks.
 
-All clients share them. A node that has never had metadata or coordinated a command opens none.
+All clients share them. Each is opened on first use.
 """
 
 from __future__ import annotations

@@ -13,7 +13,9 @@ from .command import DATABASE_POSITIONS, Command
 ALL_DATABASES = -1
 """Stands for all databases. A user with any `db=` restriction is denied it."""
 
-_USES_ALL = frozenset({"flushall", "cluster|cancelslotmigrations", "cluster|flushslots", "cluster|migrateslots"})
+_USES_ALL = frozenset(
+    {"flushall", "cluster|cancelslotmigrations", "cluster|flushslots", "cluster|migrateslots", "cluster|migration"}
+)
 _USES_SELECTED = frozenset({"cluster|countkeysinslot", "cluster|getkeysinslot"})
 _IGNORES_SELECTED = frozenset({"select", "swapdb"})
 

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 
 import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.gossip.model.slots import slot_ranges
 
 from ..cluster.bus import STALE_EPOCH
 from ..dispatch.pausing import PausePurpose
@@ -124,9 +123,9 @@ class SlotExport:
         self.connection.connect()
 
     def on_connected(self) -> None:
-        bounds = [b"%d" % bound for pair in slot_ranges(self.job.slots) for bound in pair]
+        verb = b"DELIVER" if self.job.is_requested else b"ESTABLISH"
         source, name = self.job.source_id.encode(), self.job.name.encode()
-        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH", source, name, b"SLOTSRANGE", *bounds)
+        self._send_command(b"CLUSTER", b"SYNCSLOTS", verb, source, name, b"SLOTSRANGE", *self.job.slot_bounds)
 
     def _send_command(self, *args: bytes) -> None:
         self._send(Pipeline(bytearray(encode_command(args)), commands=1))

@@ -252,9 +252,9 @@ class SlotImport:
         record = self._cluster.my_record()
         return b"$%d\r\n%b\r\n" % (len(record), record)
 
-    def abort(self, reason: str) -> None:
-        """Fail the job and close the connection."""
-        self._fail(reason)
+    def abort(self, reason: str, state: JobState = JobState.FAILED) -> None:
+        """End the job and close the connection."""
+        self._fail(reason, state)
         self._connection.close("the slot migration failed")
 
     def reject(self, error: CommandError) -> None:
@@ -263,9 +263,9 @@ class SlotImport:
         self.client.out += error.encode()
         self._migrations.reactor.schedule(self._connection)
 
-    def _fail(self, reason: str) -> None:
+    def _fail(self, reason: str, state: JobState = JobState.FAILED) -> None:
         if not self.job.state.is_final:
-            self.job.transition(JobState.FAILED, self._dispatcher.clock.unix_ms, reason)
+            self.job.transition(state, self._dispatcher.clock.unix_ms, reason)
             log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, user_data(reason))
             self._leave()
 

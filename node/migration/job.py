@@ -8,11 +8,16 @@ from functools import cached_property
 
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
+JOBS_KEPT_MAX = 128
+"""How many ended jobs are still reported."""
+
 
 class JobState(enum.Enum):
     """The states of a job. The values are Valkey's."""
 
     WAITING = "waiting-to-start"
+    RETRYING = "waiting-to-retry"
+    """Only for an import task, which Valkey does not have."""
     CONNECTING = "connecting"
     SNAPSHOT = "snapshotting"
     STREAMING = "streaming-buffer"
@@ -47,10 +52,21 @@ class Job:
     keys_moved: int = 0
     paused_ms: int = 0
     """How long writes were paused for the handoff."""
+    is_requested: bool = False
+    """Whether it is an attempt of the target's import task, whose name it has."""
+    retries: int = 0
+    """The number of that task's earlier attempts."""
+    started_unix_ms: int = -1
+    ended_unix_ms: int = -1
+    """When the outcome was decided, which is before the cleanup."""
 
     def transition(self, state: JobState, unix_ms: int, message: str = "") -> None:
         """Move to `state`. A job that has ended cannot change any more."""
         assert not self.state.is_final, f"{self.name} has ended"
+        if self.state in (JobState.WAITING, JobState.RETRYING) and not state.is_final:
+            self.started_unix_ms = unix_ms
+        if self.ended_unix_ms < 0 and (state.is_final or state is JobState.CLEANUP):
+            self.ended_unix_ms = unix_ms
         self.state = state
         self.updated_unix_ms = unix_ms
         self.message = message or self.message
@@ -59,3 +75,8 @@ class Job:
     def slot_ranges(self) -> str:
         """The slots in the format of CLUSTER NODES, such as "0-99 200"."""
         return " ".join(f"{first}-{last}" if first != last else f"{first}" for first, last in slot_ranges(self.slots))
+
+    @property
+    def slot_bounds(self) -> list[bytes]:
+        """The slots as the arguments `start end [start end ...]`."""
+        return [b"%d" % bound for pair in slot_ranges(self.slots) for bound in pair]

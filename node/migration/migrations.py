@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 
 from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
@@ -21,6 +21,7 @@ from ..dispatch.pausing import FOREVER_MS, PausePurpose
 from ..dispatch.user import User
 from ..errors import CommandError
 from ..lifecycle.shutdown import Shutdown
+from ..modules.services import Shards
 from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
@@ -28,12 +29,11 @@ from ..replication.replication import Replication
 from ..resp.reply import NO_REPLY, OK
 from ..scripting.scripting import Scripting
 from .export import SlotExport
+from .import_tasks import ImportTasks
 from .imports import SlotImport
-from .job import Job, JobState
+from .job import JOBS_KEPT_MAX, Job, JobState
 from .purge import SlotPurge
 
-JOBS_KEPT_MAX = 128
-"""How many ended jobs CLUSTER GETSLOTMIGRATIONS still reports."""
 EXPORTS_ACTIVE_MAX = 4
 """How many outgoing jobs run at a time. The others are queued."""
 
@@ -58,6 +58,7 @@ class Migrations:
     replication: Replication
     shutdown: Shutdown
     superuser: User
+    shards: Shards
 
     def __post_init__(self) -> None:
         self._keyspace = self.dispatcher.keyspace
@@ -66,6 +67,7 @@ class Migrations:
         self._exports: dict[str, SlotExport] = {}
         self._waiting: deque[SlotExport] = deque()
         self._imports: dict[Client, SlotImport] = {}
+        self._import_tasks = ImportTasks(self.dispatcher, self.cluster, self.shards)
         self._ended: deque[Job] = deque(maxlen=JOBS_KEPT_MAX)
         self._cleaning: list[Job] = []
         self._pausing: dict[Job, int] = {}
@@ -81,23 +83,37 @@ class Migrations:
 
     def start(self, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> Job:
         """Queue an outgoing job (CLUSTER MIGRATESLOTS), or raise CommandError."""
+        unix_ms = self.dispatcher.clock.unix_ms
+        job = Job(secrets.token_hex(20), True, tuple(sorted(slots)), self.cluster.my_id, target_id, unix_ms, unix_ms)
+        job.max_bytes_per_s = max_bytes_per_s
+        self._queue(job)
+        return job
+
+    def start_requested(self, job: Job) -> None:
+        """Queue an outgoing job for the target's import task, once. Raise CommandError if that attempt has failed."""
+        known = next((each for each in self.jobs() if (each.name, each.retries) == (job.name, job.retries)), None)
+        if known is None:
+            self._queue(job)
+        elif known.state.is_final:
+            raise CommandError(f"The slot migration has ended: {known.message}")
+
+    def start_import_task(self, slots: Sequence[int]) -> Job:
+        """Ask the owner of `slots` to migrate them to this node (CLUSTER MIGRATION IMPORT), or raise CommandError."""
+        return self._import_tasks.start(slots, self._active_jobs())
+
+    def _queue(self, job: Job) -> None:
         cluster = self.cluster
-        address = cluster.primary_address(target_id)
-        if target_id == cluster.my_id:
+        address = cluster.primary_address(job.target_id)
+        if job.target_id == cluster.my_id:
             raise CommandError("Slots are already served by the target node")
-        if not cluster.owns_all(slots):
+        if not cluster.owns_all(job.slots):
             raise CommandError("Slots are not served by this node")
-        self._require_not_migrating(slots)
+        self._require_not_migrating(job.slots)
         if len(self._waiting) >= EXPORTS_WAITING_MAX:
             raise CommandError("Too many slot migrations are waiting")
-        unix_ms = self.dispatcher.clock.unix_ms
-        name = secrets.token_hex(20)
-        job = Job(name, True, tuple(sorted(slots)), cluster.my_id, target_id, unix_ms, unix_ms)
-        job.max_bytes_per_s = max_bytes_per_s
         self._log_event(job, "notice", "started")
         self._waiting.append(SlotExport(self, job, address, self._export_ended))
         self._start_waiting()
-        return job
 
     def _require_not_migrating(self, slots: Sequence[int]) -> None:
         if self.cluster.has_open_slots(slots):
@@ -117,6 +133,17 @@ class Migrations:
         for export in self._exports_to_end():
             export.cancel()
 
+    def cancel(self, names: Container[str]) -> None:
+        """Cancel the named jobs and import task, unless their handoff has begun (CLUSTER MIGRATION CANCEL)."""
+        if (task := self._import_tasks.active) and task.name in names:
+            self._import_tasks.cancel("user request")
+        for found in [each for each in self._imports.values() if each.job.name in names]:
+            found.abort("cancelled by the operator", JobState.CANCELLED)
+        exports = [each for each in (*self._waiting, *self._exports.values()) if each.job.name in names]
+        self._waiting = deque(each for each in self._waiting if each.job.name not in names)
+        for export in exports:
+            export.cancel()
+
     def _exports_to_end(self) -> list[SlotExport]:
         """Return all outgoing jobs, and empty the queue so that ending one does not start another."""
         waiting, self._waiting = self._waiting, deque()
@@ -130,6 +157,15 @@ class Migrations:
         """Return the active and the recently ended jobs, newest first."""
         every = [*self._active_jobs(), *self._cleaning, *self._ended]
         return sorted(every, key=lambda job: job.created_unix_ms, reverse=True)
+
+    def tasks(self) -> list[Job]:
+        """Like `jobs`, but with one entry for all attempts of an import task: the task, or on its source the latest."""
+        tasks = self._import_tasks
+        tasks.update()
+        by_name: dict[str, Job] = {}
+        for job in filter(None, (tasks.active, *tasks.ended, *self.jobs())):
+            by_name.setdefault(job.name, job)
+        return sorted(by_name.values(), key=lambda job: job.created_unix_ms, reverse=True)
 
     def hidden_slots(self) -> int:
         """Return the bitmap of slots that KEYS, SCAN and related commands skip, because another shard has their keys.
@@ -193,6 +229,7 @@ class Migrations:
 
     def on_slot_map_changed(self) -> None:
         """Resume writes and waiting claims if the claimed slots have been released."""
+        self._import_tasks.update()
         claimed = [job for job in self._pausing if not job.exporting]
         if claimed and not self.cluster.is_awaiting_release():
             for job in claimed:
@@ -236,6 +273,8 @@ class Migrations:
                 return None
             try:
                 self._require_importable(client, job)
+                if job.is_requested:
+                    self._import_tasks.accept(job)
             except CommandError as error:
                 return error.encode()
             assert client.connection is not None
@@ -307,6 +346,8 @@ class Migrations:
         """Fail all imports, because memory is over the limit and no other key can be evicted."""
         for found in [*self._imports.values()]:
             found.reject(_NO_MEMORY)
+            if found.job.is_requested:  # Every retry would evict this node's own keys again.
+                self._import_tasks.cancel(str(_NO_MEMORY))
 
     # Role changes and timers
 
@@ -333,6 +374,7 @@ class Migrations:
             if not self.cluster.is_owned_by(found.job.slots, found.job.source_id):
                 found.abort("the source does not own the slots any more")
         self.release_replies()
+        self._import_tasks.cron()
         if self._promotion_check is not None and self._promotion_check.is_reached():
             self._promotion_check = None
             self.purge.add(range(SLOT_COUNT))

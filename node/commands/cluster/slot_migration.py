@@ -1,26 +1,42 @@
 """Commands for atomic slot migration.
 
-MIGRATESLOTS, GETSLOTMIGRATIONS and CANCELSLOTMIGRATIONS follow Valkey 9. SYNCSLOTS is the internal protocol between
-the source and the target.
+MIGRATESLOTS, GETSLOTMIGRATIONS and CANCELSLOTMIGRATIONS follow Valkey 9. MIGRATION is Redis 8's interface to the same
+jobs. SYNCSLOTS is the internal protocol between the source and the target.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
 from ...arguments.numbers import integer_or_none, parse_integer
 from ...arguments.options import Options, option, repeated
 from ...dispatch.client import Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
-from ...migration.job import Job
+from ...migration.job import Job, JobState
 from ...resp.reply import OK, array, bulk, integer
 from ...server import Server
 from .admin import require_cluster
 
 FLAGS = "admin stale no_async_loading noscript"
+
+_EXPORT_STATES = {
+    JobState.WAITING: b"none",
+    JobState.RETRYING: b"failed",
+    JobState.CONNECTING: b"connecting",
+    JobState.SNAPSHOT: b"send-bulk-and-stream",
+    JobState.STREAMING: b"send-stream",
+    JobState.PAUSED: b"handoff",
+    JobState.HANDOFF: b"handoff",
+    JobState.CLEANUP: b"completed",
+    JobState.SUCCESS: b"completed",
+    JobState.FAILED: b"failed",
+    JobState.CANCELLED: b"canceled",
+}
+"""Redis's names, for CLUSTER MIGRATION STATUS."""
+_IMPORT_STATES = _EXPORT_STATES | {JobState.SNAPSHOT: b"accumulate-buffer", JobState.HANDOFF: b"takeover"}
 
 
 def _parse_ranges(words: Sequence[bytes]) -> list[int]:
@@ -117,12 +133,66 @@ def get_slot_migrations(server: Server, client: Client, args: list[bytes]) -> by
     return array([_describe(client, job) for job in server.migrations.jobs()])
 
 
+@command("cluster|migration", arity=-4, flags="admin stale no_async_loading", since="8.4.0", group="cluster")
+def migration(server: Server, client: Client, args: list[bytes]) -> bytes:
+    """CLUSTER MIGRATION <IMPORT start end [start end ...] | CANCEL <ID id | ALL> | STATUS <ID id | ALL>> -> varies
+
+    Starts an atomic migration of slots to this node and returns its ID, or cancels or describes migrations.
+    Complexity: O(N) where N is the number of slots; the transfer runs in the background
+    """
+    require_cluster(server)
+    migrations = server.migrations
+    match args[2].upper():
+        case b"IMPORT":
+            if len(args) % 2 == 0:
+                raise client.command.arity_error()
+            return bulk(migrations.start_import_task(_parse_ranges(args[3:])).name.encode())
+        case b"STATUS":
+            return array([_describe_task(client, task) for task in _select_tasks(client, migrations.tasks(), args[3:])])
+        case b"CANCEL":
+            tasks = [task for task in _select_tasks(client, migrations.tasks(), args[3:]) if not task.state.is_final]
+            migrations.cancel({task.name for task in tasks})
+            return integer(sum(task.state is JobState.CANCELLED for task in tasks))
+    raise CommandError("unknown argument")
+
+
+def _select_tasks(client: Client, tasks: list[Job], words: list[bytes]) -> list[Job]:
+    """Return the tasks that `ID id` or `ALL` selects."""
+    match words[0].upper(), words[1:]:
+        case b"ALL", []:
+            return tasks
+        case b"ID", [name]:
+            return [task for task in tasks if task.name.encode() == name]
+        case b"ALL" | b"ID", _:
+            raise client.command.arity_error()
+    raise CommandError("unknown argument")
+
+
+def _describe_task(client: Client, task: Job) -> bytes:
+    fields = [
+        (b"id", bulk(task.name.encode())),
+        (b"slots", bulk(b" ".join(b"%d-%d" % pair for pair in slot_ranges(task.slots)))),
+        (b"source", bulk(task.source_id.encode())),
+        (b"dest", bulk(task.target_id.encode())),
+        (b"operation", bulk(b"migrate" if task.exporting else b"import")),
+        (b"state", bulk((_EXPORT_STATES if task.exporting else _IMPORT_STATES)[task.state])),
+        (b"last_error", bulk(task.message.encode())),
+        (b"retries", integer(task.retries)),
+        (b"create_time", integer(task.created_unix_ms)),
+        (b"start_time", integer(task.started_unix_ms)),
+        (b"end_time", integer(task.ended_unix_ms)),
+        (b"write_pause_ms", integer(task.paused_ms)),
+    ]
+    return client.resp.map([item for name, value in fields for item in (bulk(name), value)])
+
+
 @command("cluster|syncslots", arity=-4, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
 def sync_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SYNCSLOTS <ESTABLISH id name SLOTSRANGE start end [start end ...] | FINISH name epoch | CEDED node> -> OK
 
     An internal command that the source of a slot migration sends to the target. The reply to FINISH is the target's
-    node record.
+    node record. For an import task, the target first sends `REQUEST id name retries start end [start end ...]`, and
+    the source then sends DELIVER in place of ESTABLISH.
     Complexity: O(N) where N is the number of slots
     """
     cluster = server.cluster
@@ -133,9 +203,16 @@ def sync_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     if verb == b"CEDED" and len(args) == 4:
         cluster.apply_release(args[3])
         return OK
-    if verb != b"ESTABLISH" or len(args) < 8 or args[5].upper() != b"SLOTSRANGE":
+    if verb not in (b"ESTABLISH", b"DELIVER", b"REQUEST") or len(args) < 8:
         raise SyntaxError_
-    source_id, name = (word.decode("ascii", "replace") for word in args[3:5])
-    unix_ms = client.clock.unix_ms
-    job = Job(name, False, tuple(sorted(_parse_ranges(args[6:]))), source_id, cluster.my_id, unix_ms, unix_ms)
+    peer_id, name = (word.decode("ascii", "replace") for word in args[3:5])
+    slots, unix_ms = tuple(sorted(_parse_ranges(args[6:]))), client.clock.unix_ms
+    if verb == b"REQUEST":
+        job = Job(name, True, slots, cluster.my_id, peer_id, unix_ms, unix_ms, is_requested=True)
+        job.retries = parse_integer(args[5])
+        migrations.start_requested(job)
+        return OK
+    if args[5].upper() != b"SLOTSRANGE":
+        raise SyntaxError_
+    job = Job(name, False, slots, peer_id, cluster.my_id, unix_ms, unix_ms, is_requested=verb == b"DELIVER")
     return migrations.establish(client, args, job)

@@ -14,6 +14,7 @@ from pyredis_cluster.node.cluster.event_log import EventLog
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.migration.export import SlotExport
 from pyredis_cluster.node.migration.job import Job
+from pyredis_cluster.node.modules.services import OnReply
 from pyredis_cluster.node.resp.parser import RequestParser
 from pyredis_cluster.node.server import Server
 
@@ -69,6 +70,14 @@ class FakeCluster:
         """The highest epoch that is too old for a claim."""
         self.done: list[str] = []
         self.bus = FakeBus()
+        self.requests: list[tuple[str, list[bytes], OnReply]] = []
+
+    def send(self, node_id: str, args: list[bytes], on_reply: OnReply) -> None:
+        """Act as the `Shards`."""
+        self.requests.append((node_id, args, on_reply))
+
+    def owner_id(self, slot: int) -> str:
+        return self.owners.get(slot, "")
 
     def give(self, slots: Iterable[int], owner: str) -> None:
         self.owners.update(dict.fromkeys(slots, owner))
@@ -149,7 +158,7 @@ def with_cluster(node: Any) -> FakeCluster:
     """Attach a fake cluster to an in-process node and return it."""
     cluster = FakeCluster()
     node.server._cluster = cluster
-    node.server._enable_migrations()
+    node.server._enable_migrations(cluster)
     return cluster
 
 
