@@ -11,7 +11,7 @@ from pyroaring import BitMap
 
 from ..analysis import STEM_MARK
 from ..documents import Document
-from ..index.fields import NumericIndex, TextIndex
+from ..index.fields import NumericIndex, TagIndex, TextIndex
 from ..shard import Matches, find_matches
 from .expressions import MATCHED_TERMS
 from .pipeline import KEY, SCORE
@@ -83,22 +83,25 @@ class _Loader:
     def load(
         self, numbers: Sequence[int], names: Sequence[bytes], *, loads_all: bool = False
     ) -> list[dict[bytes, Value]]:
-        matches, execution, rows = self._matches, self._execution, []
+        matches, execution = self._matches, self._execution
         row_bytes = MAP_OVERHEAD_BYTES + sum(VALUE_OVERHEAD_BYTES + len(name) for name in names)
         execution.charge_bytes(len(numbers) * row_bytes)
+        rows: list[dict[bytes, Value]] = [{} for _ in numbers]
         columns = [(name, self._read_column(name, numbers)) for name in execution.deadline.watch(names)]
-        needs_document = loads_all or any(column is None for _, column in columns)
-        for position, number in enumerate(numbers):
-            row: dict[bytes, Value] = {}
-            if needs_document:
-                document = matches.read(matches.keys[number])
+        if not loads_all and all(column is not None for _, column in columns):
+            for name, column in execution.deadline.watch(columns):
+                for row, value in zip(rows, column or (), strict=True):
+                    if value is not None:
+                        row[name] = value
+            return rows
+        for position, row in enumerate(rows):
+            document = matches.read(matches.keys[numbers[position]])
             for name, column in columns:
                 if (value := self._read_field(document, name) if column is None else column[position]) is not None:
                     row[name] = value
             if loads_all:
                 execution.charge(fields := document.load_all(matches.query.dialect))
-                row = {**row, **fields, **row}
-            rows.append(row)
+                row.update({**fields, **row})
         return rows
 
     def _read_column(self, name: bytes, numbers: Sequence[int]) -> Sequence[Value] | None:
@@ -114,6 +117,13 @@ class _Loader:
             return [*map(self._list_matched_terms, numbers)]
         if (name in self._inputs or source == SCORE) and (values := _read_indexed_numbers(matches, source)) is not None:
             return [None if math.isnan(value) else value for value in values[[*numbers]].tolist()]
+        if name in self._inputs and isinstance(field := matches.index.fields.get(source), TagIndex):
+            strings = field.read_strings(matches.ids[[*numbers]].tolist())
+            self._execution.charge_bytes(sum(map(len, filter(None, strings))))
+            return [
+                self._read_field(matches.read(matches.keys[number]), name) if string is None else string
+                for number, string in zip(numbers, strings, strict=True)
+            ]
         return None
 
     def _read_field(self, document: Document, name: bytes) -> Value:

@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from fractions import Fraction
 from functools import partial
-from itertools import chain
+from itertools import chain, filterfalse
 from operator import itemgetter
 from typing import Any, Final
 
@@ -43,7 +43,10 @@ class Reducer(ABC):
         return [value for _, properties in rows if (value := properties.get(name)) is not None]
 
     def _read_numbers(self, rows: list[Row]) -> list[float]:
-        return [number for number in map(to_number, self._read_values(rows)) if number is not None]
+        values: list[Any] = self._read_values(rows)
+        if {*map(type, values)} == {float}:
+            return values
+        return [number for number in map(to_number, values) if number is not None]
 
 
 class _Count(Reducer):
@@ -116,7 +119,7 @@ class _Sum(Reducer):
     def summarize(self, rows: list[Row], execution: Execution) -> list[Any]:
         numbers = self._read_numbers(rows)
         finite = [*filter(math.isfinite, numbers)]
-        rest = sum(number for number in numbers if not math.isfinite(number))
+        rest = sum(filterfalse(math.isfinite, numbers))
         return [len(numbers), rest, *(str(_sum_powers(finite, each)).encode() for each in self._exponents)]
 
     def merge(self, summaries: Sequence[list[Any]], execution: Execution) -> Value:

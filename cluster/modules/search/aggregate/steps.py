@@ -4,8 +4,9 @@ A row step works on each row alone. A merging step needs all rows: each shard su
 merges the summaries.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import product
+from itertools import chain, product
 from typing import Any, Final, NamedTuple
 
 from .expressions import compile_expression
@@ -41,7 +42,7 @@ class Filter(NamedTuple):
 
 
 _Member = tuple[Sequence[Value], Any]
-"""The values that identify a group, and a row or the reducers' summaries."""
+"""The values that identify a group, and some of its rows or the reducers' summaries."""
 
 
 class Group(NamedTuple):
@@ -55,8 +56,8 @@ class Group(NamedTuple):
 
     def summarize(self, rows: Iterable[Row], execution: Execution) -> list[_Member]:
         reducers, groups = self._create_reducers(), list[_Member]()
-        for values, members in _collect_groups(self._assign_rows(rows, execution), execution):
-            summaries = []
+        for values, parts in _collect_groups(self._assign_rows([*rows], execution), execution):
+            members, summaries = [*chain.from_iterable(parts)], []
             for reducer in reducers:
                 summaries.append(reducer.summarize(members, execution))
                 execution.charge(summaries[-1])
@@ -76,17 +77,30 @@ class Group(NamedTuple):
     def _create_reducers(self) -> list[Reducer]:
         return [create_reducer(*words) for words in self.reductions.values()]
 
-    def _assign_rows(self, rows: Iterable[Row], execution: Execution) -> Iterator[_Member]:
+    def _assign_rows(self, rows: list[Row], execution: Execution) -> Iterable[_Member]:
+        """Divide the rows into lists that are each in one group."""
+        if not self.names:
+            return [((), rows)] if rows else []
+        columns = [[properties.get(name) for _, properties in rows] for name in execution.deadline.watch(self.names)]
+        parts: defaultdict[tuple[Value, ...], list[Row]] = defaultdict(list)
+        try:
+            for values, row in zip(zip(*columns, strict=True), rows, strict=True):
+                parts[values].append(row)
+        except TypeError:  # A list or a map is not hashable.
+            return self._expand_lists(rows, execution)
+        return parts.items()
+
+    def _expand_lists(self, rows: Iterable[Row], execution: Execution) -> Iterator[_Member]:
         """Yield each row with its group. A row with a list is in the group of each element."""
         for row in rows:
             values = [*map(row[1].get, self.names)]
             if list not in map(type, values):
-                yield values, row
+                yield values, [row]
                 continue
             choices: list[list[Value]] = [(each or [None]) if isinstance(each, list) else [each] for each in values]
             for combination in product(*choices):
                 execution.charge((combination, row))
-                yield combination, row
+                yield combination, [row]
 
 
 def _collect_groups(members: Iterable[_Member], execution: Execution) -> list[tuple[Sequence[Value], list[Any]]]:

@@ -3,7 +3,7 @@
 import string
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -23,6 +23,9 @@ from .storage import Postings, Rows, store, to_array, to_bitmap
 VALUE_BREAK: Final = "\x01"
 """Stands between the words of two strings in a JSON array."""
 _WORD_BREAK: Final = "\x00"
+
+_TagValues = bytes | tuple[str, ...]
+"""The single string of a TAG field, or else the strings that its JSON values stand for."""
 
 
 class FieldIndex(ABC):
@@ -88,27 +91,33 @@ class TermIndex(FieldIndex):
 class TagIndex(TermIndex):
     def __init__(self, schema: Schema, field: Field) -> None:
         super().__init__(schema, field)
-        self._tags: dict[int, tuple[str, ...]] = {}
+        self._values: dict[int, _TagValues] = {}
 
-    def parse(self, values: list[Any], language: str) -> tuple[str, ...]:
-        tags = []
-        separator = self.field.separator
-        for value in flatten(values):
-            text = str(value).lower() if type(value) is bool else self._to_string(value)
-            tags += [tag.strip(string.whitespace) for tag in text.split(separator)] if separator else [text]
+    def parse(self, values: list[Any], language: str) -> _TagValues:
+        texts = tuple(str(each).lower() if type(each) is bool else self._to_string(each) for each in flatten(values))
         if "NOINDEX" in self.field.flags:
             return ()
-        return tuple({self.field.fold_case(tag) for tag in tags if tag or self._indexes_empty})
+        return encode_text(texts[0]) if len(values) == 1 and isinstance(values[0], bytes | str) else texts
 
-    def set(self, doc_id: int, parsed: tuple[str, ...]) -> None:
-        if parsed == self._tags.get(doc_id, ()):
+    def set(self, doc_id: int, parsed: _TagValues) -> None:
+        if parsed == self._values.get(doc_id, ()):
             return
-        for tag in self.postings.remove(doc_id, self._tags.pop(doc_id, ())):
+        for tag in self.postings.remove(doc_id, self._split(self._values.pop(doc_id, ()))):
             self.vocabulary.remove(tag)
-        for tag in self.postings.add(doc_id, parsed):
+        for tag in self.postings.add(doc_id, self._split(parsed)):
             self.vocabulary.add(tag)
-        if parsed:
-            self._tags[doc_id] = parsed
+        if parsed != ():
+            self._values[doc_id] = parsed
+
+    def _split(self, values: _TagValues) -> Collection[str]:
+        tags: Sequence[str] = [decode_text(values)] if isinstance(values, bytes) else values
+        if separator := self.field.separator:
+            tags = [tag.strip(string.whitespace) for text in tags for tag in text.split(separator)]
+        return {self.field.fold_case(tag) for tag in tags if tag or self._indexes_empty}
+
+    def read_strings(self, ids: list[int]) -> list[bytes | None]:
+        """Return each document's value as it is stored, or None unless that is one indexed string."""
+        return [value if isinstance(value, bytes) else None for value in map(self._values.get, ids)]
 
 
 class TextIndex(TermIndex):

@@ -180,3 +180,17 @@ def test_cursors_count_toward_maxmemory(node: Node) -> None:
 def test_bundled_client_never_repeats_a_cursor_read(node: Node) -> None:
     [entry] = node.ask("COMMAND", "INFO", "FT.CURSOR")
     assert not any(spec.repeatable for spec in table_from_info(b"FT.CURSOR", entry).values())
+
+
+@pytest.mark.parametrize("flags", ["", "SEPARATOR , INDEXEMPTY", "NOINDEX"])
+def test_tags_are_grouped_as_they_are_stored(node: Node, flags: str) -> None:
+    node.ask(*f"FT.CREATE json ON JSON SCHEMA $.t AS t TAG {flags}".split())
+    values = ['"a"', '"A"', '" a, É"', '""', '["a"]', '["a","b"]', "[]", "null", '"a"']
+    for _ in range(2):
+        values.reverse()
+        for number, value in enumerate(values):
+            node.ask("JSON.SET", f"json:{number}", "$", f'{{"t":{value}}}')
+        group = "GROUPBY 1 @t REDUCE TOLIST 1 @__key"
+        from_documents = run(node, f"FT.AGGREGATE json * LOAD 3 $.t AS t {group}")
+        assert from_documents[0] == len({*values})
+        assert run(node, f"FT.AGGREGATE json * {group}") == from_documents
