@@ -5,7 +5,10 @@ faiss keeps its own copy of each vector, so that copy has 8 bits per element whe
 
 from __future__ import annotations
 
+import ctypes
 import importlib
+import mmap
+import threading
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Any, Final, NamedTuple
 
@@ -17,10 +20,14 @@ from .space import Array, VectorSpace
 faiss: Any = importlib.import_module("faiss")  # Its type stubs lack the low-level interface.
 
 BUFFER_MAX_BYTES = 48 << 20
-"""Limits a graph's size. faiss doubles a full buffer in one step, which takes about 1 ms per MB."""
+"""Limits a graph's size. A buffer of this capacity gets its own memory mapping from malloc."""
 
-_BUFFER_SHARES: Final = (0.4, 0.7, 0.85, 1.0)
-"""faiss grows the buffer of points up to the first share of the limit. A thread prepares each of the other sizes."""
+_DOUBLED_SHARE: Final = 1 / 16
+"""faiss doubles a full buffer in one step, at 1 to 3 ms per MB. It may do so up to this share of the limit."""
+
+_madvise: Final = ctypes.CDLL(None).madvise
+_copy_lock: Final = threading.Lock()
+"""A copy briefly occupies its whole capacity, so they take turns."""
 
 M_MAX: Final = 64
 EF_CONSTRUCTION_MAX: Final = 1024
@@ -105,14 +112,12 @@ class Graph:
         self._node_bytes = link_bytes + _NODE_OVERHEAD_BYTES
         self.size = self.live_count = 0
         self.capacity = BUFFER_MAX_BYTES // max(self._code_bytes, 3 * link_bytes)
-        self._reserved_bytes = 0
-        self._larger_codes: Future[Any] | None = None
-        self._codes.resize(BUFFER_MAX_BYTES >> 8)  # Doubling from here last copies a quarter of the limit.
-        self._codes.resize(0)
+        self._is_reserved = False
+        self._copies: Future[Any] | None = None
 
     @property
     def size_bytes(self) -> int:
-        return self.size * self._node_bytes + max(self.size * self._code_bytes, self._reserved_bytes)
+        return self.size * (self._node_bytes + self._code_bytes)
 
     @property
     def max_level(self) -> int:
@@ -123,28 +128,26 @@ class Graph:
 
     def reserve(self, count: int) -> bool:
         """Make room for more points. If this returns False, add none and call it again later. Searches can go on."""
-        if self._larger_codes is None:
-            needed_bytes = min(self.size + count, self.capacity) * self._code_bytes
-            sizes = [int(share * BUFFER_MAX_BYTES) for share in _BUFFER_SHARES]
-            if needed_bytes <= max(sizes[0], self._reserved_bytes):
-                return True
-            self._reserved_bytes = next(size for size in sizes if size >= needed_bytes)
+        needed_bytes = (self.size + count) * max(self._code_bytes, self._node_bytes)
+        if self._is_reserved or needed_bytes <= _DOUBLED_SHARE * BUFFER_MAX_BYTES:
+            return True
+        if self._copies is None:
             executor = ThreadPoolExecutor(1, "vectors")
-            self._larger_codes = executor.submit(self._copy_codes)
+            self._copies = executor.submit(self._copy_buffers)
             executor.shutdown(wait=False)
-        if wait([self._larger_codes], timeout=0.001).not_done:
+        if wait([self._copies], timeout=0.001).not_done:
             return False
-        copied, self._larger_codes = self._larger_codes, None
-        self._codes.swap(copied.result())
+        copies, self._copies = self._copies, None
+        codes, links = copies.result()
+        self._codes.swap(codes)
+        self._index.hnsw.neighbors.swap(links)
+        self._is_reserved = True
         return True
 
-    def _copy_codes(self) -> Any:
-        """Return a copy with a larger capacity. faiss releases the GIL meanwhile."""
-        copy = faiss.MaybeOwnedVectorUInt8()
-        copy.resize(self._reserved_bytes)
-        copy.resize(self._codes.size())
-        faiss.memcpy(copy.data(), self._codes.data(), self._codes.size())
-        return copy
+    def _copy_buffers(self) -> tuple[Any, Any]:
+        """Copy the points and the links. faiss releases the GIL meanwhile."""
+        with _copy_lock:
+            return _copy_with_full_capacity(self._codes, 1), _copy_with_full_capacity(self._index.hnsw.neighbors, 4)
 
     def add(self, ids: Array, points: Array, ef: int) -> range:
         """Link points into the graph, and return their labels."""
@@ -208,6 +211,19 @@ class Graph:
 
     def _is_live(self, label: int) -> bool:
         return bool(self._live.array[label >> 3] >> (label & 7) & 1)
+
+
+def _copy_with_full_capacity(buffer: Any, item_bytes: int) -> Any:
+    """Return a copy that never has to move. faiss can only reserve by filling, so the spare pages are then released."""
+    copy, used_bytes = type(buffer)(), buffer.size() * item_bytes
+    copy.resize(BUFFER_MAX_BYTES // item_bytes)
+    address = int(copy.data())
+    start = address + -address % mmap.PAGESIZE
+    length = (address + BUFFER_MAX_BYTES - start) // mmap.PAGESIZE * mmap.PAGESIZE
+    _madvise(ctypes.c_void_p(start), ctypes.c_size_t(length), mmap.MADV_DONTNEED)
+    copy.resize(buffer.size())
+    faiss.memcpy(copy.data(), buffer.data(), used_bytes)
+    return copy
 
 
 def _create_index(space: VectorSpace, m: int, quantizer: Quantizer | None) -> tuple[Any, Any, int]:
