@@ -142,6 +142,7 @@ def migration(server: Server, client: Client, args: list[bytes]) -> bytes:
     """
     require_cluster(server)
     migrations = server.migrations
+    assert client.command is not None
     match args[2].upper():
         case b"IMPORT":
             if len(args) % 2 == 0:
@@ -158,6 +159,7 @@ def migration(server: Server, client: Client, args: list[bytes]) -> bytes:
 
 def _select_tasks(client: Client, tasks: list[Job], words: list[bytes]) -> list[Job]:
     """Return the tasks that `ID id` or `ALL` selects."""
+    assert client.command is not None
     match words[0].upper(), words[1:]:
         case b"ALL", []:
             return tasks
