@@ -8,6 +8,7 @@ import secrets
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from importlib.util import find_spec
 from itertools import count
 from typing import Any, ClassVar, Protocol
 
@@ -195,6 +196,32 @@ class Documents(Appends):
         return tuple(json.loads(_raise_if_error(reply) or "[]"))
 
 
+class Samples(Appends):
+    """TS.ADD and TS.RANGE. A rule copies each sample to a second series, and reads use either."""
+
+    name = "timeseries"
+    _APPEND = """
+        if redis.call('EXISTS', KEYS[1]) == 0 then
+            for _, key in ipairs(KEYS) do redis.call('TS.CREATE', key, 'CHUNK_SIZE', 128) end
+            redis.call('TS.CREATERULE', KEYS[1], KEYS[2], 'AGGREGATION', 'sum', 1)
+        end
+        return redis.call('TS.ADD', KEYS[1], (redis.call('TS.GET', KEYS[1])[1] or 0) + 1, ARGV[1])
+    """
+
+    def _append(self, key: str) -> Request:
+        value = self._new_value()
+        script = ("EVAL", self._APPEND, 2, key, f"{key}:sums", value)
+        return Request("list", key, "append", (value,), [script], _parse_integer)
+
+    def _read(self, key: str) -> Request:
+        command = ("TS.RANGE", f"{key}:sums" if self._generated % 2 else key, "-", "+", "LATEST")
+        return Request("list", key, READ, (), [command], self._parse_read)
+
+    @staticmethod
+    def _parse_read(reply: Any) -> tuple[int, ...]:
+        return () if _is_error(reply, "does not exist") else tuple(int(value) for _, value in _raise_if_error(reply))
+
+
 class Transfers(RotatingWorkload):
     """Transfers between three keys, in MULTI and in Lua."""
 
@@ -365,6 +392,8 @@ class RandomCommands:
         "cms": "CMS.INITBYDIM K 16 2, CMS.INCRBY K M N, CMS.MERGE K 1 L",
         "topk": "TOPK.RESERVE K 3 4 2 0.9, TOPK.ADD K M N, TOPK.INCRBY K M 3",
         "tdigest": "TDIGEST.CREATE K COMPRESSION 10, TDIGEST.ADD K N T, TDIGEST.QUANTILE K 0.5, TDIGEST.MERGE K 1 L",
+        "timeseries": "TS.ADD K * N CHUNK_SIZE 48 RETENTION T, TS.ADD K N N ON_DUPLICATE SUM, TS.MADD K * N L * nan, "
+        "TS.INCRBY K 0.1, TS.DEL K N T, TS.ALTER K LABELS l M, TS.CREATERULE K L AGGREGATION twa N",
     }
     _GENERIC = ("PEXPIRE K T", "PERSIST K", "RENAME K L", "COPY K L REPLACE", "UNLINK K")
     _KEYS_PER_TYPE = 2
@@ -457,6 +486,7 @@ SMALL_KEY_WORKLOADS: dict[str, Callable[[Sequence[str]], Workload]] = {
     "append": Appends,
     "queue": Queues,
     "json": Documents,
+    **({"timeseries": Samples} if find_spec("pcodec") else {}),
     "bank": Transfers,
     "stream": StreamGroups,
     "unique": UniqueWrites,
