@@ -48,7 +48,7 @@ def measure_time_series(program: Sequence[str], rounds: int, samples: int = SAMP
         for key, (times, values) in data_sets.items():
             query_ms[key] = _measure_queries(server, key, [*zip(times.tolist(), values.tolist(), strict=True)], rounds)
             sizes[key] = server.link.call("MEMORY", "USAGE", key) / samples
-        add_us = {depth: _measure_writes(server, depth, samples // 50, rounds) for depth in WORKLOAD_COMMANDS}
+        add_us = {depth: _measure_writes(server, depth, samples // 120, rounds) for depth in WORKLOAD_COMMANDS}
     return Results(add_us, query_ms, sizes)
 
 
