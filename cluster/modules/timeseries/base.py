@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from .engine.index import LabelIndex
     from .engine.series import Series
 
-module = Module("timeseries", version=80800)
+module = Module("timeseries", version=80800, requires=("numpy", "pcodec"))
 
 
 def _create_index(database: Database) -> LabelIndex:
