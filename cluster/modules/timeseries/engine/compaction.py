@@ -7,7 +7,7 @@ key is replicated as one TS._APPLY for each changed key, so a replay needs no pe
 from __future__ import annotations
 
 from math import nan
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyredis_cluster.modules import CommandError, Context, WritableKey, parse_float
 
@@ -90,6 +90,17 @@ def delete_rule(context: Context, key: WritableKey[TimeSeries], other: bytes) ->
 # Samples
 
 
+class _Source(NamedTuple):
+    """What a write may aggregate, as of before the write. Buckets that end before `retained_from_ms` are final."""
+
+    view: View
+    retained_from_ms: int
+
+    @classmethod
+    def of(cls, series: Series) -> _Source:
+        return cls(View(series.samples, series.needed_from_ms), series.retained_from_ms)
+
+
 def open_view(context: Context, name: bytes, series: Series, *, latest: bool) -> View:
     """Return the samples that have not expired and, with `latest`, the aggregate of the source's open bucket."""
     extra = None
@@ -105,27 +116,30 @@ def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: in
     """Store a sample, and update the buckets that it closes or changes."""
     due = {each: rule for each, rule in series.rules.items() if series.is_due(rule, time_ms)}
     destinations = _open_destinations(context, name, series) if due else {}
-    needed, retained = View(series.samples, series.needed_from_ms), View(series.samples, series.retained_from_ms)
+    if due and len(destinations) < len(series.rules):  # A rule that has ended must not hold samples back.
+        rules = {each: series.rules[each] for each in destinations}
+        apply(context, name, series, b"ts.deleterule:src", b"LINKS", serialize_links(None, rules))
+    source = _Source.of(series)
     apply(context, name, series, event, b"PUT", b"%d" % time_ms, b"%r" % value)
     for each, destination in destinations.items():
         if (rule := due.get(each)) is None:
             continue
         if time_ms < rule.open_ms or rule.aggregator == "twa":
-            _recompute(context, each, destination, retained, rule, (time_ms, time_ms))
+            _recompute(context, each, destination, source, rule, (time_ms, time_ms))
         if time_ms > rule.bucket_last(rule.open_ms):
-            _store(context, each, destination, _aggregate(needed, rule, rule.open_ms, rule.open_ms))
+            _store(context, each, destination, _aggregate(source.view, rule, rule.open_ms, rule.open_ms))
 
 
 def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: int) -> None:
     """Delete a range that has samples, and update its closed buckets."""
     destinations = _open_destinations(context, name, series)
-    view = View(series.samples, series.retained_from_ms)
-    if any(series.rules[each].bucket_start(from_ms) < view.from_ms for each in destinations):
+    source = _Source.of(series)
+    if any(series.rules[each].bucket_start(from_ms) < source.retained_from_ms for each in destinations):
         raise CommandError("TSDB: cannot delete from a compaction bucket that is older than the retention period")
-    span = max(from_ms, view.find_first_ms() or 0), min(to_ms, series.samples.last_ms)
+    span = max(from_ms, source.view.find_first_ms() or 0), min(to_ms, series.samples.last_ms)
     apply(context, name, series, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
     for each, destination in destinations.items():
-        _recompute(context, each, destination, view, series.rules[each], span)
+        _recompute(context, each, destination, source, series.rules[each], span)
 
 
 def _open_destinations(context: Context, name: bytes, series: Series) -> dict[bytes, Series]:
@@ -136,14 +150,14 @@ def _open_destinations(context: Context, name: bytes, series: Series) -> dict[by
 
 
 def _recompute(
-    context: Context, name: bytes, destination: Series, view: View, rule: Rule, span: tuple[int, int]
+    context: Context, name: bytes, destination: Series, source: _Source, rule: Rule, span: tuple[int, int]
 ) -> None:
     """Update the closed buckets that depend on the source's samples in `span`."""
     closed_to_ms = rule.bucket_start(rule.open_ms) - 1
-    from_ms, to_ms = _include_neighbors(view, rule, destination, *span) if rule.aggregator == "twa" else span
+    from_ms, to_ms = _include_neighbors(source, rule, destination, *span) if rule.aggregator == "twa" else span
     if from_ms > closed_to_ms:
         return
-    samples = _aggregate(view, rule, rule.bucket_start(from_ms), min(to_ms, closed_to_ms))
+    samples = _aggregate(source.view, rule, rule.bucket_start(from_ms), min(to_ms, closed_to_ms))
     from_ms, to_ms = rule.bucket_start(span[0]), min(span[1], closed_to_ms)
     replaced = sum(from_ms <= at <= to_ms and destination.samples.get(at) is not None for at, _ in samples)
     if destination.samples.count(from_ms, to_ms) > replaced:
@@ -151,11 +165,16 @@ def _recompute(
     _store(context, name, destination, samples)
 
 
-def _include_neighbors(view: View, rule: Rule, destination: Series, from_ms: int, to_ms: int) -> tuple[int, int]:
-    """Extend a span to the adjacent numbers, but not into a bucket that has partly expired or predates the rule."""
+def _include_neighbors(source: _Source, rule: Rule, destination: Series, from_ms: int, to_ms: int) -> tuple[int, int]:
+    """Extend a span to the adjacent numbers, but not into a bucket that is final or predates the rule."""
+    view = source.view
     before, after = view.find_neighbor(Query(), from_ms, before=True), view.find_neighbor(Query(), to_ms, before=False)
     start_ms = -1 if before is None else rule.bucket_start(before[0])
-    if before is not None and start_ms >= view.from_ms and destination.samples.get(start_ms) is not None:
+    if (
+        before is not None
+        and rule.bucket_last(start_ms) >= source.retained_from_ms
+        and destination.samples.get(start_ms) is not None
+    ):
         from_ms = before[0]
     return from_ms, to_ms if after is None else after[0]
 

@@ -57,7 +57,7 @@ class Series:
     """A time series. Its methods use no other key.
 
     Attributes:
-        samples: These include expired samples, until their whole chunk has expired and no open bucket needs it.
+        samples: These include expired samples, until their whole chunk has expired and no rule needs it.
         rules: The rules by destination key. One is in effect only while that key names this one as its `source`.
         source: The key that is compacted into this one. A series with a source has no rules.
     """
@@ -92,8 +92,13 @@ class Series:
 
     @property
     def needed_from_ms(self) -> int:
-        """The earliest timestamp that has not expired, or has yet to be compacted."""
-        return min([self.retained_from_ms, *(rule.open_ms for rule in self.rules.values())])
+        """The earliest timestamp that has not expired, or that a bucket depends on which can still change."""
+        if not (from_ms := self.retained_from_ms) or not self.rules:
+            return from_ms
+        from_ms = min(rule.bucket_start(min(from_ms, rule.open_ms)) for rule in self.rules.values())
+        if any(rule.aggregator == "twa" for rule in self.rules.values()):
+            return next((int(times[-1]) for times, _ in self.samples.scan(0, from_ms - 1, reverse=True)), from_ms)
+        return from_ms
 
     @property
     def size_bytes(self) -> int:
@@ -113,8 +118,7 @@ class Series:
             return False
         if self.rules and not self._needs_no_compaction(time_ms):
             return False
-        retention_ms = self.settings.retention_ms
-        if retention_ms and samples.chunks and samples.chunks[0].last_ms < samples.last_ms - retention_ms:
+        if self.settings.retention_ms and len(samples.times) == 1:  # A chunk has just been sealed.
             samples.drop_chunks_before(self.needed_from_ms)
         samples.append(time_ms, value)
         return True

@@ -9,27 +9,27 @@ import pytest
 
 KEYS = ("{t}a", "{t}b", "{t}c")
 WRITES = [
-    "\n    TS.CREATE K CHUNK_SIZE 48 LABELS l N ",
-    " TS.ADD K T V ",
-    " TS.ADD K T V CHUNK_SIZE 48 LABELS l 1 ON_DUPLICATE sum\n    ",
-    " TS.MADD K T V K T V K T V ",
-    " TS.MADD K T V K T V ",
-    " TS.INCRBY K V TIMESTAMP T ",
-    " TS.DECRBY K V TIMESTAMP T\n    ",
-    " TS.DEL K T T ",
-    " TS.ALTER K RETENTION N DUPLICATE_POLICY last IGNORE N N ",
-    " TS.ALTER K RETENTION 0 LABELS l N\n    ",
-    " TS.CREATERULE K K AGGREGATION A N N ",
-    " TS.CREATERULE K K AGGREGATION A N\n",
+    "TS.CREATE K CHUNK_SIZE 48 LABELS l N",
+    "TS.ADD K T V",
+    "TS.ADD K T V CHUNK_SIZE 48 LABELS l 1 ON_DUPLICATE sum",
+    "TS.MADD K T V K T V K T V",
+    "TS.MADD K T V K T V",
+    "TS.INCRBY K V TIMESTAMP T",
+    "TS.DECRBY K V TIMESTAMP T",
+    "TS.DEL K T T",
+    "TS.ALTER K RETENTION N DUPLICATE_POLICY last IGNORE N N",
+    "TS.ALTER K RETENTION 0 LABELS l N",
+    "TS.CREATERULE K K AGGREGATION A N N",
+    "TS.CREATERULE K K AGGREGATION A N",
 ]
 RARE_WRITES = [
-    "\n    TS.DELETERULE K K ",
-    " RENAME K K ",
-    " COPY K K REPLACE ",
-    " DEL K ",
-    " TS.ADD K * V ",
-    " TS.INCRBY K V ",
-    " TS.MADD K * V\n",
+    "TS.DELETERULE K K",
+    "RENAME K K",
+    "COPY K K REPLACE",
+    "DEL K",
+    "TS.ADD K * V",
+    "TS.INCRBY K V",
+    "TS.MADD K * V",
 ]
 
 

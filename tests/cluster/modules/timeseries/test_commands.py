@@ -50,6 +50,11 @@ def test_rule_ends_with_either_key(node: Node, key: str, lines: str) -> None:
     assert run(node, "TS.CREATERULE sums raw AGGREGATION sum 1") == b"OK"
 
 
+def test_source_forgets_a_rule_that_has_ended(node: Node) -> None:
+    assert b"sums" in run(node, "CONFIG SET rdbcompression no | DUMP raw")
+    assert b"sums" not in run(node, "DEL sums | TS.ADD raw 1000 1 | DUMP raw")
+
+
 def test_rule_covers_only_later_samples(node: Node) -> None:
     assert run(node, "TS.CREATE n | TS.CREATERULE raw n AGGREGATION sum 9 | TS.MADD raw 1 5 raw 9 1 | TS.GET n") == [
         0,

@@ -17,17 +17,17 @@ from tests.support.node import Node
 from .model import AGGREGATORS, POLICIES, Query, Series
 from .support import KEYS, assert_rows, fill_in, generate_write
 
-OTHERS = [
-    "\n    TS.GET K LATEST ",
-    " TS.INFO K DEBUG ",
-    " TS.RANGE K T + LATEST COUNT N ALIGN N AGGREGATION A N BUCKETTIMESTAMP + EMPTY\n    ",
-    " TS.REVRANGE K - T FILTER_BY_TS T T FILTER_BY_VALUE V N ",
-    " TS.MGET LATEST SELECTED_LABELS l FILTER l=(1,3)\n    ",
-    " TS.MREVRANGE - + WITHLABELS COUNT N AGGREGATION A N EMPTY FILTER l=1 GROUPBY l REDUCE A ",
-    " TS.QUERYINDEX l=1 m=\n    ",
-    " TS._APPLY K ts.add PUT T V ",
-    " TS._APPLY K ts.add LINKS N\n",
-]
+OTHERS = (
+    "TS.GET K LATEST",
+    "TS.INFO K DEBUG",
+    "TS.RANGE K T + LATEST COUNT N ALIGN N AGGREGATION A N BUCKETTIMESTAMP + EMPTY",
+    "TS.REVRANGE K - T FILTER_BY_TS T T FILTER_BY_VALUE V N",
+    "TS.MGET LATEST SELECTED_LABELS l FILTER l=(1,3)",
+    "TS.MREVRANGE - + WITHLABELS COUNT N AGGREGATION A N EMPTY FILTER l=1 GROUPBY l REDUCE A",
+    "TS.QUERYINDEX l=1 m=",
+    "TS._APPLY K ts.add PUT T V",
+    "TS._APPLY K ts.add LINKS N",
+)
 HOSTILE = ("", "-1", "0", "inf", "1.7e308", "-1.7e308", 2**63 - 1, 2**63 - 1, 2**63, "LABELS", "x=(", b"\xff\r\n")
 
 
@@ -91,6 +91,27 @@ def test_compactions_equal_an_aggregation_of_the_source(seed: int) -> None:
             closed = [row for row in rows if row[0] < rules[name].bucket_of(newest)]
             assert_rows(node.ask("TS.RANGE", name, "-", "+"), closed, name)
             assert_rows(node.ask("TS.RANGE", name, "-", "+", "LATEST"), rows, name)
+
+
+@pytest.mark.parametrize("seed", seeds(1))
+@pytest.mark.parametrize("name", ["sum", "twa"])
+def test_retention_of_the_source_does_not_change_a_compaction(seed: int, name: str) -> None:
+    rng, node, samples = Random(seed), Node(), {0: 1.0}
+    rule, retention = Query(aggregators=[name], bucket=25, align=seed), 8 + 5 * seed
+    node.ask("TS.CREATE", "k", "CHUNK_SIZE", 48, "DUPLICATE_POLICY", "last", "RETENTION", retention)
+    node.ask("TS.CREATE", "d")
+    node.ask("TS.CREATERULE", "k", "d", "AGGREGATION", name, rule.bucket, rule.align)
+    node.ask("TS.ADD", "k", 0, 1)
+    for _ in range(400):
+        last = max(samples)
+        oldest = max(0, last - retention)
+        if name == "twa":  # An earlier sample could belong to the line of an expired bucket, which is final.
+            oldest = min(time for time in samples if time >= oldest) + 1
+        time = rng.randint(oldest, last + 3) if rng.random() < 0.9 else last + rng.randrange(1, 60)
+        samples[time] = rng.randrange(100)
+        assert node.ask("TS.ADD", "k", time, samples[time]) == time
+    assert_rows(node.ask("TS.RANGE", "d", "-", "+", "LATEST"), rule.run(samples), name)
+    assert node.ask("TS.RANGE", "k", "-", "+")[0][0] >= max(samples) - retention
 
 
 @pytest.mark.parametrize("seed", seeds(1))
