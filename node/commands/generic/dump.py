@@ -84,7 +84,7 @@ def _restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     database = client.db
     name = args[1]
     options = _RestoreOptions.parse(args, 4)
-    if not options.replace and database.lookup_write(name) is not None:
+    if database.lookup_write(name) is not None and not options.replace:  # The lookup deletes an expired key.
         raise CommandError("Target key name already exists.", "BUSYKEY")
     ttl_ms = parse_integer(args[2])
     if ttl_ms < 0:

@@ -105,3 +105,11 @@ def test_overwrite_events_come_in_the_order_of_redis(node: Node, command: str, e
     reader = listen(node, "KAnoc")
     node.ask(*command.split())
     assert messages(reader) == expected
+
+
+def test_restore_does_not_overwrite_an_expired_key(node: Node) -> None:
+    node.ask("SET", "s", 1, "PX", 1)
+    payload, reader = node.ask("DUMP", "s"), listen(node, "KAnoc")
+    node.advance(10)
+    node.ask("RESTORE", "s", 0, payload, "REPLACE")
+    assert messages(reader) == "expired new restore"
