@@ -25,25 +25,25 @@ def run(directory: Path, *command: str) -> str:
 def test_readme_examples_run(tmp_path: Path) -> None:
     with PortClaims("127.0.0.1") as claims:
         ports = claims.choose(6)
-        readme = metadata("pyredis-cluster")["Description"]
-        readme = re.sub(r"\b700([0-5])\b", lambda found: str(ports[int(found[1])]), readme)
-        create, *commands = (shlex.split(line, True) for line in re.findall(r"^pyredis-cluster .*", readme, re.M))
-        programs = re.findall(r"^```python\n(.*?)^```", readme, re.M | re.S)
-        assert commands
-        assert programs
-        run(tmp_path, *create, "--port", str(ports[0]))
-        try:
-            for command in commands:
-                run(tmp_path, *command)
-            for code in programs:
-                (tmp_path / "example.py").write_text(code)
-                if "def test_" in code:
-                    run(tmp_path, "pytest", "example.py")
-                else:
-                    output = run(tmp_path, sys.executable, "example.py")
-                    assert output.splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
-        finally:
-            run(tmp_path, "pyredis-cluster", "destroy", "--yes")
+    readme = metadata("pyredis-cluster")["Description"]
+    readme = re.sub(r"\b700([0-5])\b", lambda found: str(ports[int(found[1])]), readme)
+    create, *commands = (shlex.split(line, True) for line in re.findall(r"^pyredis-cluster .*", readme, re.M))
+    programs = re.findall(r"^```python\n(.*?)^```", readme, re.M | re.S)
+    assert commands
+    assert programs
+    run(tmp_path, *create, "--port", str(ports[0]))
+    try:
+        for command in commands:
+            run(tmp_path, *command)
+        for code in programs:
+            (tmp_path / "example.py").write_text(code)
+            if "def test_" in code:
+                run(tmp_path, "pytest", "example.py")
+            else:
+                output = run(tmp_path, sys.executable, "example.py")
+                assert output.splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
+    finally:
+        run(tmp_path, "pyredis-cluster", "destroy", "--yes")
 
 
 def test_extras_work(redis_node: Any) -> None:
