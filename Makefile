@@ -102,7 +102,7 @@ PYTHONS ?= 3.11 3.12 3.13 3.14
 
 release: $(BIN)/.test ## Build and test the wheels and the sdist in dist/ [PYTHONS="3.12 3.13", STEP=check]
 	$(PIP) 'auditwheel>=6' build patchelf twine ziglang
-	$(BIN)/python deploy/release.py --pythons $(PYTHONS) $(STEP)
+	$(BIN)/python deploy/release.py $(STEP) --pythons $(PYTHONS)
 
 pythons: $(PYTHONS:%=build/pythons/%/bin/python) ## Install the Pythons for `release` from conda-forge
 
