@@ -29,22 +29,30 @@ class ModuleNamespaces(AbstractRedisCluster, ABC):
 
     def json(self, encoder: JSONEncoder = JSONEncoder(), decoder: JSONDecoder = JSONDecoder()) -> Any:  # noqa: B008
         """Return redis-py's JSON commands. Their `pipeline` method takes the arguments of the client's."""
-        client: Any = self
+        from redis.commands.json.commands import JSONCommands
+
         namespace = super().json(encoder, decoder)  # type: ignore[misc]
+        return _add_pipeline(self, namespace, JSONCommands, _encode=namespace._encode, _decode=namespace._decode)
 
-        def pipeline(transaction: bool | None = None, shard_hint: object = None) -> Any:
-            queue = client.pipeline(transaction)
-            queue.__class__ = _with_json_commands(queue.__class__)
-            queue._encode, queue._decode = namespace._encode, namespace._decode
-            return queue
+    def ts(self) -> Any:
+        """Return redis-py's time series commands. Their `pipeline` method takes the arguments of the client's."""
+        from redis.commands.timeseries.commands import TimeSeriesCommands
 
-        namespace.pipeline = pipeline
-        return namespace
+        return _add_pipeline(self, super().ts(), TimeSeriesCommands)  # type: ignore[misc]
+
+
+def _add_pipeline(client: Any, namespace: Any, commands: type, **attributes: object) -> Any:
+    def pipeline(transaction: bool | None = None, shard_hint: object = None) -> Any:
+        queue = client.pipeline(transaction)
+        queue.__class__ = _with_commands(queue.__class__, commands)
+        vars(queue).update(attributes)
+        return queue
+
+    namespace.pipeline = pipeline
+    return namespace
 
 
 @cache
-def _with_json_commands(pipeline_class: type) -> type:
-    """Return a subclass in which `get`, `set` and so on are the JSON commands, as in redis-py."""
-    from redis.commands.json.commands import JSONCommands
-
-    return type(f"Json{pipeline_class.__name__}", (JSONCommands, pipeline_class), {})
+def _with_commands(pipeline_class: type, commands: type) -> type:
+    """Return a subclass in which `get` and so on are a module's commands, as in redis-py."""
+    return type(commands.__name__.removesuffix("Commands") + pipeline_class.__name__, (commands, pipeline_class), {})

@@ -73,9 +73,9 @@ async def test_results_match_redis_py(
         namespace, key = getattr(client, name)(), f"single:{name}:{kind}:{protocol}"
         results = [await driver.call(getattr(namespace, method), key, *args) for method, *args in CALLS[name]]
         assert comparable(results) == expected
-        if name == "json":
-            call_all(pipe := namespace.pipeline(), "json-pipeline")
-            assert await driver.call(pipe.execute) == expected
+        if name in ("json", "ts"):
+            call_all(pipe := namespace.pipeline(), "own-pipeline")
+            assert comparable(await driver.call(pipe.execute)) == expected
     finally:
         await driver.close()
 
