@@ -194,13 +194,12 @@ class ClusterRouter:
         Those are the keys of SORT's patterns, the destination of MOVE or COPY in another database, and any that a
         module's write or listener may use, or that its values link to.
         """
-        slot_map = self.core.slot_map
-        if not (slot_map.migrating or slot_map.importing):
+        slot_map, dispatcher = self.core.slot_map, self.dispatcher
+        of_primary = dispatcher.journal.open_slots.by_slot if dispatcher.state.is_replica else {}
+        if not any(open_slots := (slot_map.migrating, slot_map.importing, of_primary)):
             return None
         keys = [args[position] for position in command.key_positions(args)]
-        if not keys or (
-            (slot := database.slot_of(keys[0])) not in slot_map.migrating and slot not in slot_map.importing
-        ):
+        if not keys or not any(database.slot_of(keys[0]) in each for each in open_slots):
             return None
         if command.name in ("sort", "sort_ro"):
             has_implicit_keys = any(b"*" in arg for arg in args[2:])

@@ -46,9 +46,14 @@ _RANGE: Final[Syntax] = {
 }
 _MGET: Final[Syntax] = {
     **dict.fromkeys((b"LATEST", b"WITHLABELS"), 0),
-    **dict.fromkeys((b"SELECTED_LABELS", b"FILTER"), _until(lambda word: word.upper() in _MRANGE)),
+    **dict.fromkeys((b"SELECTED_LABELS", b"FILTER"), _until(lambda word: word.upper() in _MGET)),
 }
-_MRANGE: Final[Syntax] = {**_RANGE, **_MGET, b"GROUPBY": 3}
+_MRANGE: Final[Syntax] = {
+    **_RANGE,
+    **dict.fromkeys((b"SELECTED_LABELS", b"FILTER"), _until(lambda word: word.upper() in _MRANGE)),
+    b"WITHLABELS": 0,
+    b"GROUPBY": 3,
+}
 
 
 def split_options(args: Sequence[bytes], syntax: Syntax) -> Options:

@@ -91,7 +91,7 @@ def delete_rule(context: Context, key: WritableKey[TimeSeries], other: bytes) ->
 
 
 class _Source(NamedTuple):
-    """What a write may aggregate, as of before the write. Buckets that end before `retained_from_ms` are final."""
+    """What a write may aggregate, as of before the write."""
 
     view: View
     retained_from_ms: int
@@ -99,6 +99,10 @@ class _Source(NamedTuple):
     @classmethod
     def of(cls, series: Series) -> _Source:
         return cls(View(series.samples, series.needed_from_ms), series.retained_from_ms)
+
+    def first_changeable_ms(self, rule: Rule) -> int:
+        """Return the start of the first bucket that is not final."""
+        return rule.bucket_start(max(rule.expired_ms, self.retained_from_ms))
 
 
 def open_view(context: Context, name: bytes, series: Series, *, latest: bool) -> View:
@@ -116,9 +120,6 @@ def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: in
     """Store a sample, and update the buckets that it closes or changes."""
     due = {each: rule for each, rule in series.rules.items() if series.is_due(rule, time_ms)}
     destinations = _open_destinations(context, name, series) if due else {}
-    if due and len(destinations) < len(series.rules):  # A rule that has ended must not hold samples back.
-        rules = {each: series.rules[each] for each in destinations}
-        apply(context, name, series, b"ts.deleterule:src", b"LINKS", serialize_links(None, rules))
     source = _Source.of(series)
     apply(context, name, series, event, b"PUT", b"%d" % time_ms, b"%r" % value)
     for each, destination in destinations.items():
@@ -152,29 +153,24 @@ def _open_destinations(context: Context, name: bytes, series: Series) -> dict[by
 def _recompute(
     context: Context, name: bytes, destination: Series, source: _Source, rule: Rule, span: tuple[int, int]
 ) -> None:
-    """Update the closed buckets that depend on the source's samples in `span`."""
-    closed_to_ms = rule.bucket_start(rule.open_ms) - 1
-    from_ms, to_ms = _include_neighbors(source, rule, destination, *span) if rule.aggregator == "twa" else span
-    if from_ms > closed_to_ms:
+    """Update the closed buckets that depend on the source's samples in `span`, unless they are final."""
+    first_ms, closed_to_ms = source.first_changeable_ms(rule), rule.bucket_start(rule.open_ms) - 1
+    from_ms, to_ms = _include_neighbors(source.view, rule, destination, *span) if rule.aggregator == "twa" else span
+    from_ms, to_ms = max(from_ms, first_ms), min(to_ms, closed_to_ms)
+    if from_ms > to_ms:
         return
-    samples = _aggregate(source.view, rule, rule.bucket_start(from_ms), min(to_ms, closed_to_ms))
-    from_ms, to_ms = rule.bucket_start(span[0]), min(span[1], closed_to_ms)
+    samples = _aggregate(source.view, rule, rule.bucket_start(from_ms), to_ms)
+    from_ms, to_ms = max(rule.bucket_start(span[0]), first_ms), min(span[1], closed_to_ms)
     replaced = sum(from_ms <= at <= to_ms and destination.samples.get(at) is not None for at, _ in samples)
-    if destination.samples.count(from_ms, to_ms) > replaced:
+    if from_ms <= to_ms and destination.samples.count(from_ms, to_ms) > replaced:
         apply(context, name, destination, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
     _store(context, name, destination, samples)
 
 
-def _include_neighbors(source: _Source, rule: Rule, destination: Series, from_ms: int, to_ms: int) -> tuple[int, int]:
-    """Extend a span to the adjacent numbers, but not into a bucket that is final or predates the rule."""
-    view = source.view
+def _include_neighbors(view: View, rule: Rule, destination: Series, from_ms: int, to_ms: int) -> tuple[int, int]:
+    """Extend a span to the adjacent numbers, but not into a bucket that predates the rule."""
     before, after = view.find_neighbor(Query(), from_ms, before=True), view.find_neighbor(Query(), to_ms, before=False)
-    start_ms = -1 if before is None else rule.bucket_start(before[0])
-    if (
-        before is not None
-        and rule.bucket_last(start_ms) >= source.retained_from_ms
-        and destination.samples.get(start_ms) is not None
-    ):
+    if before is not None and destination.samples.get(rule.bucket_start(before[0])) is not None:
         from_ms = before[0]
     return from_ms, to_ms if after is None else after[0]
 

@@ -45,7 +45,7 @@ def deserialize_links(data: bytes) -> tuple[bytes | None, dict[bytes, Rule]]:
 
 
 def _load_rule(fields: object) -> Rule:
-    rule = Rule(*_check_fields(fields, str, int, int, int))
+    rule = Rule(*_check_fields(fields, str, int, int, int, int))
     _check(rule.aggregator in AGGREGATORS and rule.bucket_ms > 0, "rule")
     return rule
 

@@ -36,12 +36,15 @@ class Rule(NamedTuple):
 
     Attributes:
         open_ms: The earliest timestamp that has yet to be compacted. Its bucket is open, and earlier ones are closed.
+        expired_ms: The furthest that the retention had advanced when it was last moved back. A bucket that has once
+            expired as a whole is final, because its samples may be gone. All others keep their samples.
     """
 
     aggregator: str
     bucket_ms: int
     align_ms: int
     open_ms: int = 0
+    expired_ms: int = 0
 
     def bucket_start(self, time_ms: int) -> int:
         return max(0, time_ms - (time_ms - self.align_ms) % self.bucket_ms)
@@ -151,5 +154,7 @@ class Series:
         self.samples.delete(from_ms, to_ms)
 
     def _delete_expired(self) -> None:
-        """Keep expired samples from reappearing when the retention grows, or the latest sample is deleted."""
+        """Make expiry permanent, because a longer retention or the deletion of the latest sample would undo it."""
         self.samples.delete(0, self.needed_from_ms - 1)
+        for name, rule in self.rules.items():
+            self.rules[name] = rule._replace(expired_ms=max(rule.expired_ms, self.retained_from_ms))

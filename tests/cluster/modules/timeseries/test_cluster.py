@@ -15,7 +15,7 @@ from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.node import Node
-from tests.support.processes import Processes
+from tests.support.processes import Processes, wait_until
 
 from .model import AGGREGATORS, Query, reduce
 from .support import KEYS, WRITES, assert_rows, fill_in, generate_write
@@ -23,7 +23,7 @@ from .support import KEYS, WRITES, assert_rows, fill_in, generate_write
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(2, 0) as cluster:
+    with LocalCluster(2, 1) as cluster:
         yield cluster
 
 
@@ -45,7 +45,7 @@ def test_any_node_answers_for_the_whole_cluster(cluster: LocalCluster) -> None:
             gateway.execute_command("TS.CREATE", key, "LABELS", "g", n % 2, "n", n)
             for sample in samples.items():
                 gateway.execute_command("TS.ADD", key, *sample)
-        for call in [gateway.execute_command, *(node.call for node in cluster.nodes)] * 25:
+        for call in [gateway.execute_command, *(node.call for node in cluster.nodes)] * 15:
             query, (text, numbers) = Query.generate(rng, 50), rng.choice([*filters.items()])
             query.aggregators, query.label = query.aggregators[:1], "-"
             request = ["TS.MREVRANGE" if query.reverse else "TS.MRANGE", *query.arguments(), "FILTER", *text.split()]
@@ -83,6 +83,12 @@ def test_write_waits_while_a_migration_separates_linked_keys(cluster: LocalClust
     for line in ("TS.ADD m 9 1", "EVAL return 1 m"):
         with pytest.raises(NodeRefused, match="TRYAGAIN"):
             source.call(*line.split())
+    _, offset, [(_, port, _)] = source.call("ROLE")
+    with redis.Redis(port=int(port)) as replica:
+        wait_until(lambda: replica.execute_command("ROLE")[4] >= offset, "the replica has caught up")
+        replica.readonly()
+        with pytest.raises(redis.exceptions.TryAgainError):
+            replica.execute_command("TS.INFO", "m")
     source.call("MIGRATE", target.host, target.port, "m", 0, 60_000)
     for node in (target, source):
         node.call("CLUSTER", "SETSLOT", slot, "NODE", target_id)

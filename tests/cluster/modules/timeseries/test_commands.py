@@ -50,9 +50,18 @@ def test_rule_ends_with_either_key(node: Node, key: str, lines: str) -> None:
     assert run(node, "TS.CREATERULE sums raw AGGREGATION sum 1") == b"OK"
 
 
-def test_source_forgets_a_rule_that_has_ended(node: Node) -> None:
-    assert b"sums" in run(node, "CONFIG SET rdbcompression no | DUMP raw")
-    assert b"sums" not in run(node, "DEL sums | TS.ADD raw 1000 1 | DUMP raw")
+def test_rule_survives_a_write_between_the_restores_of_its_keys(node: Node) -> None:
+    payload = run(node, "DUMP sums")
+    run(node, "DEL sums | TS.ADD raw 1000 2")
+    node.ask("RESTORE", "sums", 0, payload)
+    assert run(node, "TS.ADD raw 2000 1 | TS.GET sums") == [1000, 2]
+
+
+@pytest.mark.parametrize("rewind", ["TS.ALTER raw RETENTION 0", "TS.DEL raw 5000 5000"])
+def test_bucket_that_has_expired_is_final(node: Node, rewind: str) -> None:
+    run(node, f"TS.ALTER raw RETENTION 1500 | TS.ADD raw 5000 1 | {rewind}")
+    for write in ("TS.ADD raw 3 7", "TS.DEL raw 0 9"):
+        assert run(node, f"{write} | TS.RANGE sums - +") == [[0, 1]]
 
 
 def test_rule_covers_only_later_samples(node: Node) -> None:

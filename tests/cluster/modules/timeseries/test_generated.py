@@ -113,6 +113,14 @@ def test_retention_of_the_source_does_not_change_a_compaction(seed: int, name: s
     assert_rows(node.ask("TS.RANGE", "d", "-", "+", "LATEST"), rule.run(samples), name)
     assert node.ask("TS.RANGE", "k", "-", "+")[0][0] >= max(samples) - retention
 
+    end = rule.bucket_of(max(samples) - retention) - 1
+    final = node.ask("TS.RANGE", "d", 0, end)
+    for _ in range(30):
+        node.ask("TS.ALTER", "k", "RETENTION", rng.choice([0, 0, 300]))
+        node.ask("TS.ADD", "k", rng.randrange(max(samples)), 1)
+        node.ask("TS.DEL", "k", rng.randrange(max(samples)), "+")
+    assert node.ask("TS.RANGE", "d", 0, end) == final
+
 
 @pytest.mark.parametrize("seed", seeds(1))
 def test_each_key_replays_alone_and_errors_change_nothing(seed: int) -> None:
