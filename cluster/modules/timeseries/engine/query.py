@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -13,6 +14,9 @@ from ..base import TIME_MAX_MS
 from .aggregation import NO_SAMPLE, Accumulator, Sample, Table
 from .chunks import TIME, VALUE, Array, Block
 from .samples import Samples
+
+_SAFE_SCALE: Final = 2.0**-600
+"""After this factor, no sum or square of finite values overflows."""
 
 
 @dataclass(slots=True)
@@ -96,15 +100,17 @@ def run(view: View, query: Query, rows_max: int = TIME_MAX_MS, *, twa_to_ms: int
     count = min(query.count, rows_max)
     if not query.aggregators:
         return _read_samples(view, query, count).take(count, reverse=query.reverse)
-    with np.errstate(all="ignore"):
-        table = _accumulate(view, query, count)
+
+    def compute(scale: float) -> Rows:
+        table = _accumulate(view, query, count, scale)
         starts = table.buckets * query.bucket_ms + query.align_ms % query.bucket_ms
         columns = {name: table.compute(name) for name in query.aggregators if name != "twa"}
         if "twa" in query.aggregators:
             ends = np.minimum(_advance(starts, query.bucket_ms), twa_to_ms or query.to_ms)
             columns["twa"] = table.compute_twa(np.maximum(starts, query.from_ms), ends)
-    rows = Rows(np.maximum(_advance(starts, query.label_ms), 0), [columns[name] for name in query.aggregators])
-    return rows.take(count, reverse=query.reverse)
+        return Rows(np.maximum(_advance(starts, query.label_ms), 0), [columns[name] for name in query.aggregators])
+
+    return _avoid_overflow(compute, query.aggregators).take(count, reverse=query.reverse)
 
 
 def reduce(results: list[Rows], reducer: str) -> Rows:
@@ -112,12 +118,27 @@ def reduce(results: list[Rows], reducer: str) -> Rows:
     times = np.concatenate([rows.times for rows in results])
     order = times.argsort(kind="stable")
     times, values = times[order], np.concatenate([rows.columns[0] for rows in results])[order]
-    accumulator = Accumulator([reducer, "countall"])
-    with np.errstate(all="ignore"):
-        accumulator.add(times, times, values)
+
+    def compute(scale: float) -> Rows:
+        accumulator = Accumulator([reducer, "countall"])
+        accumulator.add(times, times, values * scale)
         table = accumulator.finish()
         column = table.compute(reducer)
-    return Rows(table.buckets, [np.where(table.compute("count"), column, np.nan) if reducer == "sum" else column])
+        return Rows(table.buckets, [np.where(table.compute("count"), column, np.nan) if reducer == "sum" else column])
+
+    return _avoid_overflow(compute, [reducer])
+
+
+def _avoid_overflow(compute: Callable[[float], Rows], aggregators: Sequence[str]) -> Rows:
+    """Aggregate, and repeat that with scaled values if an intermediate result, such as a mean's sum, overflows."""
+    with suppress(FloatingPointError), np.errstate(all="ignore", over="raise"):
+        return compute(1)
+    with np.errstate(all="ignore"):
+        times, columns = compute(1)
+        for at, scaled in enumerate(compute(_SAFE_SCALE).columns):
+            unscaled = scaled / _SAFE_SCALE / (_SAFE_SCALE if aggregators[at].startswith("var") else 1)
+            columns[at] = np.where(np.isfinite(columns[at]), columns[at], unscaled)
+    return Rows(times, columns)
 
 
 def _advance(times: Array, by_ms: int) -> Array:
@@ -134,20 +155,23 @@ def _read_samples(view: View, query: Query, count: int) -> Rows:
     return Rows(np.concatenate(times), [np.concatenate(values)])
 
 
-def _accumulate(view: View, query: Query, count: int) -> Table:
+def _accumulate(view: View, query: Query, count: int, scale: float) -> Table:
     """Return a table of which at least the first `count` buckets, in the query's direction, are complete."""
     accumulator, offset_ms = Accumulator(query.aggregators), query.align_ms % query.bucket_ms
     from_ms, to_ms = query.from_ms, query.to_ms
     for times, values in view.scan(query, from_ms, to_ms, reverse=query.reverse):
-        accumulator.add((times - offset_ms if offset_ms else times) // query.bucket_ms, times, values)
+        buckets = (times - offset_ms if offset_ms else times) // query.bucket_ms
+        accumulator.add(buckets, times, values if scale == 1 else values * scale)
         if accumulator.complete_buckets >= count:
             from_ms, to_ms = (int(times[0]), to_ms) if query.reverse else (from_ms, int(times[-1]))
             break
     table = accumulator.finish(_list_buckets(view, query, count) if query.empty else None, reverse=query.reverse)
     if "twa" in query.aggregators or "last" in query.aggregators:
-        table.before = view.find_neighbor(query, from_ms, before=True) or NO_SAMPLE
+        time_ms, value = view.find_neighbor(query, from_ms, before=True) or NO_SAMPLE
+        table.before = time_ms, value * scale
     if "twa" in query.aggregators:
-        table.after = view.find_neighbor(query, to_ms, before=False) or NO_SAMPLE
+        time_ms, value = view.find_neighbor(query, to_ms, before=False) or NO_SAMPLE
+        table.after = time_ms, value * scale
     return table
 
 

@@ -7,6 +7,7 @@ from sys import getsizeof
 from typing import Final, NamedTuple
 
 from ..base import TIME_MAX_MS
+from .query import Query, View
 from .samples import Samples
 
 POLICIES: Final = ("block", "first", "last", "min", "max", "sum")
@@ -96,12 +97,16 @@ class Series:
     @property
     def needed_from_ms(self) -> int:
         """The earliest timestamp that has not expired, or that a bucket depends on which can still change."""
-        if not (from_ms := self.retained_from_ms) or not self.rules:
-            return from_ms
-        from_ms = min(rule.bucket_start(min(from_ms, rule.open_ms)) for rule in self.rules.values())
-        if any(rule.aggregator == "twa" for rule in self.rules.values()):
-            return next((int(times[-1]) for times, _ in self.samples.scan(0, from_ms - 1, reverse=True)), from_ms)
+        from_ms = self._buckets_from_ms
+        if from_ms and any(rule.aggregator == "twa" for rule in self.rules.values()):
+            previous = View(self.samples, 0).find_neighbor(Query(), from_ms, before=True)
+            return from_ms if previous is None else previous[0]
         return from_ms
+
+    @property
+    def _buckets_from_ms(self) -> int:
+        from_ms = self.retained_from_ms
+        return min((rule.bucket_start(min(from_ms, rule.open_ms)) for rule in self.rules.values()), default=from_ms)
 
     @property
     def size_bytes(self) -> int:
@@ -122,7 +127,7 @@ class Series:
         if self.rules and not self._needs_no_compaction(time_ms):
             return False
         if self.settings.retention_ms and len(samples.times) == 1:  # A chunk has just been sealed.
-            samples.drop_chunks_before(self.needed_from_ms)
+            self._trim()
         samples.append(time_ms, value)
         return True
 
@@ -143,7 +148,7 @@ class Series:
         if time_ms < retained_from_ms:
             return
         if retained_from_ms:
-            self.samples.drop_chunks_before(self.needed_from_ms)
+            self._trim()
         self.samples.put(time_ms, value)
         for name, rule in self.rules.items():
             if not rule.is_open(time_ms) and time_ms >= rule.bucket_start(rule.open_ms):
@@ -152,6 +157,12 @@ class Series:
     def delete(self, from_ms: int, to_ms: int) -> None:
         self._delete_expired()
         self.samples.delete(from_ms, to_ms)
+
+    def _trim(self) -> None:
+        """Drop the chunks that are not needed, and any expired NaNs after the number that `twa` needs."""
+        self.samples.drop_chunks_before(from_ms := self.needed_from_ms)
+        if from_ms < (to_ms := self._buckets_from_ms - 1) and self.samples.count(from_ms + 1, to_ms):
+            self.samples.delete(from_ms + 1, to_ms)
 
     def _delete_expired(self) -> None:
         """Make expiry permanent, because a longer retention or the deletion of the latest sample would undo it."""

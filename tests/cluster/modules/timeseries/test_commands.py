@@ -64,6 +64,20 @@ def test_bucket_that_has_expired_is_final(node: Node, rewind: str) -> None:
         assert run(node, f"{write} | TS.RANGE sums - +") == [[0, 1]]
 
 
+def test_twa_looks_past_expired_nans_without_keeping_them(node: Node) -> None:
+    run(node, "TS.CREATE a RETENTION 8 CHUNK_SIZE 48 | TS.CREATE b | TS.CREATERULE a b AGGREGATION twa 10")
+    run(node, " | ".join(f"TS.ADD a {time} {'nan' if time else 0}" for time in range(305)))
+    assert run(node, "TS.MADD a 305 305 a 310 310 | TS.GET b") == [300, 305]
+    assert len(run(node, "DUMP a")) < 1000
+
+
+def test_finite_aggregates_of_huge_values_do_not_overflow(node: Node) -> None:
+    run(node, "TS.ADD a 0 1e308 LABELS h 1 | TS.ADD b 0 1e308 LABELS h 1 | TS.ADD a 1 1e308")
+    assert run(node, "TS.RANGE a - + AGGREGATION avg,twa,std.p,var.s,count 9") == [[0, 1e308, 1e308, 0, 0, 2]]
+    assert run(node, "TS.MRANGE 0 0 FILTER h=1 GROUPBY h REDUCE avg")[b"h=1"][-1] == [[0, 1e308]]
+    assert run(node, "TS.ADD a 9 1e-300 | TS.RANGE a - + AGGREGATION sum 9") == [[0, float("inf")], [9, 1e-300]]
+
+
 def test_rule_covers_only_later_samples(node: Node) -> None:
     assert run(node, "TS.CREATE n | TS.CREATERULE raw n AGGREGATION sum 9 | TS.MADD raw 1 5 raw 9 1 | TS.GET n") == [
         0,
