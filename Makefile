@@ -29,7 +29,7 @@ cluster: $(BIN)/.runtime ## Create a local cluster, or start its stopped nodes
 stop: $(BIN)/.runtime ## Stop the local cluster
 	$(BIN)/pyredis-cluster stop
 
-test: $(BIN)/.test ## Run the tests, which need only Python (5 to 10 minutes)
+test: $(BIN)/.test ## Run the tests, which need only Python (5 to 12 minutes)
 	$(PYTEST) --tier default $(ARGS)
 
 test-fast test-long: WORKERS := 2

@@ -142,7 +142,7 @@ static PyObject *format_grisu2(PyObject *module, PyObject *number) {
 }
 
 PyMethodDef native_double_functions[] = {
-    {"format_double", format_double, METH_O},
+    {"format_double", format_double, METH_O, "Format a double as Redis does."},
     {"format_grisu2", format_grisu2, METH_O},
     {NULL},
 };
