@@ -87,7 +87,7 @@ def test_results_do_not_depend_on_the_number_of_shards() -> None:
         for node in cluster.nodes:
             node.call("CONFIG", "SET", "search.max-expansions", 20)
         for database in 0, 1:  # The second is not sharded.
-            with redis.Redis.from_url(cluster.gateway_url) as client:
+            with redis.Redis.from_url(cluster.gateway_url, socket_timeout=60) as client:
                 pipeline = client.pipeline(transaction=False)
                 for command in [("SELECT", database), *commands, ("DBSIZE",)]:
                     pipeline.execute_command(*command)

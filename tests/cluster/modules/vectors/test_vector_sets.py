@@ -141,7 +141,7 @@ def test_limits(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_graph_is_built_in_the_background_and_survives_forks(processes: Processes) -> None:
     server = processes.node(appendonly="yes", enable_debug_command="yes")
     vectors = np.random.default_rng(1).normal(size=(1500, 512)).astype("<f4")
-    with redis.Redis(port=server.port) as client:
+    with redis.Redis(port=server.port, socket_timeout=60) as client:
         client.vset().vadd("libraries", [1], "a")
         empty_bytes = client.info()["used_memory"]
         pipeline = client.pipeline()
@@ -188,7 +188,7 @@ def test_replica_without_the_extra_does_not_skip_a_write(processes: Processes, t
         replica.call("VADD", "k", "VALUES", 1, 1, "a")
     replica.call("REPLICAOF", "127.0.0.1", primary.port)
     wait_until(lambda: b"master_link_status:up" in replica.call("INFO"), "the replica is in sync")
-    with redis.Redis(port=primary.port) as client:
+    with redis.Redis(port=primary.port, socket_timeout=60) as client:
         client.set("other", 1)
         assert client.wait(1, 0) == 1
     for write in ("VADD k VALUES 1 1 a", "FT.CREATE i SCHEMA a TAG"):
@@ -196,7 +196,7 @@ def test_replica_without_the_extra_does_not_skip_a_write(processes: Processes, t
             primary.call(*write.split())
         with pytest.raises(ResponseError, match="lacks the libraries"):
             primary.call("EVAL", "return redis.call(unpack(ARGV))", 0, *write.split())
-    with redis.Redis(port=primary.port) as client:  # A write while the replica is away
+    with redis.Redis(port=primary.port, socket_timeout=60) as client:  # A write while the replica is away
         away = client.pipeline(transaction=False).client_kill_filter(_type="replica")
         away.execute_command("VADD", "k", "VALUES", 1, 1, "a").execute()
     wait_until(lambda: primary.call("INFO", "stats").count(b"sync_full:1\r") == 0, "the replica needs a full sync")
