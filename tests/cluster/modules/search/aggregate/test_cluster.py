@@ -25,7 +25,7 @@ def clients() -> Iterator[list[redis.Redis]]:
     """RESP2 clients of the gateway and of each node, in the sharded database."""
     with LocalCluster(replicas=0) as cluster, ExitStack() as stack:
         urls = [cluster.gateway_url.removesuffix("/1"), *(node.url for node in cluster.nodes)]
-        clients = [stack.enter_context(redis.Redis.from_url(url, protocol=2)) for url in urls]
+        clients = [stack.enter_context(redis.Redis.from_url(url, protocol=2, socket_timeout=60)) for url in urls]
         clients[0].execute_command("FT.CREATE", *SCHEMA.split())
         for key, fields in DOCUMENTS.items():
             clients[0].hset(key, mapping=fields)
