@@ -27,7 +27,8 @@ ALLOWED = {
     "instead, and are then not atomic. `MOVE`, `COPY`, scripts and transactions cannot span databases with different "
     "slots. Scripts flagged `no-cluster` are rejected.",
     "Introspection": "`INFO`, `ROLE`, `CONFIG GET`, `SLOWLOG`, `LATENCY`, `MEMORY`, `DEBUG`, the count of `WAIT` and "
-    "similar replies describe one node. `CLIENT LIST` and `CLIENT KILL` cover the clients of one gateway.",
+    "similar replies describe one node. `CLIENT LIST` and `CLIENT KILL` cover the clients of one gateway, and "
+    "`tot-cmds` omits the calls of scripts.",
     "Script cache": "A script cached by `EVAL` is known only to the node that ran it. `SCRIPT LOAD` reaches all nodes.",
     "Topology changes": "After a migration or failover, `EXEC` with watched keys may return nil, tracking may send "
     "extra invalidations, and `WAIT` disconnects if the client's writes have moved. While a `SETSLOT` migration is "
