@@ -17,10 +17,11 @@ import msgpack
 from pyredis_cluster.modules import CommandError, Context, decode_text
 
 from .._extras import require
+from .base import module
 from .schema import Schema, parse_schema
 from .synonyms import Synonyms
 
-require("numpy", "faiss", "pyroaring", "lark", "Stemmer")
+require(*module.requires)
 
 DEFINITION_BYTES_MAX: Final = 1 << 17
 

@@ -9,5 +9,6 @@
 """
 
 from ..._extras import require
+from ..base import module
 
-require("numpy", "pcodec", extra="timeseries")
+require(*module.requires, extra="timeseries")
