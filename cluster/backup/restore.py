@@ -1,7 +1,7 @@
 """Load a backup or other RDB files into a cluster of any shape, by sending each key to its slot's owner.
 
 The files are read twice. The first pass writes nothing: it checks that every primary accepts the databases and value
-formats that it is about to receive, and has the memory for them.
+formats that it is about to receive and has the memory for them, and that linked keys stay together.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from pathlib import Path
 import msgpack
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.keyspace.metadata import Metadata
+from pyredis_cluster.node.keyspace.slots import key_slot
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
 from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, parse_shebang
 
@@ -28,7 +29,7 @@ from ..errors import NodeRefused, OperatorError
 from .create import MANIFEST, ShardFile, read_manifest
 from .layout import Layout, Servers, reject_unfinished_import
 from .records import KeyGroup, Snapshot
-from .values import AnyValue, estimate_bytes, to_payload
+from .values import AnyValue, estimate_bytes, linked_keys_of, to_payload
 
 CALL_TIMEOUT_MS = 60_000.0
 
@@ -88,9 +89,9 @@ def load_snapshots(
     """Load the keys, functions and module metadata of RDB files, and return warnings about what was left out.
 
     Raises:
-        OperatorError: Before any write, if a file is invalid, the target has keys and `replace` is false, or a primary
-            rejects a database or value format or lacks the memory. Later, if a node fails, runs out of memory or
-            evicts keys; the keys written until then stay.
+        OperatorError: Before any write, if a file is invalid, the target has keys and `replace` is false, linked keys
+            would be in different slots, or a primary rejects a database or value format or lacks the memory. Later, if
+            a node fails, runs out of memory or evicts keys; the keys written until then stay.
     """
     with target.read() as layout:
         reject_unfinished_import(layout.primaries)
@@ -156,6 +157,31 @@ def check_memory(layout: Layout, needed: Counter[str]) -> None:
             )
 
 
+class LinkChecker:
+    """Checks that the target would not separate linked keys, such as those of a compaction rule."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._layout = layout
+        self._separated: set[tuple[int, bytes, bytes]] = set()
+        """Keys that name a key in another slot. That is harmless unless the other key names them too."""
+
+    def check(self, group: KeyGroup) -> None:
+        """Raise OperatorError if one of these keys is linked to one that was checked earlier, in another slot."""
+        if not self._layout.is_sharded(group.database):
+            return
+        for _, key, value, _ in group.entries:
+            for name in linked_keys_of(value):
+                if (group.database, name, key) in self._separated:
+                    first, second = sorted(each.decode(errors="replace") for each in (key, name))
+                    raise OperatorError(
+                        f"the keys {first!r} and {second!r} are linked, as by a compaction rule, but are in different "
+                        "slots of this cluster. Nothing was written. Give them a common {hash tag}, delete the rule, "
+                        "or use `import --map-db` with an unsharded database."
+                    )
+                if key_slot(name) != key_slot(key):
+                    self._separated.add((group.database, key, name))
+
+
 def _check_evictions(layout: Layout) -> None:
     for primary in layout.primaries:
         evicted = parse_info(primary.link.text("INFO", "stats")).get("evicted_keys")
@@ -167,12 +193,14 @@ def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
     """Try one value of each format on every primary and database that will receive it, and estimate the memory."""
     tried: set[tuple[str, int, object]] = set()
     needed: Counter[str] = Counter()
+    link_checker = LinkChecker(layout)
     with ExitStack() as stack:
         links = layout.open_links(stack)
         for chunk in snapshot.read():
             if any(parse_shebang(code)[0] == IMPORT_LIBRARY for code in chunk.functions):
                 raise OperatorError(f"{snapshot.name} was saved during an import, so it is incomplete.")
             for group in chunk.groups:
+                link_checker.check(group)
                 for owner, share in group.split(layout.owners, layout.unsharded).items():
                     needed[owner] += estimate_memory(share)
                     for value_format, (_, key, value, _) in share.sample_formats().items():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Collection
 
 from pyredis_cluster.node.datatypes.base import Limits, encode_value
 from pyredis_cluster.node.datatypes.module import Box, OpaqueValue, PassThroughLimits
@@ -32,6 +33,11 @@ def prepare_decoding() -> Limits:
 
 def is_module_value(value: AnyValue) -> bool:
     return isinstance(value, Box | OpaqueValue)
+
+
+def linked_keys_of(value: AnyValue) -> Collection[bytes]:
+    """Return the keys that the value of a built-in module names, such as the destinations of a time series."""
+    return value.value.linked_keys() if isinstance(value, Box) else ()
 
 
 def to_payload(value: AnyValue) -> bytes:

@@ -22,7 +22,7 @@ from ..admin.topology import Member
 from ..backup.fetch_rdb import SnapshotLink
 from ..backup.layout import Layout, Servers
 from ..backup.records import DatabaseMap, Snapshot
-from ..backup.restore import estimate_memory
+from ..backup.restore import LinkChecker, estimate_memory
 from ..backup.values import AnyValue, is_module_value
 from ..errors import ClusterUnready, NodeRefused, OperatorError
 from .destination import Destination, Position, reject_reserved_keys
@@ -211,6 +211,7 @@ class ShardImport:
         self._enter(Phase.CHECKING)
         self.needed_bytes, self.keys_copied, self.keys_total = Counter(), 0, 0
         samples: dict[tuple[str, object], tuple[int, bytes, AnyValue]] = {}
+        link_checker = LinkChecker(target)
         for chunk in snapshot.read():
             self._check_stopping()
             for group in chunk.groups:
@@ -218,6 +219,7 @@ class ShardImport:
                 assert source_database is not None
                 map_database(source_database)
                 reject_reserved_keys(map(itemgetter(1), group.entries))
+                link_checker.check(group)
                 for owner, share in group.split(target.owners, target.unsharded).items():
                     self.needed_bytes[owner] += estimate_memory(share)
                     for value_format, (_, key, value, _) in share.sample_formats().items():

@@ -17,9 +17,9 @@ from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLI
 from ..dispatch.command import CHECK_KEYS, Command
 from ..dispatch.database_rules import databases_used
 from ..dispatch.dispatcher import Dispatcher
+from ..dispatch.links import linked_names
 from ..errors import SLOT_UNRELEASED, RedirectError
 from ..keyspace.database import Database
-from ..keyspace.links import linked_names
 from ..modules.listeners import KeyspaceListeners
 from ..pubsub.channels import PubSub
 from ..pubsub.tracking import Tracking

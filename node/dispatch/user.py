@@ -161,19 +161,17 @@ class User:
         self, command: Command, args: list[bytes], database: int, prefix: bytes | None, *, write: bool
     ) -> bool:
         """Return whether one selector allows both the command and reading, or also writing, all keys with a prefix."""
-        return any(
-            selector.allows_prefix(prefix, _FULL if write else Permission.READ)
-            and selector.denial(command, args, (), database) is None
-            for selector in self.selectors
-        )
+        wanted = _FULL if write else Permission.READ
+        return any(each.allows_prefix(prefix, wanted) for each in self._find_selectors(command, args, database))
 
     def allows_key(self, command: Command, args: list[bytes], database: int, key: bytes, *, write: bool) -> bool:
         """Like `allows_prefix`, for one key."""
-        return any(
-            selector.allows_key(key, _FULL if write else Permission.READ)
-            and selector.denial(command, args, (), database) is None
-            for selector in self.selectors
-        )
+        wanted = _FULL if write else Permission.READ
+        return any(each.allows_key(key, wanted) for each in self._find_selectors(command, args, database))
+
+    def _find_selectors(self, command: Command, args: list[bytes], database: int) -> list[Selector]:
+        """Return the selectors that allow the command, whatever its keys."""
+        return [each for each in self.selectors if each.denial(command, args, (), database) is None]
 
     def allows_channel(self, name: bytes, *, is_pattern: bool) -> bool:
         """Return whether any selector allows the channel or pattern."""

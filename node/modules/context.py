@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from ..dispatch.acl_rules import Reason
 from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRACKING, CLIENT_TRUSTED, Client
 from ..dispatch.command import CHECK_DENYOOM, Command
+from ..dispatch.links import find_linked
 from ..dispatch.scope import served_slots, serves_database
 from ..errors import CommandError
-from ..keyspace.links import find_linked
 from ..resp.doubles import format_double
 from ..resp.reply import RESP3
 from .replies import decode_reply, encode_text
@@ -127,10 +127,12 @@ class Context:
 
         Returns:
             None unless the value has this type, links back to `key` and, in a cluster, is in the same slot.
+
+        Raises:
+            CommandError: If the key is missing, but may only have been migrated. So call this before any change.
         """
-        database = self._caller.db
-        value: V | None = find_linked(database, key, name, cls._type.box)
-        return value if value is not None and database.exists(name) else None
+        value: V | None = find_linked(self._caller, key, name, cls._type.box)
+        return value if value is not None and self._caller.db.exists(name) else None
 
     def mark_modified(self, name: bytes, event: bytes) -> None:
         """Report that an in-place command has changed a stored value, with one of its keyspace `events`."""

@@ -49,7 +49,7 @@ class Value(ABC):
         return ()
 
     def rename_link(self, old: bytes, new: bytes) -> None:
-        """Replace one of `linked_keys`, because that key has been renamed. This must not fail."""
+        """Replace one of `linked_keys`, because that key is being renamed. This must not fail."""
         raise NotImplementedError
 
 

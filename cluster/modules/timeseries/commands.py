@@ -151,6 +151,18 @@ def deleterule(context: Context, source: WritableKey[TimeSeries], destination: W
     return OK
 
 
+@module.command("ts._link", in_place=True, admin=True)
+def link(context: Context, source: WritableKey[TimeSeries], destination: WritableKey[TimeSeries], rules: bytes) -> str:
+    """An internal command that replicates TS.CREATERULE.
+
+    Complexity: O(M) in the number of compaction rules
+    """
+    from .engine import compaction
+
+    compaction.link(context, source, destination, rules)
+    return OK
+
+
 @module.command("ts._apply", in_place=True, admin=True)
 def apply(context: Context, key: WritableKey[TimeSeries], event: bytes, *effect: bytes) -> str:
     """An internal command that replicates a change to one side of a compaction rule.

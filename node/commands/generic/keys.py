@@ -13,10 +13,10 @@ from ...arguments.options import Options, flag, option
 from ...datatypes.base import copy_value, type_of
 from ...dispatch.client import CLIENT_TRUSTED, Client
 from ...dispatch.command import KeySpec, command, key, keys
+from ...dispatch.links import rename_links
 from ...dispatch.scope import visible_slots
 from ...errors import CommandError, NoSuchKeyError, RedirectError
 from ...keyspace.database import Database
-from ...keyspace.links import rename_links
 from ...keyspace.slots import random_key
 from ...resp.reply import OK, ONE, ZERO, bulk, integer, simple
 
@@ -169,8 +169,6 @@ def _move(source: Database, name: bytes, target: Database, new_name: bytes, even
     old = target.replace(new_name, value)
     if when_ms is not None:
         target.set_expiry(new_name, when_ms)
-    if source is target:
-        rename_links(target, name, new_name)
     if keyspace.observers:
         source.notify(name, event + b"_from")
         target.notify(new_name, event + b"_to")
@@ -199,6 +197,7 @@ def rename(client: Client, args: list[bytes]) -> bytes:
         raise NoSuchKeyError
     if args[1] != args[2]:
         db.lookup_write(args[2])  # an expired destination emits its event first
+        rename_links(client, args[1], args[2])
         _move(db, args[1], db, args[2], b"rename")
     return OK
 
@@ -224,6 +223,7 @@ def renamenx(client: Client, args: list[bytes]) -> bytes:
         raise NoSuchKeyError
     if db.lookup_write(args[2]) is not None:
         return ZERO
+    rename_links(client, args[1], args[2])
     _move(db, args[1], db, args[2], b"rename")
     return ONE
 

@@ -207,7 +207,7 @@ def test_every_module_write_is_followed_and_compared(
     names = {
         name.decode().upper() for name, _, flags, *_ in source.call("COMMAND") if {b"module", b"write"} <= {*flags}
     }
-    assert names == {line.split()[0] for line in lines} | {"BF.LOADCHUNK", "CF.LOADCHUNK", "TS._APPLY"}
+    assert names == {line.split()[0] for line in lines} | {"BF.LOADCHUNK", "CF.LOADCHUNK", "TS._APPLY", "TS._LINK"}
     write(source, "JSON.SET document $ 1", "BF.ADD filter x")
     importer = start_import(url(source), target, "--follow")
     importer.wait_until_following([source])
@@ -223,6 +223,25 @@ def test_every_module_write_is_followed_and_compared(
     write(source, "JSON.SET c $ 5", "BF.ADD bf z", "CF.ADD cf z", "CMS.INCRBY cms z 1", "TOPK.ADD topk c")
     write(source, "TDIGEST.ADD {t}2 9")
     assert ", 6 differences" in command("diff", target, url(source), exit_code=1)
+
+
+def test_compaction_rule_across_slots_stops_the_import(
+    processes: Processes, target: LocalCluster, start_import: Callable[..., Importer]
+) -> None:
+    source, rule = processes.node(**SOURCE_OPTIONS), "TS.CREATERULE a b AGGREGATION sum 9"
+    write(source, "TS.CREATE a", "TS.CREATE b", rule, "SAVE")
+    for origin in (url(source), source.directory / "dump.rdb"):
+        assert "'a' and 'b' are linked" in command("import", target, origin, exit_code=1)
+        assert not contents(*ports_of(target))
+    command("import", target, source.directory / "dump.rdb", "--map-db", "0:4")
+    target.reset()
+
+    write(source, "DEL b", "TS.CREATE b")  # `a` still names it, but the rule has ended.
+    importer = start_import(url(source), target, "--follow")
+    importer.wait_until_following([source])
+    write(source, rule)
+    assert "whose keys are in different slots" in importer.wait_for_exit(1)
+    command("import", target, "--abandon")
 
 
 @pytest.mark.long

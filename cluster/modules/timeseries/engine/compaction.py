@@ -1,11 +1,15 @@
 """Compaction rules, which link a source series to its destinations.
 
-A bucket is aggregated from the source's samples when it closes, and again if they change. Whatever depends on a second
-key is replicated as one TS._APPLY for each changed key, so a replay needs no permissions, arithmetic or other keys.
+A bucket is aggregated from the source's samples when it closes, and again if they change. A rule that is in effect has
+never skipped a bucket: a write that finds the destination gone ends the rule for good.
+
+Whatever depends on a second key is replicated as one TS._APPLY for each changed key, so a replay needs no permissions,
+arithmetic or other keys. A new rule is replicated as TS._LINK with both keys, so that an import sees if it spans slots.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from math import nan
 from typing import Final, NamedTuple
 
@@ -33,10 +37,7 @@ def apply(context: Context, name: bytes, series: Series, event: bytes, *effect: 
         case (b"DEL", start, end):
             series.delete(*parse_span(start, end))
         case (b"LINKS", links):
-            try:
-                series.source, series.rules = deserialize_links(links)
-            except ValueError:
-                raise CommandError("TSDB: invalid compaction rules") from None
+            _set_links(series, links)
         case _:
             raise CommandError("syntax error")
     context.mark_modified(name, event)
@@ -44,6 +45,23 @@ def apply(context: Context, name: bytes, series: Series, event: bytes, *effect: 
 
 
 # Links
+
+
+def link(context: Context, key: WritableKey[TimeSeries], other: WritableKey[TimeSeries], links: bytes) -> None:
+    """Replace the rules of `key`, and make it the source of `other`."""
+    source, destination = require_value(key).series, require_value(other).series
+    _set_links(source, links)
+    destination.source, destination.rules = key.name, {}
+    context.mark_modified(key.name, b"ts.createrule:src")
+    context.mark_modified(other.name, b"ts.createrule:dest")
+    context.replicate_as(b"TS._LINK", key.name, other.name, links)
+
+
+def _set_links(series: Series, links: bytes) -> None:
+    try:
+        series.source, series.rules = deserialize_links(links)
+    except ValueError:
+        raise CommandError("TSDB: invalid compaction rules") from None
 
 
 def find_source(context: Context, name: bytes, series: Series) -> Series | None:
@@ -73,8 +91,7 @@ def create_rule(context: Context, key: WritableKey[TimeSeries], other: WritableK
         raise CommandError("TSDB: the destination key already has a dst rule")
     rules = find_rules(context, key.name, source)
     rules[other.name] = rule._replace(open_ms=min(source.samples.last_ms + 1, TIME_MAX_MS))
-    apply(context, key.name, source, b"ts.createrule:src", b"LINKS", serialize_links(None, rules))
-    apply(context, other.name, destination, b"ts.createrule:dest", b"LINKS", serialize_links(key.name, {}))
+    link(context, key, other, serialize_links(None, rules))
 
 
 def delete_rule(context: Context, key: WritableKey[TimeSeries], other: bytes) -> None:
@@ -82,9 +99,16 @@ def delete_rule(context: Context, key: WritableKey[TimeSeries], other: bytes) ->
     destinations = find_destinations(context, key.name, source)
     if other not in destinations:
         raise CommandError("TSDB: compaction rule does not exist")
-    rules = {each: source.rules[each] for each in destinations if each != other}
-    apply(context, key.name, source, b"ts.deleterule:src", b"LINKS", serialize_links(None, rules))
-    apply(context, other, destinations[other], b"ts.deleterule:dest", b"LINKS", serialize_links(None, {}))
+    destination = destinations.pop(other)
+    _keep_rules(context, key.name, source, destinations)
+    apply(context, other, destination, b"ts.deleterule:dest", b"LINKS", serialize_links(None, {}))
+
+
+def _keep_rules(context: Context, name: bytes, series: Series, destinations: Collection[bytes]) -> None:
+    """End all rules but those for `destinations`."""
+    if len(destinations) < len(series.rules):
+        rules = {each: series.rules[each] for each in destinations}
+        apply(context, name, series, b"ts.deleterule:src", b"LINKS", serialize_links(None, rules))
 
 
 # Samples
@@ -119,7 +143,10 @@ def open_view(context: Context, name: bytes, series: Series, *, latest: bool) ->
 def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: int, value: float) -> None:
     """Store a sample, and update the buckets that it closes or changes."""
     due = {each: rule for each, rule in series.rules.items() if series.is_due(rule, time_ms)}
-    destinations = _open_destinations(context, name, series) if due else {}
+    destinations: dict[bytes, Series] = {}
+    if due:
+        destinations = _open_destinations(context, name, series)
+        _keep_rules(context, name, series, destinations)
     source = _Source.of(series)
     apply(context, name, series, event, b"PUT", b"%d" % time_ms, b"%r" % value)
     for each, destination in destinations.items():
@@ -137,6 +164,7 @@ def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: i
     source = _Source.of(series)
     if any(series.rules[each].bucket_start(from_ms) < source.retained_from_ms for each in destinations):
         raise CommandError("TSDB: cannot delete from a compaction bucket that is older than the retention period")
+    _keep_rules(context, name, series, destinations)
     span = max(from_ms, source.view.find_first_ms() or 0), min(to_ms, series.samples.last_ms)
     apply(context, name, series, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
     for each, destination in destinations.items():

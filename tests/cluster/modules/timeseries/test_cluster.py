@@ -76,10 +76,15 @@ def test_write_waits_while_a_migration_separates_linked_keys(cluster: LocalClust
         source.call("CLUSTER", "KEYSLOT", "m"),
         (n.call("CLUSTER", "MYID") for n in (source, target)),
     )
+    source.call("SET", "{m}x", 1)
     target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source_id)
     source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target_id)
     source.call("TS.ADD", "m", 2, 1)
-    source.call("MIGRATE", target.host, target.port, "{m}d", 0, 60_000)
+    with redis.Redis(port=source.port) as client:
+        transaction = client.pipeline().migrate(target.host, target.port, "{m}d", 0, 60_000)
+        transaction.execute_command("TS.ADD", "m", 9, 1).execute_command("TS.DEL", "m", 1, 1)
+        _, *errors = transaction.rename("m", "{m}x").execute(raise_on_error=False)
+        assert all("is being migrated" in str(error) for error in errors)
     for line in ("TS.ADD m 9 1", "EVAL return 1 m"):
         with pytest.raises(NodeRefused, match="TRYAGAIN"):
             source.call(*line.split())
@@ -89,7 +94,7 @@ def test_write_waits_while_a_migration_separates_linked_keys(cluster: LocalClust
         replica.readonly()
         with pytest.raises(redis.exceptions.TryAgainError):
             replica.execute_command("TS.INFO", "m")
-    source.call("MIGRATE", target.host, target.port, "m", 0, 60_000)
+    source.call("MIGRATE", target.host, target.port, "", 0, 60_000, "KEYS", "m", "{m}x")
     for node in (target, source):
         node.call("CLUSTER", "SETSLOT", slot, "NODE", target_id)
     cluster.wait_until_ok()

@@ -50,11 +50,21 @@ def test_rule_ends_with_either_key(node: Node, key: str, lines: str) -> None:
     assert run(node, "TS.CREATERULE sums raw AGGREGATION sum 1") == b"OK"
 
 
-def test_rule_survives_a_write_between_the_restores_of_its_keys(node: Node) -> None:
+@pytest.mark.parametrize(
+    ("write", "expected"), [("TS.ADD raw 1 2", [0, 3]), ("TS.ADD raw 1000 2", []), ("TS.DEL raw 0 0", [])]
+)
+def test_restored_destination_resumes_its_rule_unless_it_missed_a_change(node: Node, write: str, expected: Any) -> None:
     payload = run(node, "DUMP sums")
-    run(node, "DEL sums | TS.ADD raw 1000 2")
+    run(node, f"DEL sums | {write}")
     node.ask("RESTORE", "sums", 0, payload)
-    assert run(node, "TS.ADD raw 2000 1 | TS.GET sums") == [1000, 2]
+    assert run(node, "TS.ADD raw 2000 1 | TS.GET sums") == expected
+    assert bool(run(node, "TS.INFO raw")[b"rules"]) == bool(expected)
+
+
+def test_source_stops_keeping_samples_for_a_deleted_destination(node: Node) -> None:
+    run(node, "TS.ALTER raw RETENTION 5 | DEL sums")
+    node.ask("TS.MADD", *(word for time in range(1, 1900) for word in ("raw", time, 1)))
+    assert run(node, "TS.INFO raw")[b"chunkCount"] < 6
 
 
 @pytest.mark.parametrize("rewind", ["TS.ALTER raw RETENTION 0", "TS.DEL raw 5000 5000"])
@@ -119,6 +129,8 @@ def test_compaction_notifies_watchers_trackers_and_subscribers(node: Node, monke
         ("~sums", "TS.GET sums LATEST"),
         ("~sums", "TS.MGET FILTER a=(1,2)"),
         ("~sums", "TS.QUERYINDEX a=1"),
+        ("+rename ~sums ~x %R~raw", "RENAME sums x"),
+        ("+renamenx ~raw ~x", "RENAMENX raw x"),
     ],
 )
 def test_keys_that_are_not_arguments_need_permission(node: Node, allowed: str, line: str) -> None:

@@ -27,6 +27,7 @@ OTHERS = (
     "TS.QUERYINDEX l=1 m=",
     "TS._APPLY K ts.add PUT T V",
     "TS._APPLY K ts.add LINKS N",
+    "TS._LINK K K N",
 )
 HOSTILE = ("", "-1", "0", "inf", "1.7e308", "-1.7e308", 2**63 - 1, 2**63 - 1, 2**63, "LABELS", "x=(", b"\xff\r\n")
 
@@ -136,7 +137,7 @@ def test_each_key_replays_alone_and_errors_change_nothing(seed: int) -> None:
         before, after = after, {key: node.ask("DUMP", key) for key in KEYS}
         assert not isinstance(reply, Exception) or after == before, request
         for args in node.propagated():
-            hidden = {*KEYS} - {args[1].decode("latin-1")} if args[0].startswith(b"TS.") else set()
+            hidden = {*KEYS} - {arg.decode("latin-1") for arg in args[1:3]} if args[0].startswith(b"TS.") else set()
             payloads = {key: replica.ask("DUMP", key) for key in hidden}
             replica.ask("DEL", "none", *hidden)
             assert not isinstance(replica.ask(*args), Exception), args
