@@ -1,4 +1,5 @@
 # An image with the node and the CLI. Build it with: docker build -f deploy/Dockerfile -t pyredis-cluster .
+# This file is checked statically, and has never run under Docker.
 FROM python:3.12-slim AS build
 # pip builds the C extension if it finds a compiler, and silently skips it otherwise.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev

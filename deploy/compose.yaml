@@ -6,6 +6,7 @@
 # To restart nodes without losing writes, wait until each one is healthy before you restart the next:
 #   docker compose -f deploy/compose.yaml up --force-recreate --no-deps --wait node-1
 # Clients follow redirects to the nodes' addresses, so they must run in this network or on a Linux host.
+# This file is checked statically, and has never run under Docker Compose.
 
 name: pyredis-cluster
 

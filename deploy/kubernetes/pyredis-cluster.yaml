@@ -6,6 +6,7 @@
 #   kubectl apply -f deploy/kubernetes/pyredis-cluster.yaml
 #   kubectl wait --for=condition=complete job/pyredis-create --timeout=300s
 #   kubectl exec pyredis-0 -- pyredis-cluster status 127.0.0.1:6379
+# This file is checked statically, and has never run under Kubernetes.
 
 apiVersion: v1
 kind: ConfigMap
