@@ -1,7 +1,7 @@
 """Compaction rules, which link a source series to its destinations.
 
 A bucket is aggregated from the source's samples when it closes, and again if they change. A rule that is in effect has
-never skipped a bucket: a write that finds the destination gone ends the rule for good.
+never skipped a write: one to a final bucket is rejected, and one that finds the destination gone ends the rule.
 
 Whatever depends on a second key is replicated as one TS._APPLY for each changed key, so a replay needs no permissions,
 arithmetic or other keys. A new rule is replicated as TS._LINK with both keys, so that an import sees if it spans slots.
@@ -145,7 +145,7 @@ def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: in
     due = {each: rule for each, rule in series.rules.items() if series.is_due(rule, time_ms)}
     destinations: dict[bytes, Series] = {}
     if due:
-        destinations = _open_destinations(context, name, series)
+        destinations = _open_destinations(context, name, series, time_ms)
         _keep_rules(context, name, series, destinations)
     source = _Source.of(series)
     apply(context, name, series, event, b"PUT", b"%d" % time_ms, b"%r" % value)
@@ -160,21 +160,27 @@ def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: in
 
 def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: int) -> None:
     """Delete a range that has samples, and update its closed buckets."""
-    destinations = _open_destinations(context, name, series)
-    source = _Source.of(series)
-    if any(series.rules[each].bucket_start(from_ms) < source.retained_from_ms for each in destinations):
+    destinations = _open_destinations(context, name, series, from_ms)
+    source, rules = _Source.of(series), {**series.rules}
+    if any(rules[each].bucket_start(from_ms) < source.retained_from_ms for each in destinations):
         raise CommandError("TSDB: cannot delete from a compaction bucket that is older than the retention period")
     _keep_rules(context, name, series, destinations)
     span = max(from_ms, source.view.find_first_ms() or 0), min(to_ms, series.samples.last_ms)
     apply(context, name, series, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
     for each, destination in destinations.items():
-        _recompute(context, each, destination, source, series.rules[each], span)
+        _recompute(context, each, destination, source, rules[each], span)
 
 
-def _open_destinations(context: Context, name: bytes, series: Series) -> dict[bytes, Series]:
+def _open_destinations(context: Context, name: bytes, series: Series, from_ms: int) -> dict[bytes, Series]:
+    """Return the destinations, or raise CommandError if one of them cannot follow a change from `from_ms` on."""
     destinations = find_destinations(context, name, series)
     for each in destinations:
         context.check_key(each, write=True)
+        if from_ms < (expired_ms := series.rules[each].expired_ms):
+            raise CommandError(
+                f"TSDB: the compaction buckets before {expired_ms} are final, because their samples were older than "
+                "the retention period. To change them, delete the rule and create it again."
+            )
     return destinations
 
 

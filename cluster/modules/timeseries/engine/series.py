@@ -37,8 +37,8 @@ class Rule(NamedTuple):
 
     Attributes:
         open_ms: The earliest timestamp that has yet to be compacted. Its bucket is open, and earlier ones are closed.
-        expired_ms: The furthest that the retention had advanced when it was last moved back. A bucket that has once
-            expired as a whole is final, because its samples may be gone. All others keep their samples.
+        expired_ms: The end of the latest bucket whose samples may have been dropped. That bucket and earlier ones are
+            final, even if the retention period reaches them again. Later ones have all their samples.
     """
 
     aggregator: str
@@ -155,17 +155,29 @@ class Series:
                 self.rules[name] = rule._replace(open_ms=max(rule.bucket_start(time_ms), retained_from_ms))
 
     def delete(self, from_ms: int, to_ms: int) -> None:
+        """Delete a range. If that removes the latest samples, open the bucket after those that remain."""
         self._delete_expired()
         self.samples.delete(from_ms, to_ms)
+        last_ms = self.samples.last_ms
+        for name, rule in self.rules.items():
+            next_ms = max(rule.expired_ms, rule.bucket_last(last_ms) + 1 if last_ms >= 0 else 0)
+            self.rules[name] = rule._replace(open_ms=min(rule.open_ms, next_ms))
 
     def _trim(self) -> None:
         """Drop the chunks that are not needed, and any expired NaNs after the number that `twa` needs."""
+        self._finalize_expired_buckets()
         self.samples.drop_chunks_before(from_ms := self.needed_from_ms)
         if from_ms < (to_ms := self._buckets_from_ms - 1) and self.samples.count(from_ms + 1, to_ms):
             self.samples.delete(from_ms + 1, to_ms)
 
     def _delete_expired(self) -> None:
         """Make expiry permanent, because a longer retention or the deletion of the latest sample would undo it."""
+        self._finalize_expired_buckets()
         self.samples.delete(0, self.needed_from_ms - 1)
-        for name, rule in self.rules.items():
-            self.rules[name] = rule._replace(expired_ms=max(rule.expired_ms, self.retained_from_ms))
+
+    def _finalize_expired_buckets(self) -> None:
+        expired = next(self.samples.scan(0, self._buckets_from_ms - 1, reverse=True), None) if self.rules else None
+        if expired is not None:
+            last_ms = int(expired[0][-1])
+            for name, rule in self.rules.items():
+                self.rules[name] = rule._replace(expired_ms=max(rule.expired_ms, rule.bucket_last(last_ms) + 1))

@@ -70,8 +70,16 @@ def test_source_stops_keeping_samples_for_a_deleted_destination(node: Node) -> N
 @pytest.mark.parametrize("rewind", ["TS.ALTER raw RETENTION 0", "TS.DEL raw 5000 5000"])
 def test_bucket_that_has_expired_is_final(node: Node, rewind: str) -> None:
     run(node, f"TS.ALTER raw RETENTION 1500 | TS.ADD raw 5000 1 | {rewind}")
-    for write in ("TS.ADD raw 3 7", "TS.DEL raw 0 9"):
-        assert run(node, f"{write} | TS.RANGE sums - +") == [[0, 1]]
+    for write in ("TS.ADD raw 3 7", "TS.ADD raw 5001 1 | TS.ALTER raw RETENTION 0 | TS.DEL raw 0 +"):
+        assert "before 1000 are final" in run(node, write)
+        assert run(node, "TS.RANGE sums - +") == [[0, 1]]
+
+
+@pytest.mark.parametrize("retention", [0, 5000])
+def test_compaction_resumes_after_a_sample_from_the_future_is_deleted(node: Node, retention: int) -> None:
+    run(node, f"TS.ALTER raw RETENTION {retention} | TS.ADD raw 9000000 1 | TS.DEL raw 9000000 +")
+    assert run(node, "TS.MADD raw 1000 2 raw 1001 3 raw 2000 4 | TS.RANGE sums - +") == [[0, 1], [1000, 5]]
+    assert run(node, "TS.GET sums LATEST") == [2000, 4]
 
 
 def test_twa_looks_past_expired_nans_without_keeping_them(node: Node) -> None:

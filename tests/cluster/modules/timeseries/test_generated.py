@@ -78,7 +78,8 @@ def test_writes_and_ranges_match_the_model(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", seeds(1))
 def test_compactions_equal_an_aggregation_of_the_source(seed: int) -> None:
-    rng, node, model, newest = Random(seed), Node(), Series("sum"), 0
+    rng, node, model = Random(seed), Node(), Series("sum")
+    opened = dict.fromkeys(AGGREGATORS, 0)
     node.ask("TS.CREATE", "k", "CHUNK_SIZE", 48, "DUPLICATE_POLICY", "sum")
     rules = {name: Query(aggregators=[name], bucket=rng.choice([1, 5, 30]), align=seed + 2) for name in AGGREGATORS}
     for name, rule in rules.items():
@@ -86,10 +87,12 @@ def test_compactions_equal_an_aggregation_of_the_source(seed: int) -> None:
         assert node.ask("TS.CREATERULE", "k", name, "AGGREGATION", name, rule.bucket, rule.align) == b"OK"
     for _ in range(120):
         write_both(rng, node, model)
-        newest = max(newest, model.last)
+        for name, rule in rules.items():  # Deleting the latest samples opens the bucket after those that remain.
+            latest = rule.bucket_of(model.last)
+            opened[name] = min(max(opened[name], latest), latest + rule.bucket) if model.samples else 0
         for name in ("twa", rng.choice(AGGREGATORS)):
             rows = rules[name].run(model.samples)
-            closed = [row for row in rows if row[0] < rules[name].bucket_of(newest)]
+            closed = [row for row in rows if row[0] < opened[name]]
             assert_rows(node.ask("TS.RANGE", name, "-", "+"), closed, name)
             assert_rows(node.ask("TS.RANGE", name, "-", "+", "LATEST"), rows, name)
 
@@ -114,13 +117,26 @@ def test_retention_of_the_source_does_not_change_a_compaction(seed: int, name: s
     assert_rows(node.ask("TS.RANGE", "d", "-", "+", "LATEST"), rule.run(samples), name)
     assert node.ask("TS.RANGE", "k", "-", "+")[0][0] >= max(samples) - retention
 
-    end = rule.bucket_of(max(samples) - retention) - 1
-    final = node.ask("TS.RANGE", "d", 0, end)
-    for _ in range(30):
-        node.ask("TS.ALTER", "k", "RETENTION", rng.choice([0, 0, 300]))
-        node.ask("TS.ADD", "k", rng.randrange(max(samples)), 1)
-        node.ask("TS.DEL", "k", rng.randrange(max(samples)), "+")
-    assert node.ask("TS.RANGE", "d", 0, end) == final
+
+@pytest.mark.parametrize("seed", seeds(2))
+def test_every_accepted_write_reaches_the_compactions_although_time_jumps(seed: int) -> None:
+    rng, node, history = Random(seed), Node(), Series("last")
+    node.ask("TS.CREATE", "k", "CHUNK_SIZE", 48, "DUPLICATE_POLICY", "last")
+    rules = {name: Query(aggregators=[name], bucket=rng.choice([4, 25]), align=seed) for name in ("sum", "countNaN")}
+    for name, rule in rules.items():
+        node.ask("TS.CREATE", name)
+        node.ask("TS.CREATERULE", "k", name, "AGGREGATION", name, rule.bucket, rule.align)
+    for _ in range(300):
+        time = max(0, history.last + rng.choice([1, 1, 1, 2, 9, 500, -3, -30, -480]))
+        if rng.random() < 0.1:
+            node.ask("TS.ALTER", "k", "RETENTION", rng.choice([0, 10, 60]))
+        elif rng.random() < 0.15:
+            if isinstance(count := node.ask("TS.DEL", "k", min(time, history.last), "+"), int) and count:
+                history.delete(min(time, history.last), history.last)
+        elif node.ask("TS.ADD", "k", time, value := rng.choice([nan, 1, 2, 5])) == time:
+            history.add(time, value, "last")
+        for name, rule in rules.items():
+            assert_rows(node.ask("TS.RANGE", name, "-", "+", "LATEST"), rule.run(history.samples), name)
 
 
 @pytest.mark.parametrize("seed", seeds(1))
