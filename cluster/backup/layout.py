@@ -55,9 +55,9 @@ class Layout:
         """Return the ID of the primary that serves a key."""
         return self.topology.owners[slot_in(database, key, self.unsharded)]
 
-    def is_sharded(self, database: int) -> bool:
-        """Return whether keys of this database that are used together must be in the same slot."""
-        return self.shards[0].info.get("cluster_enabled") == "1" and database not in self.unsharded
+    @property
+    def is_cluster(self) -> bool:
+        return self.shards[0].info.get("cluster_enabled") == "1"
 
     @property
     def has_open_slots(self) -> bool:

@@ -120,6 +120,7 @@ class Snapshot:
         name: What error messages call it.
         slots: If given, keys in other slots are left out. A node's file can have keys of slots that it does not own.
         unsharded: The source's unsharded databases.
+        is_from_cluster: Whether the source is known to be a cluster.
         aux: The file's AUX fields, once it has been read.
         unowned: The number of keys that were left out in the last pass.
         has_foreign_metadata: Whether a C module saved data outside of keys, once the file has been read.
@@ -130,6 +131,7 @@ class Snapshot:
     databases: DatabaseMap = field(default_factory=DatabaseMap)
     slots: frozenset[int] | None = None
     unsharded: Collection[int] = ()
+    is_from_cluster: bool = False
     aux: Mapping[bytes, bytes] = field(default_factory=dict)
     unowned: int = 0
     has_foreign_metadata: bool = False

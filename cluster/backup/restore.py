@@ -77,6 +77,7 @@ def restore(
                 # Keys in other slots were being imported. Their owner's file has the complete slot.
                 slots=frozenset(slot for first, last in shard.slots for slot in range(first, last + 1)),
                 unsharded=manifest.unsharded_databases,
+                is_from_cluster=True,
             )
             for shard in manifest.shards
         ]
@@ -160,14 +161,18 @@ def check_memory(layout: Layout, needed: Counter[str]) -> None:
 class LinkChecker:
     """Checks that the target would not separate linked keys, such as those of a compaction rule."""
 
-    def __init__(self, layout: Layout) -> None:
-        self._layout = layout
+    def __init__(self, snapshot: Snapshot, target: Layout) -> None:
+        self._snapshot = snapshot
+        self._target = target
         self._separated: set[tuple[int, bytes, bytes]] = set()
         """Keys that name a key in another slot. That is harmless unless the other key names them too."""
 
     def check(self, group: KeyGroup) -> None:
         """Raise OperatorError if one of these keys is linked to one that was checked earlier, in another slot."""
-        if not self._layout.is_sharded(group.database):
+        snapshot, target = self._snapshot, self._target
+        source_database = snapshot.databases.find_source(group.database)
+        was_sharded = snapshot.is_from_cluster and source_database not in snapshot.unsharded
+        if was_sharded or not target.is_cluster or group.database in target.unsharded:
             return
         for _, key, value, _ in group.entries:
             for name in linked_keys_of(value):
@@ -193,7 +198,7 @@ def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
     """Try one value of each format on every primary and database that will receive it, and estimate the memory."""
     tried: set[tuple[str, int, object]] = set()
     needed: Counter[str] = Counter()
-    link_checker = LinkChecker(layout)
+    link_checker = LinkChecker(snapshot, layout)
     with ExitStack() as stack:
         links = layout.open_links(stack)
         for chunk in snapshot.read():

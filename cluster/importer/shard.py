@@ -204,14 +204,15 @@ class ShardImport:
         self._enter(Phase.DOWNLOADING)
         file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
         file.writelines(data for data, _ in link.download())
-        return Snapshot(f"the snapshot of {link.address}", file, self._job.databases, self.slots, source.unsharded)
+        name = f"the snapshot of {link.address}"
+        return Snapshot(name, file, self._job.databases, self.slots, source.unsharded, source.is_cluster)
 
     def _check(self, snapshot: Snapshot, target: Layout, map_database: Callable[[int], int]) -> None:
         """Read the snapshot without writing, and wait until the other shards have passed too."""
         self._enter(Phase.CHECKING)
         self.needed_bytes, self.keys_copied, self.keys_total = Counter(), 0, 0
         samples: dict[tuple[str, object], tuple[int, bytes, AnyValue]] = {}
-        link_checker = LinkChecker(target)
+        link_checker = LinkChecker(snapshot, target)
         for chunk in snapshot.read():
             self._check_stopping()
             for group in chunk.groups:

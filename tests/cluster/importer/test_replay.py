@@ -244,6 +244,17 @@ def test_compaction_rule_across_slots_stops_the_import(
     command("import", target, "--abandon")
 
 
+def test_backup_restores_although_keys_in_different_slots_name_each_other(target: LocalCluster, tmp_path: Path) -> None:
+    node = Node()
+    for line in ("TS.CREATE b", "TS.CREATE c", "TS.CREATERULE b c AGGREGATION sum 9"):
+        node.ask(*line.split())
+    assert target.primary_for("b", 0).port == target.primary_for("c", 0).port
+    for key in "bc":
+        target.primary_for(key, 0).call("RESTORE", key, 0, node.ask("DUMP", key))
+    command("backup", target, tmp_path / "backup")
+    command("restore", target, tmp_path / "backup", "--replace")
+
+
 @pytest.mark.long
 def test_command_that_the_target_lacks_stops_the_import(
     processes: Processes, target: LocalCluster, start_import: Callable[..., Importer], tmp_path: Path
