@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from math import nan
-from typing import Final, NamedTuple
+from typing import Final
 
 from pyredis_cluster.modules import CommandError, Context, WritableKey, parse_float
 
@@ -114,21 +114,6 @@ def _keep_rules(context: Context, name: bytes, series: Series, destinations: Col
 # Samples
 
 
-class _Source(NamedTuple):
-    """What a write may aggregate, as of before the write."""
-
-    view: View
-    retained_from_ms: int
-
-    @classmethod
-    def of(cls, series: Series) -> _Source:
-        return cls(View(series.samples, series.needed_from_ms), series.retained_from_ms)
-
-    def first_changeable_ms(self, rule: Rule) -> int:
-        """Return the start of the first bucket that is not final."""
-        return rule.bucket_start(max(rule.expired_ms, self.retained_from_ms))
-
-
 def open_view(context: Context, name: bytes, series: Series, *, latest: bool) -> View:
     """Return the samples that have not expired and, with `latest`, the aggregate of the source's open bucket."""
     extra = None
@@ -147,7 +132,7 @@ def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: in
     if due:
         destinations = _open_destinations(context, name, series, time_ms)
         _keep_rules(context, name, series, destinations)
-    source = _Source.of(series)
+    source = View(series.samples, series.needed_from_ms)
     apply(context, name, series, event, b"PUT", b"%d" % time_ms, b"%r" % value)
     for each, destination in destinations.items():
         if (rule := due.get(each)) is None:
@@ -155,17 +140,17 @@ def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: in
         if time_ms < rule.open_ms or rule.aggregator == "twa":
             _recompute(context, each, destination, source, rule, (time_ms, time_ms))
         if time_ms > rule.bucket_last(rule.open_ms):
-            _store(context, each, destination, _aggregate(source.view, rule, rule.open_ms, rule.open_ms))
+            _store(context, each, destination, _aggregate(source, rule, rule.open_ms, rule.open_ms))
 
 
 def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: int) -> None:
     """Delete a range that has samples, and update its closed buckets."""
     destinations = _open_destinations(context, name, series, from_ms)
-    source, rules = _Source.of(series), {**series.rules}
-    if any(rules[each].bucket_start(from_ms) < source.retained_from_ms for each in destinations):
-        raise CommandError("TSDB: cannot delete from a compaction bucket that is older than the retention period")
+    if destinations and from_ms < series.retained_from_ms:
+        raise CommandError("TSDB: the range begins before the retention period of a series with a rule")
     _keep_rules(context, name, series, destinations)
-    span = max(from_ms, source.view.find_first_ms() or 0), min(to_ms, series.samples.last_ms)
+    source, rules = View(series.samples, series.needed_from_ms), {**series.rules}
+    span = max(from_ms, source.find_first_ms() or 0), min(to_ms, series.samples.last_ms)
     apply(context, name, series, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
     for each, destination in destinations.items():
         _recompute(context, each, destination, source, rules[each], span)
@@ -185,16 +170,16 @@ def _open_destinations(context: Context, name: bytes, series: Series, from_ms: i
 
 
 def _recompute(
-    context: Context, name: bytes, destination: Series, source: _Source, rule: Rule, span: tuple[int, int]
+    context: Context, name: bytes, destination: Series, source: View, rule: Rule, span: tuple[int, int]
 ) -> None:
-    """Update the closed buckets that depend on the source's samples in `span`, unless they are final."""
-    first_ms, closed_to_ms = source.first_changeable_ms(rule), rule.bucket_start(rule.open_ms) - 1
-    from_ms, to_ms = _include_neighbors(source.view, rule, destination, *span) if rule.aggregator == "twa" else span
-    from_ms, to_ms = max(from_ms, first_ms), min(to_ms, closed_to_ms)
+    """Update the closed buckets that depend on the source's samples in `span`."""
+    closed_to_ms = rule.bucket_start(rule.open_ms) - 1
+    from_ms, to_ms = _include_neighbors(source, rule, destination, *span) if rule.aggregator == "twa" else span
+    to_ms = min(to_ms, closed_to_ms)
     if from_ms > to_ms:
         return
-    samples = _aggregate(source.view, rule, rule.bucket_start(from_ms), to_ms)
-    from_ms, to_ms = max(rule.bucket_start(span[0]), first_ms), min(span[1], closed_to_ms)
+    samples = _aggregate(source, rule, rule.bucket_start(from_ms), to_ms)
+    from_ms, to_ms = rule.bucket_start(span[0]), min(span[1], closed_to_ms)
     replaced = sum(from_ms <= at <= to_ms and destination.samples.get(at) is not None for at, _ in samples)
     if from_ms <= to_ms and destination.samples.count(from_ms, to_ms) > replaced:
         apply(context, name, destination, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)

@@ -38,7 +38,7 @@ class Rule(NamedTuple):
     Attributes:
         open_ms: The earliest timestamp that has yet to be compacted. Its bucket is open, and earlier ones are closed.
         expired_ms: The end of the latest bucket whose samples may have been dropped. That bucket and earlier ones are
-            final, even if the retention period reaches them again. Later ones have all their samples.
+            final: they take no writes, even if the retention period reaches them again.
     """
 
     aggregator: str
@@ -97,11 +97,18 @@ class Series:
     @property
     def needed_from_ms(self) -> int:
         """The earliest timestamp that has not expired, or that a bucket depends on which can still change."""
-        from_ms = self._buckets_from_ms
-        if from_ms and any(rule.aggregator == "twa" for rule in self.rules.values()):
-            previous = View(self.samples, 0).find_neighbor(Query(), from_ms, before=True)
-            return from_ms if previous is None else previous[0]
-        return from_ms
+        if (last_ms := self._find_expired_twa_ms()) is None:
+            return self._buckets_from_ms
+        from_ms = min(rule.bucket_start(last_ms) for rule in self.rules.values() if rule.aggregator == "twa")
+        previous = View(self.samples, 0).find_neighbor(Query(), from_ms, before=True)
+        return from_ms if previous is None else previous[0]
+
+    def _find_expired_twa_ms(self) -> int | None:
+        """Return the time of the last number in an expired bucket, whose `twa` still depends on the next number."""
+        if not any(rule.aggregator == "twa" for rule in self.rules.values()):
+            return None
+        last = View(self.samples, 0).find_neighbor(Query(), self._buckets_from_ms, before=True)
+        return None if last is None else last[0]
 
     @property
     def _buckets_from_ms(self) -> int:
@@ -166,9 +173,10 @@ class Series:
     def _trim(self) -> None:
         """Drop the chunks that are not needed, and any expired NaNs after the number that `twa` needs."""
         self._finalize_expired_buckets()
-        self.samples.drop_chunks_before(from_ms := self.needed_from_ms)
-        if from_ms < (to_ms := self._buckets_from_ms - 1) and self.samples.count(from_ms + 1, to_ms):
-            self.samples.delete(from_ms + 1, to_ms)
+        self.samples.drop_chunks_before(self.needed_from_ms)
+        last_ms, to_ms = self._find_expired_twa_ms(), self._buckets_from_ms - 1
+        if last_ms is not None and self.samples.count(last_ms + 1, to_ms):
+            self.samples.delete(last_ms + 1, to_ms)
 
     def _delete_expired(self) -> None:
         """Make expiry permanent, because a longer retention or the deletion of the latest sample would undo it."""

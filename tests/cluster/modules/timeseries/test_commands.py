@@ -89,6 +89,11 @@ def test_twa_looks_past_expired_nans_without_keeping_them(node: Node) -> None:
     assert len(run(node, "DUMP a")) < 1000
 
 
+def test_twa_of_an_expired_bucket_follows_the_next_number(node: Node) -> None:
+    run(node, "TS.CREATE a RETENTION 15 | TS.CREATE b | TS.CREATERULE a b AGGREGATION twa 10")
+    assert run(node, "TS.MADD a 0 0 a 100 100 a 90 0 | TS.RANGE b - +") == [[0, 0], [90, 50]]
+
+
 def test_finite_aggregates_of_huge_values_do_not_overflow(node: Node) -> None:
     run(node, "TS.ADD a 0 1e308 LABELS h 1 | TS.ADD b 0 1e308 LABELS h 1 | TS.ADD a 1 1e308")
     assert run(node, "TS.RANGE a - + AGGREGATION avg,twa,std.p,var.s,count 9") == [[0, 1e308, 1e308, 0, 0, 2]]
@@ -109,7 +114,8 @@ def test_open_bucket_outlives_the_retention(node: Node) -> None:
         node.ask("TS.ADD", "raw", time, 1)
     assert run(node, "TS.GET sums") == [0, 1000]
     assert run(node, "TS.INFO raw")[b"chunkCount"] < 6
-    assert "retention" in run(node, "TS.DEL raw 1008 1008")
+    assert "retention" in run(node, "TS.DEL raw 1003 1008")
+    assert run(node, "TS.DEL raw 1008 1008 | TS.GET sums LATEST") == [1000, 9]
 
 
 def test_compaction_notifies_watchers_trackers_and_subscribers(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -109,8 +109,6 @@ def test_retention_of_the_source_does_not_change_a_compaction(seed: int, name: s
     for _ in range(400):
         last = max(samples)
         oldest = max(0, last - retention)
-        if name == "twa":  # An earlier sample could belong to the line of an expired bucket, which is final.
-            oldest = min(time for time in samples if time >= oldest) + 1
         time = rng.randint(oldest, last + 3) if rng.random() < 0.9 else last + rng.randrange(1, 60)
         samples[time] = rng.randrange(100)
         assert node.ask("TS.ADD", "k", time, samples[time]) == time
@@ -122,7 +120,8 @@ def test_retention_of_the_source_does_not_change_a_compaction(seed: int, name: s
 def test_every_accepted_write_reaches_the_compactions_although_time_jumps(seed: int) -> None:
     rng, node, history = Random(seed), Node(), Series("last")
     node.ask("TS.CREATE", "k", "CHUNK_SIZE", 48, "DUPLICATE_POLICY", "last")
-    rules = {name: Query(aggregators=[name], bucket=rng.choice([4, 25]), align=seed) for name in ("sum", "countNaN")}
+    names = "sum", "countNaN", "twa"
+    rules = {name: Query(aggregators=[name], bucket=rng.choice([4, 25]), align=seed) for name in names}
     for name, rule in rules.items():
         node.ask("TS.CREATE", name)
         node.ask("TS.CREATERULE", "k", name, "AGGREGATION", name, rule.bucket, rule.align)
