@@ -79,6 +79,15 @@ def require_free_ports(bind: str, port: int, gateway_port: int | None = None, *,
                     raise (PortTaken(text, number) if error.errno == errno.EADDRINUSE else LaunchError(text)) from error
 
 
+def _list_candidates(count: int) -> range:
+    """Return the possible first ports of `count` nodes.
+
+    They are below the ephemeral range if possible, so that no outgoing connection takes the port of a stopped node.
+    """
+    last = platform.read_first_ephemeral_port() - BUS_PORT_OFFSET - count
+    return range(_CHOSEN_PORT_MIN, (last if last >= _CHOSEN_PORT_MIN else PORT_MAX - count) + 1)
+
+
 class PortClaims:
     """Ports that are reserved until `close` or the end of a `with` block, or until this process ends."""
 
@@ -105,15 +114,10 @@ class PortClaims:
             self._held.push(claimed.pop_all())
 
     def choose(self, count: int, first_gateway_port: int | None = None) -> range:
-        """Claim and return `count` consecutive free ports, or raise LaunchError.
-
-        They are below the ephemeral range if possible, so that no outgoing connection takes the port of a stopped node.
-        """
-        last = platform.read_first_ephemeral_port() - BUS_PORT_OFFSET - count
-        if last < _CHOSEN_PORT_MIN:
-            last = PORT_MAX - count
+        """Claim and return `count` consecutive free ports, or raise LaunchError."""
+        candidates = _list_candidates(count)
         for _ in range(_CHOICES_MAX):
-            first = random.randint(_CHOSEN_PORT_MIN, last)
+            first = random.choice(candidates)
             ports = range(first, first + count)
             if first_gateway_port in used_ports(ports):
                 continue

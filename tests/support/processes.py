@@ -29,15 +29,22 @@ START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 10.0
 POLL_INTERVAL_S = 0.01
 FORK_SERVERS = 4
-# A port from `free_port` is unclaimed until its node starts. Each pytest-xdist worker therefore has its own share, and
-# launchers in the test process choose above all shares. No gateway or bus port is in another share, or is ephemeral.
+# A port is unclaimed between `free_port` and the start of its node, and while a node of `create` is stopped. Each
+# pytest-xdist worker therefore has its own share of the ports for `free_port`, and of those that launchers in the test
+# process choose. No gateway or bus port is in another share, or is ephemeral.
 SHARED_PORTS = range(13_300, 20_000)
-local_ports._CHOSEN_PORT_MIN = SHARED_PORTS.stop
+CHOSEN_PORTS = range(SHARED_PORTS.stop, 22_760)
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-_SHARE = len(SHARED_PORTS) // WORKERS
-FIRST_PORT = SHARED_PORTS[WORKER * _SHARE]
-LAST_PORT = FIRST_PORT + max(_SHARE - local_ports.GATEWAY_PORT_OFFSET, _SHARE // 2) - 1
+
+
+def _take_share(ports: range) -> range:
+    size = len(ports) // WORKERS
+    return ports[WORKER * size :][: max(size - local_ports.GATEWAY_PORT_OFFSET, size // 2)]
+
+
+FIRST_PORT, *_, LAST_PORT = _take_share(SHARED_PORTS)
+local_ports._list_candidates = lambda count: _take_share(CHOSEN_PORTS)[:-count] or CHOSEN_PORTS[:-count]
 
 _next_port = FIRST_PORT + os.getpid() * 37 % (LAST_PORT - FIRST_PORT)
 
