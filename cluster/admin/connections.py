@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice
+from math import ceil
 from typing import Any, TypeVar
 
 from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
@@ -23,6 +24,8 @@ from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .plan import Address
 
 CALL_TIMEOUT_MS = 3_000.0
+# A pipeline gets the default timeout once for each of this many commands.
+COMMANDS_PER_TIMEOUT = 256
 # Limits the replies that the node and this process buffer.
 PIPELINE_COMMANDS_MAX = 2_048
 # Nodes are queried in parallel, so that the timeouts of unreachable nodes overlap.
@@ -120,8 +123,9 @@ class NodeLink:
         replies: list[Any] = []
         remaining = iter(commands)
         while batch := list(islice(remaining, PIPELINE_COMMANDS_MAX)):
+            default_ms = self.access.timeout_ms * ceil(len(batch) / COMMANDS_PER_TIMEOUT)
             try:
-                replies += self._connect().pipeline(batch, timeout_ms)
+                replies += self._connect().pipeline(batch, default_ms if timeout_ms is None else timeout_ms)
             except TransportError as error:
                 self.close()
                 raise NodeUnreachable(str(error)) from error

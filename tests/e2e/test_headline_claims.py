@@ -16,10 +16,14 @@ TIMEOUT_S = 100
 DATA = {f"key:{number}": b"%d" % number for number in range(300)}
 
 
-def run(arguments: str) -> str:
+def execute(arguments: str) -> subprocess.CompletedProcess[str]:
     command = ["pyredis-cluster", *arguments.split()]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+
+
+def run(arguments: str) -> str:
+    done = execute(arguments)
+    assert done.returncode == 0, execute("logs --lines 40").stdout + done.stdout + done.stderr
     return done.stdout
 
 
