@@ -22,6 +22,7 @@ from .payload import deserialize_links, serialize_links
 from .query import Query, View, run
 from .series import Rule, Series
 
+# New rules are journaled as TS._LINK, but earlier AOFs have the `ts.createrule` events.
 _EVENTS: Final = frozenset(
     b"""ts.add ts.incrby ts.decrby ts.del ts.add:dest
     ts.createrule:src ts.createrule:dest ts.deleterule:src ts.deleterule:dest""".split()
@@ -128,12 +129,14 @@ def open_view(context: Context, name: bytes, series: Series, *, latest: bool) ->
 def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: int, value: float) -> None:
     """Store a sample, and update the buckets that it closes or changes."""
     due = {each: rule for each, rule in series.rules.items() if series.is_due(rule, time_ms)}
-    destinations: dict[bytes, Series] = {}
-    if due:
-        destinations = _open_destinations(context, name, series, time_ms)
-        _keep_rules(context, name, series, destinations)
+    effect = b"PUT", b"%d" % time_ms, b"%r" % value
+    if not due:
+        apply(context, name, series, event, *effect)
+        return
+    destinations = _open_destinations(context, name, series, time_ms)
+    _keep_rules(context, name, series, destinations)
     source = View(series.samples, series.needed_from_ms)
-    apply(context, name, series, event, b"PUT", b"%d" % time_ms, b"%r" % value)
+    apply(context, name, series, event, *effect)
     for each, destination in destinations.items():
         if (rule := due.get(each)) is None:
             continue

@@ -172,9 +172,12 @@ class Series:
 
     def _trim(self) -> None:
         """Drop the chunks that are not needed, and any expired NaNs after the number that `twa` needs."""
+        chunks, to_ms = self.samples.chunks, self._buckets_from_ms - 1
+        if not chunks or chunks[0].last_ms > to_ms:
+            return  # The rest decodes chunks, which is too slow for every write.
         self._finalize_expired_buckets()
         self.samples.drop_chunks_before(self.needed_from_ms)
-        last_ms, to_ms = self._find_expired_twa_ms(), self._buckets_from_ms - 1
+        last_ms = self._find_expired_twa_ms()
         if last_ms is not None and self.samples.count(last_ms + 1, to_ms):
             self.samples.delete(last_ms + 1, to_ms)
 
