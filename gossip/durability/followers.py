@@ -148,6 +148,11 @@ class Followers:
         """Keep asking until there is a lease that covers `at_ms`."""
         self._lease_needed_ms = at_ms
 
+    def _is_awaiting_lease(self) -> bool:
+        """Return whether a reply needs a lease, or a follower would become late unless it is asked again."""
+        is_unanswered = any(follower.asked_since_ms < inf for follower in self._followers.values())
+        return is_unanswered or self._lease_needed_ms >= self.lease_until_ms()
+
     def renew_lease(self) -> None:
         self._lease_asked_ms = self._clock.now_ms
         for node_id, follower in self._followers.items():
@@ -172,7 +177,7 @@ class Followers:
 
     def deadline_ms(self) -> float:
         due_ms = self._checked_ms + CHECK_PERIOD_MS
-        if self._lease_needed_ms >= self.lease_until_ms():
+        if self._is_awaiting_lease():
             due_ms = min(due_ms, self._lease_asked_ms + LEASE_REPEAT_MS)
         return due_ms
 
@@ -186,7 +191,7 @@ class Followers:
                 follower.owed_offset, follower.owed_since_ms = offset, now_ms
             if has_stalled:
                 follower.asked_since_ms = inf
-        if self._lease_needed_ms >= self.lease_until_ms() and now_ms - self._lease_asked_ms >= LEASE_REPEAT_MS:
+        if self._is_awaiting_lease() and now_ms - self._lease_asked_ms >= LEASE_REPEAT_MS:
             self.renew_lease()
 
     def _add(self, node_id: str) -> None:
