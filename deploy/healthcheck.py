@@ -10,11 +10,14 @@ from __future__ import annotations
 
 import argparse
 import os
+import ssl
 import sys
 import time
 
+from pyredis_cluster.admin.connections import Access, TlsFiles
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.errors import OperatorError
 
 TIMEOUT_MS = 3_000.0
 POLL_INTERVAL_S = 0.1
@@ -60,9 +63,9 @@ def find_unreadiness(link: Connection) -> str | None:
     return None
 
 
-def find_problem(port: int, *, must_be_ready: bool) -> str | None:
+def find_problem(port: int, tls: ssl.SSLContext | None, *, must_be_ready: bool) -> str | None:
     try:
-        with Connection("127.0.0.1", port, TIMEOUT_MS, password=os.environ.get("REDISCLI_AUTH")) as link:
+        with Connection("127.0.0.1", port, TIMEOUT_MS, password=os.environ.get("REDISCLI_AUTH"), tls=tls) as link:
             if must_be_ready:
                 return find_unreadiness(link)
             link.call("PING")
@@ -78,9 +81,19 @@ def main() -> str | None:
     parser.add_argument("check", choices=("alive", "ready"))
     parser.add_argument("port", type=int)
     parser.add_argument("--wait", type=float, default=0, metavar="SECONDS", help="keep trying for this long")
+    parser.add_argument("--tls", action="store_true", help="connect with TLS")
+    for name, text in (("cacert", "CA certificate"), ("cert", "client certificate"), ("key", "private key")):
+        parser.add_argument(f"--{name}", metavar="FILE", help=f"the {text} for --tls")
     options = parser.parse_args()
+    files = TlsFiles(options.cacert, options.cert, options.key)
+    if files != TlsFiles() and not options.tls:
+        parser.error("--cacert, --cert and --key require --tls")
+    try:
+        tls = Access(tls=files if options.tls else None).context
+    except OperatorError as error:
+        return str(error)
     must_be_ready, deadline = options.check == "ready", time.monotonic() + options.wait
-    while (problem := find_problem(options.port, must_be_ready=must_be_ready)) and time.monotonic() < deadline:
+    while (problem := find_problem(options.port, tls, must_be_ready=must_be_ready)) and time.monotonic() < deadline:
         time.sleep(POLL_INTERVAL_S)
     return problem
 

@@ -17,6 +17,7 @@ from pyredis_cluster.cli.options import Operator
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.native.binding import DISABLED_BY
 
+from tests.support.processes import Certificates, Processes
 from tests.support.requirements import require
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -192,3 +193,12 @@ def test_health_check_fails_cleanly_when_no_node_listens() -> None:
     done = subprocess.run(command, capture_output=True, check=False)
     assert done.returncode == 1
     assert b"Traceback" not in done.stderr
+
+
+def test_health_check_connects_with_tls(processes: Processes, certificates: Certificates) -> None:
+    directives = certificates.directives()
+    processes.node(**directives)
+    command = [sys.executable, str(DEPLOY / "healthcheck.py"), "ready", directives["tls_port"]]
+    for options, status in ((certificates.arguments(), 0), (certificates.arguments()[1:], 2), ([], 1)):
+        done = subprocess.run([*command, *options], capture_output=True, text=True, check=False)
+        assert (done.returncode, "Traceback" in done.stderr) == (status, False), done.stderr
