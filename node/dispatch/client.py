@@ -392,7 +392,7 @@ class Client:
 
     def queue(self, command: Command, args: list[bytes]) -> bytes:
         """Add a command to the transaction, unless that is aborted, and return the reply."""
-        transaction = self.transaction
+        transaction, self.last_command = self.transaction, command
         if transaction is not None and not transaction.aborted:
             transaction.commands.append((command, args))
         return QUEUED

@@ -291,7 +291,7 @@ class Dispatcher:
     def _admit(self, client: Client, args: list[bytes]) -> bytes:
         """Check, then reject, postpone, queue or call a command (Redis: processCommand)."""
         try:
-            command = self.table.resolve(args, for_replay=bool(client.flags & CLIENT_IMPORT))
+            client.last_command = command = self.table.resolve(args, for_replay=bool(client.flags & CLIENT_IMPORT))
         except CommandError as unknown:
             return self.reject_unknown(client, args, unknown)
         rejection = self.check_admission(client, command, args) if command.takes(len(args)) else command.arity_error()
@@ -374,6 +374,7 @@ class Dispatcher:
 
     def reject_unknown(self, client: Client, args: list[bytes], error: CommandError) -> bytes:
         """Return the reply to an unknown command, or disconnect a client that speaks HTTP."""
+        client.last_command = None
         if args[0].lower() in HTTP_WORDS:
             self._http_requests.abort(client)
             return NO_REPLY

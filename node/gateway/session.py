@@ -163,14 +163,14 @@ class Session:
         self._forwarder.is_caching = bool(client.flags & CLIENT_CACHING)
         client.command = command = None
         try:
-            command = dispatcher.table.resolve(args)
+            client.last_command = command = dispatcher.table.resolve(args)
             if not command.takes(len(args)):
                 raise command.arity_error()
             rejection = dispatcher.check_admission(client, command, args, runs_here=False)
             # Forwarding a request that could never fit would evict this node's keys for its copies.
             rejection = rejection or self._eviction.check_request_size(command, args)
             if rejection is None:
-                client.command = client.last_command = command
+                client.command = command
                 reply = yield from self._execute(command, args)
             else:
                 reply = dispatcher.reject(client, command, rejection)

@@ -86,6 +86,16 @@ def test_info_reports_connection_state(node: Any) -> None:
     assert shown["user"] == "default"
 
 
+def test_list_shows_the_last_command_even_if_it_did_not_run(node: Any, peers: Peers) -> None:
+    client = peers.connect()
+    requests = ["PING", "GET", "NOSUCH", "MULTI", "SET k 1", "GET k", "SET k 2", "EXEC"]
+    shown = []
+    for request in requests:
+        node.run(*request.encode().split(), client=client)
+        shown.append(fields(node.ask("CLIENT", "LIST", "ID", client.id))["cmd"])
+    assert shown == ["ping", "get", "NULL", "multi", "set", "get", "set", "exec"]
+
+
 def test_list_shows_each_connection(node: Any, peers: Peers) -> None:
     first, second = peers.connect(), peers.connect()
     second.name = b"two"
