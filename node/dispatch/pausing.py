@@ -47,6 +47,11 @@ class Pauses:
         """Return whether there is a pause for this purpose."""
         return purpose in self._by_purpose
 
+    @property
+    def is_offset_final(self) -> bool:
+        """Whether a replica may take over at the current offset. Any further entry would then force a full sync."""
+        return self.has(PausePurpose.FAILOVER) or self.has(PausePurpose.SHUTDOWN)
+
     def drop_ended(self, now_ms: int) -> None:
         """Remove the pauses that have ended."""
         self._by_purpose = {purpose: pause for purpose, pause in self._by_purpose.items() if pause[0] > now_ms}

@@ -61,6 +61,8 @@ class SlotPurge:
         if self.dispatcher.state.is_loading or self.dispatcher.expiry_rule.is_halted:
             # The load restores its file's replication offset, so a partial sync would never repair a deletion.
             return False
+        if self.dispatcher.blocking.pauses.is_offset_final:
+            return False
         cluster, keyspace = self.cluster, self.dispatcher.keyspace
         ends_ns = perf_counter_ns() + TIME_SLICE_NS
         removed = False

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 from ..dispatch.admission import Admission
 from ..dispatch.client import Client
 from ..dispatch.command import CHECK_WRITE, Command
-from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
 from ..journal.backlog import Backlog
 from ..native.binding import overridden_in_c
@@ -35,8 +34,6 @@ _STILL_COMPARING = "Can't SYNC before it is known that no replica has more data"
 FULL_SYNC_REASONS: Final = ("new", "history", "backlog")
 """The replica had no data, had another history, or needed more than the backlog holds."""
 _NOT_ENOUGH_REPLICAS = CommandError("Not enough good replicas to write.", "NOREPLICAS")
-_QUIET_PAUSES = (PausePurpose.FAILOVER, PausePurpose.SHUTDOWN)
-"""No PING is sent during these pauses, so that the replicas can reach the final offset."""
 
 
 class PrimarySide:
@@ -427,8 +424,7 @@ class PrimarySide:
 
     def _ping(self) -> None:
         """Send keepalives: PING in the stream, and a newline to replicas whose transfer has not begun."""
-        quiet = any(map(self._dispatcher.blocking.pauses.has, _QUIET_PAUSES))
-        if not self._dispatcher.state.is_replica and not quiet:
+        if not self._dispatcher.state.is_replica and not self._dispatcher.blocking.pauses.is_offset_final:
             self._journal.append_control([b"PING"])
         to_file = self.full_sync is None or self.full_sync.marker is None
         for link in self.links.values():

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import hiredis
 import pytest
 from pyredis_cluster.gossip.model.slots import key_slot
+from pyredis_cluster.node.dispatch.pausing import FOREVER_MS, PausePurpose
 from pyredis_cluster.node.errors import CommandError
 from pyredis_cluster.node.migration.imports import CLAIM_TIMEOUT_MS, RELEASE_WAIT_MS, REPLICA_SILENCE_MS
 from pyredis_cluster.node.migration.migrations import PURGE_TIMEOUT_MS
@@ -444,3 +445,16 @@ def test_nothing_may_follow_finish_in_a_pipeline(node: Node, source: ScriptedSou
 def test_reload_is_rejected_during_an_import(node: Node, source: ScriptedSource, subcommand: str) -> None:
     node.server.config.enable_debug_command = "yes"
     assert "incoming slot migration" in node.error("DEBUG", subcommand)
+
+
+@pytest.mark.parametrize("purpose", [PausePurpose.FAILOVER, PausePurpose.SHUTDOWN])
+def test_purge_waits_for_a_planned_failover(node: Node, source: ScriptedSource, purpose: PausePurpose) -> None:
+    source.send([b"SET", b"{a}k", b"1"])
+    node.propagated()
+    node.server.blocking.pause(purpose, FOREVER_MS, writes_only=True)
+    node.server.migrations.abort_for_role_change("a manual failover has started")
+    purge(node)
+    assert node.propagated() == []
+    node.server.blocking.unpause(purpose)
+    purge(node)
+    assert node.propagated() == [[b"DEL", b"{a}k"]]
