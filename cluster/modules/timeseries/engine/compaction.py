@@ -10,7 +10,7 @@ arithmetic or other keys. A new rule is replicated as TS._LINK with both keys, s
 from __future__ import annotations
 
 from collections.abc import Collection
-from math import nan
+from math import isnan, nan
 from typing import Final
 
 from pyredis_cluster.modules import CommandError, Context, WritableKey, parse_float
@@ -38,7 +38,7 @@ def apply(context: Context, name: bytes, series: Series, event: bytes, *effect: 
         case (b"DEL", start, end):
             series.delete(*parse_span(start, end))
         case (b"LINKS", links):
-            _set_links(series, links)
+            series.source, series.rules = _parse_links(links)
         case _:
             raise CommandError("syntax error")
     context.mark_modified(name, event)
@@ -51,16 +51,18 @@ def apply(context: Context, name: bytes, series: Series, event: bytes, *effect: 
 def link(context: Context, key: WritableKey[TimeSeries], other: WritableKey[TimeSeries], links: bytes) -> None:
     """Replace the rules of `key`, and make it the source of `other`."""
     source, destination = require_value(key).series, require_value(other).series
-    _set_links(source, links)
+    parsed = _parse_links(links)
+    source.delete_expired()
+    source.source, source.rules = parsed
     destination.source, destination.rules = key.name, {}
     context.mark_modified(key.name, b"ts.createrule:src")
     context.mark_modified(other.name, b"ts.createrule:dest")
     context.replicate_as(b"TS._LINK", key.name, other.name, links)
 
 
-def _set_links(series: Series, links: bytes) -> None:
+def _parse_links(links: bytes) -> tuple[bytes | None, dict[bytes, Rule]]:
     try:
-        series.source, series.rules = deserialize_links(links)
+        return deserialize_links(links)
     except ValueError:
         raise CommandError("TSDB: invalid compaction rules") from None
 
@@ -90,8 +92,9 @@ def create_rule(context: Context, key: WritableKey[TimeSeries], other: WritableK
         raise CommandError("TSDB: the destination key already has a src rule")
     if find_destinations(context, other.name, destination):
         raise CommandError("TSDB: the destination key already has a dst rule")
-    rules = find_rules(context, key.name, source)
-    rules[other.name] = rule._replace(open_ms=min(source.samples.last_ms + 1, TIME_MAX_MS))
+    source.delete_expired()  # `link` does that too, but the rules that it gets must show which buckets are final.
+    rules, first_ms = find_rules(context, key.name, source), min(source.samples.last_ms + 1, TIME_MAX_MS)
+    rules[other.name] = rule._replace(open_ms=rule.bucket_start(first_ms), first_ms=first_ms)
     link(context, key, other, serialize_links(None, rules))
 
 
@@ -136,27 +139,35 @@ def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: in
     destinations = _open_destinations(context, name, series, time_ms)
     _keep_rules(context, name, series, destinations)
     source = View(series.samples, series.needed_from_ms)
+    is_late, old = time_ms <= series.samples.last_ms, series.samples.get(time_ms)
+    changes_numbers = not isnan(value) or (old is not None and not isnan(old))
     apply(context, name, series, event, *effect)
     for each, destination in destinations.items():
         if (rule := due.get(each)) is None:
             continue
-        if time_ms < rule.open_ms or rule.aggregator == "twa":
-            _recompute(context, each, destination, source, rule, (time_ms, time_ms))
-        if time_ms > rule.bucket_last(rule.open_ms):
+        rule = rule.after_change(time_ms, time_ms) if is_late else rule
+        if time_ms < rule.open_ms:
+            _rewrite(context, each, destination, source, rule, (time_ms, time_ms))
+        elif time_ms > rule.bucket_last(rule.open_ms):
             _store(context, each, destination, _aggregate(source, rule, rule.open_ms, rule.open_ms))
+        if changes_numbers:
+            _rewrite_neighbors(context, each, destination, source, rule, (time_ms, time_ms))
 
 
 def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: int) -> None:
-    """Delete a range that has samples, and update its closed buckets."""
+    """Delete a range that has samples, and update the closed buckets from the first to the last of them."""
     destinations = _open_destinations(context, name, series, from_ms)
     if destinations and from_ms < series.retained_from_ms:
         raise CommandError("TSDB: the range begins before the retention period of a series with a rule")
     _keep_rules(context, name, series, destinations)
     source, rules = View(series.samples, series.needed_from_ms), {**series.rules}
-    span = max(from_ms, source.find_first_ms() or 0), min(to_ms, series.samples.last_ms)
-    apply(context, name, series, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
+    (first, _), (last, _) = (next(series.samples.scan(from_ms, to_ms, reverse=each)) for each in (False, True))
+    span = int(first[0]), int(last[-1])
+    apply(context, name, series, b"ts.del", b"DEL", *(b"%d" % each for each in span))
     for each, destination in destinations.items():
-        _recompute(context, each, destination, source, rules[each], span)
+        rule = rules[each].after_change(*span)
+        _rewrite(context, each, destination, source, rule, span)
+        _rewrite_neighbors(context, each, destination, source, rule, span)
 
 
 def _open_destinations(context: Context, name: bytes, series: Series, from_ms: int) -> dict[bytes, Series]:
@@ -172,33 +183,37 @@ def _open_destinations(context: Context, name: bytes, series: Series, from_ms: i
     return destinations
 
 
-def _recompute(
+def _rewrite(
     context: Context, name: bytes, destination: Series, source: View, rule: Rule, span: tuple[int, int]
 ) -> None:
-    """Update the closed buckets that depend on the source's samples in `span`."""
-    closed_to_ms = rule.bucket_start(rule.open_ms) - 1
-    from_ms, to_ms = _include_neighbors(source, rule, destination, *span) if rule.aggregator == "twa" else span
-    to_ms = min(to_ms, closed_to_ms)
+    """Write or delete the closed buckets that overlap `span`."""
+    from_ms, to_ms = rule.bucket_start(span[0]), min(span[1], rule.open_ms - 1)
     if from_ms > to_ms:
         return
-    samples = _aggregate(source, rule, rule.bucket_start(from_ms), to_ms)
-    from_ms, to_ms = rule.bucket_start(span[0]), min(span[1], closed_to_ms)
-    replaced = sum(from_ms <= at <= to_ms and destination.samples.get(at) is not None for at, _ in samples)
-    if from_ms <= to_ms and destination.samples.count(from_ms, to_ms) > replaced:
+    samples = _aggregate(source, rule, from_ms, to_ms)
+    if destination.samples.count(from_ms, to_ms) > sum(destination.samples.get(at) is not None for at, _ in samples):
         apply(context, name, destination, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
     _store(context, name, destination, samples)
 
 
-def _include_neighbors(view: View, rule: Rule, destination: Series, from_ms: int, to_ms: int) -> tuple[int, int]:
-    """Extend a span to the adjacent numbers, but not into a bucket that predates the rule."""
-    before, after = view.find_neighbor(Query(), from_ms, before=True), view.find_neighbor(Query(), to_ms, before=False)
-    if before is not None and destination.samples.get(rule.bucket_start(before[0])) is not None:
-        from_ms = before[0]
-    return from_ms, to_ms if after is None else after[0]
+def _rewrite_neighbors(
+    context: Context, name: bytes, destination: Series, source: View, rule: Rule, span: tuple[int, int]
+) -> None:
+    """Write the closed buckets of the numbers before and after `span`, whose `twa` depends on it."""
+    if rule.aggregator != "twa":
+        return
+    for edge_ms, before in zip(span, (True, False), strict=True):
+        if (neighbor := source.find_neighbor(Query(), edge_ms, before=before)) is None:
+            continue
+        at_ms = neighbor[0]
+        if rule.first_ms <= at_ms < rule.open_ms and rule.bucket_start(at_ms) != rule.bucket_start(edge_ms):
+            _store(context, name, destination, _aggregate(source, rule, at_ms, at_ms))
 
 
 def _aggregate(view: View, rule: Rule, from_ms: int, to_ms: int) -> list[Sample]:
-    """Aggregate the samples from `from_ms` to the end of the bucket of `to_ms`."""
+    """Aggregate the buckets from that of `from_ms` to that of `to_ms`."""
+    is_first = rule.bucket_start(from_ms) == rule.bucket_start(rule.first_ms)
+    from_ms = rule.first_ms if is_first else rule.bucket_start(from_ms)
     query = Query(from_ms, rule.bucket_last(to_ms), (rule.aggregator,), rule.bucket_ms, rule.align_ms)
     times, [values] = run(view, query, twa_to_ms=TIME_MAX_MS)
     return [*zip(times.tolist(), values.tolist(), strict=True)]

@@ -36,9 +36,11 @@ class Rule(NamedTuple):
     """A compaction rule.
 
     Attributes:
-        open_ms: The earliest timestamp that has yet to be compacted. Its bucket is open, and earlier ones are closed.
+        open_ms: The start of the open bucket. Earlier ones are closed.
         expired_ms: The end of the latest bucket whose samples may have been dropped. That bucket and earlier ones are
             final: they take no writes, even if the retention period reaches them again.
+        first_ms: Where the rule began. Its bucket leaves out the earlier samples. An earlier bucket is written only if
+            one of its own samples changes, because the source may have lost the others.
     """
 
     aggregator: str
@@ -46,6 +48,7 @@ class Rule(NamedTuple):
     align_ms: int
     open_ms: int = 0
     expired_ms: int = 0
+    first_ms: int = 0
 
     def bucket_start(self, time_ms: int) -> int:
         return max(0, time_ms - (time_ms - self.align_ms) % self.bucket_ms)
@@ -55,6 +58,12 @@ class Rule(NamedTuple):
 
     def is_open(self, time_ms: int) -> bool:
         return self.open_ms <= time_ms <= self.bucket_last(self.open_ms)
+
+    def after_change(self, from_ms: int, to_ms: int) -> Rule:
+        """Return the rule after a late sample or a deletion, whose buckets then include all of their samples."""
+        start_ms = self.bucket_start(self.first_ms)
+        is_in_first_bucket = from_ms <= self.bucket_last(start_ms) and start_ms <= to_ms
+        return self._replace(first_ms=start_ms) if is_in_first_bucket else self
 
 
 class Series:
@@ -123,7 +132,7 @@ class Series:
         return sum(map(getsizeof, parts)) + chunks_bytes + _RULE_BYTES * len(self.rules)
 
     def alter(self, settings: Settings) -> None:
-        self._delete_expired()
+        self.delete_expired()
         self._adopt(settings)
 
     def try_append(self, time_ms: int, value: float) -> bool:
@@ -156,19 +165,22 @@ class Series:
             return
         if retained_from_ms:
             self._trim()
-        self.samples.put(time_ms, value)
         for name, rule in self.rules.items():
-            if not rule.is_open(time_ms) and time_ms >= rule.bucket_start(rule.open_ms):
-                self.rules[name] = rule._replace(open_ms=max(rule.bucket_start(time_ms), retained_from_ms))
+            if time_ms <= self.samples.last_ms:
+                self.rules[name] = rule.after_change(time_ms, time_ms)
+            elif time_ms > rule.bucket_last(rule.open_ms):
+                self.rules[name] = rule._replace(open_ms=rule.bucket_start(time_ms))
+        self.samples.put(time_ms, value)
 
     def delete(self, from_ms: int, to_ms: int) -> None:
         """Delete a range. If that removes the latest samples, open the bucket after those that remain."""
-        self._delete_expired()
+        self.delete_expired()
         self.samples.delete(from_ms, to_ms)
         last_ms = self.samples.last_ms
         for name, rule in self.rules.items():
             next_ms = max(rule.expired_ms, rule.bucket_last(last_ms) + 1 if last_ms >= 0 else 0)
-            self.rules[name] = rule._replace(open_ms=min(rule.open_ms, next_ms))
+            first_ms = min(rule.after_change(from_ms, to_ms).first_ms, next_ms)
+            self.rules[name] = rule._replace(open_ms=min(rule.open_ms, next_ms), first_ms=first_ms)
 
     def _trim(self) -> None:
         """Drop the chunks that are not needed, and any expired NaNs after the number that `twa` needs."""
@@ -181,8 +193,8 @@ class Series:
         if last_ms is not None and self.samples.count(last_ms + 1, to_ms):
             self.samples.delete(last_ms + 1, to_ms)
 
-    def _delete_expired(self) -> None:
-        """Make expiry permanent, because a longer retention or the deletion of the latest sample would undo it."""
+    def delete_expired(self) -> None:
+        """Make expiry permanent, because a longer retention, a deletion or a new rule could undo it."""
         self._finalize_expired_buckets()
         self.samples.delete(0, self.needed_from_ms - 1)
 

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
 from pyredis_cluster.node.datatypes.module import encode_type_id
 from pyredis_cluster.node.datatypes.payload import seal
@@ -106,6 +107,31 @@ def test_rule_covers_only_later_samples(node: Node) -> None:
         0,
         5,
     ]
+
+
+def test_rule_of_an_earlier_data_file_covers_only_later_samples(node: Node) -> None:
+    links = msgpack.packb((None, {b"sums": ("sum", 1000, 0, 1, 0)}))
+    assert node.ask("TS._LINK", "raw", "sums", links) == b"OK"
+    assert run(node, "TS.MADD raw 1 5 raw 1000 1 | TS.GET sums") == [0, 5]
+
+
+def test_new_rule_keeps_a_twa_whose_samples_have_expired(node: Node) -> None:
+    rule = "TS.CREATERULE a b AGGREGATION twa 10"
+    run(node, f"TS.CREATE a RETENTION 25 | TS.CREATE b | {rule} | TS.MADD a 1 100 a 5 0 a 9 50 a 11 7 a 19 7 a 50 7")
+    before = run(node, "TS.RANGE b 0 0")
+    assert run(node, f"TS.ALTER a RETENTION 0 | TS.DELETERULE a b | {rule} | TS.ADD a 10 7 | TS.RANGE b 0 0") == before
+
+
+def test_appended_nan_rewrites_no_twa(node: Node) -> None:
+    run(node, "TS.CREATE a | TS.CREATE b | TS.CREATERULE a b AGGREGATION twa 10 | TS.MADD a 0 1 a 10 nan")
+    node.propagated()
+    run(node, "TS.ADD a 11 nan")
+    assert [args[1] for args in node.propagated()] == [b"a"]
+
+
+def test_deletion_leaves_the_buckets_around_the_deleted_samples(node: Node) -> None:
+    run(node, "TS.CREATE a | TS.CREATE b | TS.MADD b 0 5 b 10 6 a 1 1 a 35 1 a 45 1")
+    assert run(node, "TS.CREATERULE a b AGGREGATION sum 10 | TS.DEL a 5 36 | TS.RANGE b - +") == [[0, 5], [10, 6]]
 
 
 def test_open_bucket_outlives_the_retention(node: Node) -> None:

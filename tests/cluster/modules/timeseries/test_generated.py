@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import gc
 from contextlib import suppress
-from math import nan
+from dataclasses import replace
+from math import isnan, nan
 from random import Random
 from typing import Any
 
@@ -29,6 +30,7 @@ OTHERS = (
     "TS._APPLY K ts.add LINKS N",
     "TS._LINK K K N",
 )
+READ_LATEST = b"TS.RANGE d - + LATEST".split()
 HOSTILE = ("", "-1", "0", "inf", "1.7e308", "-1.7e308", 2**63 - 1, 2**63 - 1, 2**63, "LABELS", "x=(", b"\xff\r\n")
 
 
@@ -136,6 +138,60 @@ def test_every_accepted_write_reaches_the_compactions_although_time_jumps(seed: 
             history.add(time, value, "last")
         for name, rule in rules.items():
             assert_rows(node.ask("TS.RANGE", name, "-", "+", "LATEST"), rule.run(history.samples), name)
+
+
+@pytest.mark.parametrize("seed", seeds(3))
+@pytest.mark.parametrize("name", ["sum", "twa"])
+def test_new_rule_writes_earlier_buckets_only_when_their_own_samples_change(seed: int, name: str) -> None:
+    rng, node = Random(seed), Node()
+    for _ in range(8):
+        rule, samples = Query(aggregators=[name], bucket=10), {rng.randrange(50): 3.0 * at for at in range(12)}
+        first = max(samples) + 1
+        backfill = dict.fromkeys(range(0, rule.bucket_of(first), 10), -1.0)
+        node.ask("FLUSHALL")
+        for key, values in (("k", samples), ("d", backfill)):
+            node.ask("TS.CREATE", key, "DUPLICATE_POLICY", "last")
+            node.ask("TS.MADD", *(word for sample in values.items() for word in (key, *sample)))
+        node.ask("TS.CREATERULE", "k", "d", "AGGREGATION", name, 10)
+        for _ in range(12):
+            last = max(samples)
+            time = rng.randrange(last + 1) if rng.random() < 0.3 else last + rng.randint(1, 6)
+            if time in samples and time < last:
+                del samples[time]
+                assert node.ask("TS.DEL", "k", time, time) == 1
+            else:
+                samples[time] = rng.choice([nan, 1, 2, 5])
+                assert node.ask("TS.ADD", "k", time, samples[time]) == time
+            start = rule.bucket_of(time)
+            if start in backfill:
+                backfill[start] = next((value for at, value in rule.run(samples) if at == start), nan)
+            elif time <= last and start == rule.bucket_of(first):
+                first = start
+            rows = [[at, value] for at, value in backfill.items() if not isnan(value)]
+            assert_rows(
+                node.ask("TS.RANGE", "d", "-", "+", "LATEST"), rows + replace(rule, start=first).run(samples), name
+            )
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+def test_compactions_do_not_depend_on_the_chunk_size(seed: int) -> None:
+    rng, nodes, time = Random(seed), {48: Node(), 4096: Node()}, 0
+    for chunk_bytes, node in nodes.items():
+        node.ask("TS.CREATE", "k", "CHUNK_SIZE", chunk_bytes, "DUPLICATE_POLICY", "last", "RETENTION", 6)
+        node.ask("TS.CREATE", "d")
+    for _ in range(600):
+        time += rng.choice([0, 1, 1, 2, 9])
+        request = rng.choice(
+            [
+                *[("TS.ADD", "k", max(0, time - rng.choice([0, 0, 4])), rng.choice([nan, 1, 2, 5]))] * 12,
+                ("TS.CREATERULE", "k", "d", "AGGREGATION", rng.choice(["count", "twa"]), rng.choice([10, 50])),
+                ("TS.DELETERULE", "k", "d"),
+            ]
+        )
+        small, large = (
+            (node.run(*map(str.encode, map(str, request))), node.run(*READ_LATEST)) for node in nodes.values()
+        )
+        assert small == large, request
 
 
 @pytest.mark.parametrize("seed", seeds(1))
