@@ -10,7 +10,7 @@ arithmetic or other keys. A new rule is replicated as TS._LINK with both keys, s
 from __future__ import annotations
 
 from collections.abc import Collection
-from math import isnan, nan
+from math import isclose, isnan, nan
 from typing import Final
 
 from pyredis_cluster.modules import CommandError, Context, WritableKey, parse_float
@@ -139,19 +139,20 @@ def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: in
     destinations = _open_destinations(context, name, series, time_ms)
     _keep_rules(context, name, series, destinations)
     source = View(series.samples, series.needed_from_ms)
-    is_late, old = time_ms <= series.samples.last_ms, series.samples.get(time_ms)
+    span, old = (time_ms, time_ms), series.samples.get(time_ms)
+    rules = {each: due[each] for each in destinations if each in due}
     changes_numbers = not isnan(value) or (old is not None and not isnan(old))
+    neighbors = _find_neighbors(source, rules, destinations, span) if changes_numbers else []
+    if time_ms <= series.samples.last_ms:
+        rules = {each: rule.after_change(*span) for each, rule in rules.items()}
     apply(context, name, series, event, *effect)
-    for each, destination in destinations.items():
-        if (rule := due.get(each)) is None:
-            continue
-        rule = rule.after_change(time_ms, time_ms) if is_late else rule
+    for each, rule in rules.items():
         if time_ms < rule.open_ms:
-            _rewrite(context, each, destination, source, rule, (time_ms, time_ms))
+            _rewrite(context, each, destinations[each], source, rule, span)
         elif time_ms > rule.bucket_last(rule.open_ms):
-            _store(context, each, destination, _aggregate(source, rule, rule.open_ms, rule.open_ms))
-        if changes_numbers:
-            _rewrite_neighbors(context, each, destination, source, rule, (time_ms, time_ms))
+            _store(context, each, destinations[each], _aggregate(source, rule, rule.open_ms, rule.open_ms))
+    for each, at_ms in neighbors:
+        _store(context, each, destinations[each], _aggregate(source, rules[each], at_ms, at_ms))
 
 
 def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: int) -> None:
@@ -163,11 +164,12 @@ def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: i
     source, rules = View(series.samples, series.needed_from_ms), {**series.rules}
     (first, _), (last, _) = (next(series.samples.scan(from_ms, to_ms, reverse=each)) for each in (False, True))
     span = int(first[0]), int(last[-1])
+    neighbors = _find_neighbors(source, rules, destinations, span)
     apply(context, name, series, b"ts.del", b"DEL", *(b"%d" % each for each in span))
     for each, destination in destinations.items():
-        rule = rules[each].after_change(*span)
-        _rewrite(context, each, destination, source, rule, span)
-        _rewrite_neighbors(context, each, destination, source, rule, span)
+        _rewrite(context, each, destination, source, rules[each].after_change(*span), span)
+    for each, at_ms in neighbors:
+        _store(context, each, destinations[each], _aggregate(source, rules[each], at_ms, at_ms))
 
 
 def _open_destinations(context: Context, name: bytes, series: Series, from_ms: int) -> dict[bytes, Series]:
@@ -196,18 +198,25 @@ def _rewrite(
     _store(context, name, destination, samples)
 
 
-def _rewrite_neighbors(
-    context: Context, name: bytes, destination: Series, source: View, rule: Rule, span: tuple[int, int]
-) -> None:
-    """Write the closed buckets of the numbers before and after `span`, whose `twa` depends on it."""
-    if rule.aggregator != "twa":
-        return
-    for edge_ms, before in zip(span, (True, False), strict=True):
-        if (neighbor := source.find_neighbor(Query(), edge_ms, before=before)) is None:
-            continue
-        at_ms = neighbor[0]
-        if rule.first_ms <= at_ms < rule.open_ms and rule.bucket_start(at_ms) != rule.bucket_start(edge_ms):
-            _store(context, name, destination, _aggregate(source, rule, at_ms, at_ms))
+def _find_neighbors(
+    source: View, rules: dict[bytes, Rule], destinations: dict[bytes, Series], span: tuple[int, int]
+) -> list[tuple[bytes, int]]:
+    """Return the closed `twa` buckets that a coming change of `span` affects from outside, as destination and time."""
+    found = []
+    for name, rule in rules.items():
+        for edge_ms, before in zip(span, (True, False), strict=True) if rule.aggregator == "twa" else ():
+            at_ms, _ = source.find_neighbor(Query(), edge_ms, before=before) or (edge_ms, nan)
+            is_affected = at_ms < rule.open_ms and rule.bucket_start(at_ms) != rule.bucket_start(edge_ms)
+            if is_affected and (at_ms >= rule.first_ms or _is_reproducible(source, rule, destinations[name], at_ms)):
+                found.append((name, at_ms))
+    return found
+
+
+def _is_reproducible(source: View, rule: Rule, destination: Series, time_ms: int) -> bool:
+    """Return whether the source's samples give a bucket's stored value, so that writing it again loses nothing."""
+    if (stored := destination.samples.get(rule.bucket_start(time_ms))) is None:
+        return False
+    return any(isclose(value, stored, abs_tol=1e-12) for _, value in _aggregate(source, rule, time_ms, time_ms))
 
 
 def _aggregate(view: View, rule: Rule, from_ms: int, to_ms: int) -> list[Sample]:

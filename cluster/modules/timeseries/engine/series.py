@@ -39,8 +39,8 @@ class Rule(NamedTuple):
         open_ms: The start of the open bucket. Earlier ones are closed.
         expired_ms: The end of the latest bucket whose samples may have been dropped. That bucket and earlier ones are
             final: they take no writes, even if the retention period reaches them again.
-        first_ms: Where the rule began. Its bucket leaves out the earlier samples. An earlier bucket is written only if
-            one of its own samples changes, because the source may have lost the others.
+        first_ms: Where the rule began. Its bucket leaves out the earlier samples. The source may have lost samples
+            of earlier buckets.
     """
 
     aggregator: str

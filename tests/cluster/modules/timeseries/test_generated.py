@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 from contextlib import suppress
 from dataclasses import replace
-from math import isnan, nan
+from math import nan
 from random import Random
 from typing import Any
 
@@ -142,11 +142,11 @@ def test_every_accepted_write_reaches_the_compactions_although_time_jumps(seed: 
 
 @pytest.mark.parametrize("seed", seeds(3))
 @pytest.mark.parametrize("name", ["sum", "twa"])
-def test_new_rule_writes_earlier_buckets_only_when_their_own_samples_change(seed: int, name: str) -> None:
+def test_new_rule_leaves_an_earlier_bucket_until_its_own_samples_change(seed: int, name: str) -> None:
     rng, node = Random(seed), Node()
     for _ in range(8):
         rule, samples = Query(aggregators=[name], bucket=10), {rng.randrange(50): 3.0 * at for at in range(12)}
-        first = max(samples) + 1
+        first, changed = max(samples) + 1, set()
         backfill = dict.fromkeys(range(0, rule.bucket_of(first), 10), -1.0)
         node.ask("FLUSHALL")
         for key, values in (("k", samples), ("d", backfill)):
@@ -164,10 +164,11 @@ def test_new_rule_writes_earlier_buckets_only_when_their_own_samples_change(seed
                 assert node.ask("TS.ADD", "k", time, samples[time]) == time
             start = rule.bucket_of(time)
             if start in backfill:
-                backfill[start] = next((value for at, value in rule.run(samples) if at == start), nan)
+                changed.add(start)
             elif time <= last and start == rule.bucket_of(first):
                 first = start
-            rows = [[at, value] for at, value in backfill.items() if not isnan(value)]
+            rows = [[at, value] for at, value in backfill.items() if at not in changed]
+            rows = sorted(rows + [row for row in rule.run(samples) if row[0] in changed])
             assert_rows(
                 node.ask("TS.RANGE", "d", "-", "+", "LATEST"), rows + replace(rule, start=first).run(samples), name
             )
