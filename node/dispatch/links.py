@@ -42,8 +42,8 @@ def rename_links(client: Client, old: bytes, new: bytes) -> None:
         CommandError: Before any change, if one of them may be on another node, or the client may not write to it.
     """
     database, linked = client.db, {}
-    box = type(database.get_raw(old))
     for name in linked_names(database, old):
+        box = type(database.get_raw(old))
         if name not in (old, new) and (value := find_linked(client, old, name, box)) is not None:
             assert client.command is not None
             if denial := client.dispatcher.check_permissions(client, client.command, [b"RENAME", name, name]):

@@ -139,9 +139,9 @@ def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: in
     destinations = _open_destinations(context, name, series, time_ms)
     _keep_rules(context, name, series, destinations)
     source = View(series.samples, series.needed_from_ms)
-    span, old = (time_ms, time_ms), series.samples.get(time_ms)
+    span = time_ms, time_ms
     rules = {each: due[each] for each in destinations if each in due}
-    changes_numbers = not isnan(value) or (old is not None and not isnan(old))
+    changes_numbers = not isnan(value) or ((old := series.samples.get(time_ms)) is not None and not isnan(old))
     neighbors = _find_neighbors(source, rules, destinations, span) if changes_numbers else []
     if time_ms <= series.samples.last_ms:
         rules = {each: rule.after_change(*span) for each, rule in rules.items()}
@@ -202,10 +202,17 @@ def _find_neighbors(
     source: View, rules: dict[bytes, Rule], destinations: dict[bytes, Series], span: tuple[int, int]
 ) -> list[tuple[bytes, int]]:
     """Return the closed `twa` buckets that a coming change of `span` affects from outside, as destination and time."""
+    twa_rules = {name: rule for name, rule in rules.items() if rule.aggregator == "twa"}
+    if not twa_rules:
+        return []
+    neighbors = [
+        (edge_ms, sample[0])
+        for edge_ms, before in zip(span, (True, False), strict=True)
+        if (sample := source.find_neighbor(Query(), edge_ms, before=before)) is not None
+    ]
     found = []
-    for name, rule in rules.items():
-        for edge_ms, before in zip(span, (True, False), strict=True) if rule.aggregator == "twa" else ():
-            at_ms, _ = source.find_neighbor(Query(), edge_ms, before=before) or (edge_ms, nan)
+    for name, rule in twa_rules.items():
+        for edge_ms, at_ms in neighbors:
             is_affected = at_ms < rule.open_ms and rule.bucket_start(at_ms) != rule.bucket_start(edge_ms)
             if is_affected and (at_ms >= rule.first_ms or _is_reproducible(source, rule, destinations[name], at_ms)):
                 found.append((name, at_ms))
