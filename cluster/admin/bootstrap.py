@@ -10,9 +10,10 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
-from ..errors import OperatorError
+from ..errors import NodeRefused, OperatorError
 from .connections import Access, NodeLink, in_parallel
 from .durability import MIN_REPLICAS, Durability, durability_settings, enable_aof, set_min_replicas
 from .plan import Address, ShardLayout, plan_layout
@@ -155,32 +156,30 @@ def _find_conflict(members: Members, shards: Sequence[ShardLayout]) -> str | Non
 
 
 def _apply_layout(members: Members, shards: Sequence[ShardLayout], report: Report) -> None:
+    """Make each step's changes together, so that the nodes can batch their gossip and their saves."""
     report("assigning slots")
-    _assign_slots(members, shards)
-    report("introducing the nodes to each other")
-    first, *others = members.values()
-    for other in others:
-        if other.node_id not in first.views:
-            meet(first.link, other)
-    wait_until_members([member.link for member in members.values()], describe_unjoined)
-    report("attaching replicas")
-    for shard in shards:
-        for replica in shard.replicas:
-            if members[replica].myself.primary_id is None:
-                members[replica].link.call("CLUSTER", "REPLICATE", members[shard.primary].node_id)
-
-
-def _assign_slots(members: Members, shards: Sequence[ShardLayout]) -> None:
-    for shard in shards:
-        primary = members[shard.primary]
-        missing = set(range(shard.first_slot, shard.last_slot + 1)).difference(primary.myself.slots)
-        if missing:
-            bounds = [bound for pair in slot_ranges(missing) for bound in pair]
-            primary.link.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
+    in_parallel(lambda shard: _assign_slots(members[shard.primary], shard), shards)
     # Distinct initial epochs avoid a series of epoch collisions. A node that already has an epoch or peers rejects
     # the command, which is harmless.
-    for epoch, member in enumerate(members.values(), start=1):
-        member.link.pipeline([("CLUSTER", "SET-CONFIG-EPOCH", epoch)])
+    epochs = {member.link: epoch for epoch, member in enumerate(members.values(), start=1)}
+    in_parallel(lambda link: link.pipeline([("CLUSTER", "SET-CONFIG-EPOCH", epochs[link])]), [*epochs])
+    report("introducing the nodes to each other")
+    first, *others = members.values()
+    meet(first.link, *(other for other in others if other.node_id not in first.views))
+    wait_until_members([*epochs], describe_unjoined)
+    report("attaching replicas")
+    primary_ids = {
+        members[replica].link: members[shard.primary].node_id
+        for shard in shards
+        for replica in shard.replicas
+        if members[replica].myself.primary_id is None
+    }
+    in_parallel(lambda link: link.call("CLUSTER", "REPLICATE", primary_ids[link]), [*primary_ids])
+
+
+def _assign_slots(primary: Member, shard: ShardLayout) -> None:
+    if missing := set(range(shard.first_slot, shard.last_slot + 1)).difference(primary.myself.slots):
+        primary.link.call("CLUSTER", "ADDSLOTSRANGE", *(bound for pair in slot_ranges(missing) for bound in pair))
 
 
 def _holds_keys(member: Member) -> bool:
@@ -197,8 +196,14 @@ def require_empty(member: Member) -> None:
         raise OperatorError(f"{member.address} holds keys. If you do not need them, run `FLUSHALL` on it first.")
 
 
-def meet(link: NodeLink, other: Member) -> None:
-    """Send CLUSTER MEET for `other` to the node at `link`."""
+def meet(link: NodeLink, *others: Member) -> None:
+    """Send CLUSTER MEET for each of `others` to the node at `link`."""
+    for reply in link.pipeline([_meet_command(other) for other in others]):
+        if isinstance(reply, ResponseError):
+            raise NodeRefused(link.address, "CLUSTER MEET", reply.message)
+
+
+def _meet_command(other: Member) -> list[str | int]:
     host, port = other.address.host, other.address.port
     try:
         # CLUSTER MEET accepts only IP addresses.
@@ -206,4 +211,4 @@ def meet(link: NodeLink, other: Member) -> None:
     except socket.gaierror as error:
         raise OperatorError(f"cannot resolve {host}: {error.strerror}") from error
     bus_port = other.myself.bus_port
-    link.call("CLUSTER", "MEET", ip, port, *([bus_port] if bus_port else []))
+    return ["CLUSTER", "MEET", ip, port, *([bus_port] if bus_port else [])]

@@ -12,6 +12,7 @@ from .topology import Member, read_member
 READY_TIMEOUT_S = 60.0
 _POLL_FIRST_S = 0.02
 _POLL_MAX_S = 0.25
+_POLL_SLOW_MAX_S = 1.0
 _POLL_GROWTH = 1.3
 
 
@@ -19,10 +20,14 @@ def wait_for(check: Callable[[], str | None], timeout_s: float) -> None:
     """Poll until `check` returns None. On timeout, raise ClusterUnready with its last message."""
     deadline = time.monotonic() + timeout_s
     poll_s = _POLL_FIRST_S
-    while (problem := check()) is not None:
+    while True:
+        started = time.monotonic()
+        if (problem := check()) is None:
+            return
         if time.monotonic() >= deadline:
             raise ClusterUnready(f"timed out after {timeout_s:.0f} s: {problem}")
-        time.sleep(poll_s)
+        # Reading a large cluster takes CPU time that its nodes may need in order to get ready.
+        time.sleep(max(poll_s, min(time.monotonic() - started, _POLL_SLOW_MAX_S)))
         poll_s = min(poll_s * _POLL_GROWTH, _POLL_MAX_S)
 
 

@@ -17,10 +17,10 @@ import sys
 import threading
 import traceback
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import TracebackType
-from typing import Any, NoReturn, Self
+from typing import Any, NamedTuple, NoReturn, Self
 
 from ..errors import LaunchError
 from ..node import platform
@@ -32,6 +32,14 @@ REPLY_TIMEOUT_S = 30.0
 OWNER_CHECK_INTERVAL_MS = 100
 _PROGRAM = (sys.executable, "-P", "-m", "pyredis_cluster.local.fork_server")
 _AS_NODE = "--node"
+
+
+class Launch(NamedTuple):
+    """A node to start. Its output is appended to `log_path`."""
+
+    arguments: Sequence[str]
+    log_path: Path
+    cwd: Path
 
 
 class ForkServer:
@@ -50,22 +58,40 @@ class ForkServer:
             self.process = processes.spawn(program, Path(os.devnull), stdin=theirs.fileno())
 
     def spawn(self, arguments: Sequence[str], log_path: Path, cwd: Path = Path()) -> ProcessHandle:
-        """Start a node in its own session, with its output appended to `log_path`.
+        """Start one node. See `spawn_all`."""
+        with self.spawn_all([Launch(arguments, log_path, cwd)]) as (node,):
+            return node
+
+    @contextmanager
+    def spawn_all(self, launches: Sequence[Launch]) -> Iterator[list[ProcessHandle]]:
+        """Fork nodes, each in its own session. They start together after the context, or exit if it fails.
+
+        The caller can thus record the processes before they run, and they do not compete with the remaining forks.
 
         Raises:
             LaunchError: If the server does not respond or cannot import the node's modules.
         """
-        request = {"arguments": list(arguments), "log": str(log_path), "cwd": str(cwd)}
         with self._lock:
+            reply = self._call({"fork": [([*each.arguments], str(each.log_path), str(each.cwd)) for each in launches]})
+            is_recorded = False
             try:
-                _send(self._socket, request)
-                reply = _receive(self._socket)
-            except OSError as error:
-                self._socket.close()  # a late reply would be mistaken for the next one
+                yield [ProcessHandle(*each) for each in reply["nodes"]]
+                is_recorded = True
+            finally:
+                self._call({"start": is_recorded})
+
+    def _call(self, request: dict[str, Any]) -> dict[str, Any]:
+        try:
+            _send(self._socket, request)
+            reply = _receive(self._socket)
+        except BaseException as error:
+            self._socket.close()  # a late reply would be mistaken for the next one
+            if isinstance(error, OSError):
                 raise LaunchError(f"the fork server is not responding: {error}") from error
+            raise
         if not reply or "error" in reply:
             raise LaunchError(f"cannot start a node: {reply.get('error', 'the fork server has exited')}")
-        return ProcessHandle(reply["pid"], reply["start_ticks"])
+        return reply
 
     def close(self) -> None:
         """Stop the server and any nodes that are bound to it. Idempotent."""
@@ -111,10 +137,17 @@ def _serve(requests: socket.socket, owner_pid: int, bound_to: str) -> None:
     for request in _requests(requests, owner_pid):
         if import_error:
             reply: dict[str, Any] = {"error": import_error}
+        elif "fork" in request:
+            barrier = os.pipe()
+            forked = [_fork(args, log, cwd, barrier, bound=bool(bound_to)) for args, log, cwd in request["fork"]]
+            nodes += forked
+            reply = {"nodes": [(node.pid, node.start_ticks) for node in forked]}
         else:
-            node = _fork(requests, request, bound=bool(bound_to))
-            nodes.append(node)
-            reply = {"pid": node.pid, "start_ticks": node.start_ticks}
+            if request["start"]:
+                os.write(barrier[1], bytes(len(forked)))
+            for fd in barrier:
+                os.close(fd)
+            reply = request
         with suppress(OSError):
             _send(requests, reply)
     if bound_to:
@@ -161,19 +194,16 @@ def _requests(requests: socket.socket, owner_pid: int) -> Iterator[dict[str, Any
             yield request
 
 
-def _fork(requests: socket.socket, request: dict[str, Any], *, bound: bool) -> ProcessHandle:
+def _fork(arguments: list[str], log_path: str, cwd: str, barrier: tuple[int, int], *, bound: bool) -> ProcessHandle:
+    """Fork a node that waits for a byte from the pipe `barrier`, and exits if that is closed instead."""
     server_pid = os.getpid()
-    ready_read, ready_write = os.pipe()
     pid = os.fork()
     if pid == 0:
-        os.close(ready_write)
-        os.read(ready_read, 1)  # wait until the parent has our start time, which is gone once we exit
-        _become_node(request["arguments"], request["log"], request["cwd"], server_pid if bound else 0)
-    os.close(ready_read)
-    try:
-        return processes.get_handle(pid)
-    finally:
-        os.close(ready_write)
+        os.close(barrier[1])
+        if not os.read(barrier[0], 1):
+            os._exit(1)
+        _become_node(arguments, log_path, cwd, server_pid if bound else 0)
+    return processes.get_handle(pid)
 
 
 def _become_node(arguments: list[str], log_path: str, cwd: str, server_pid: int) -> NoReturn:

@@ -14,7 +14,7 @@ import shutil
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
@@ -42,7 +42,7 @@ from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_member
 from ..errors import DirectoryLocked, LaunchError, NodeRefused, NodeUnreachable
 from . import processes, registry
 from .certificates import Authority
-from .fork_server import ForkServer
+from .fork_server import ForkServer, Launch
 from .logs import Logs
 from .ports import BUS_PORT_OFFSET, GATEWAY_PORT_OFFSET, reachable_host, require_free_ports
 from .processes import ProcessHandle
@@ -458,14 +458,14 @@ class LaunchedCluster:
                 _unpin_config(config_path)
             except OSError as error:
                 raise LaunchError(f"cannot use {config_path}: {error.strerror}") from error
+        launches = [
+            Launch(node.arguments, self.log_path(node.port), self.node_directory(node.port)) for node in starting
+        ]
         try:
-            with self._spawner() as spawn:
-                for node in starting:
-                    with interrupts.deferred():  # an unrecorded process could never be stopped
-                        node.process = spawn(node.arguments, self.log_path(node.port), self.node_directory(node.port))
-                        if node not in new:
-                            self._save_or_kill(node.process)
-            if new:
+            # An unrecorded process could never be stopped.
+            with interrupts.deferred(), self._spawn_all(launches) as spawned:
+                for node, process in zip(starting, spawned, strict=True):
+                    node.process = process
                 self.save()
             for node in starting:
                 self._wait_until_serving(node, access)
@@ -486,22 +486,25 @@ class LaunchedCluster:
                         f"Stop it first. Run `{format_command('list')}` to find it."
                     )
 
-    def _save_or_kill(self, process: ProcessHandle) -> None:
+    @contextmanager
+    def _spawn_all(self, launches: Sequence[Launch]) -> Iterator[list[ProcessHandle]]:
+        """Yield new processes, which survive only if the context succeeds."""
+        spawned: list[ProcessHandle] = []
         try:
-            self.save()
+            if self.command.argv:
+                spawned.extend(map(self._spawn_program, launches))
+                yield spawned
+                return
+            server = nullcontext(self.fork_server) if self.fork_server else ForkServer()
+            with server as forks, forks.spawn_all(launches) as spawned:
+                yield spawned
         except LaunchError:
-            processes.kill([process])
+            processes.kill(spawned)
             raise
 
-    @contextmanager
-    def _spawner(self) -> Iterator[Callable[[Sequence[str], Path, Path], ProcessHandle]]:
-        """Yield a function that starts a node from its arguments, log path and working directory."""
-        if not self.command.argv:
-            with nullcontext(self.fork_server) if self.fork_server else ForkServer() as forks:
-                yield forks.spawn
-            return
+    def _spawn_program(self, launch: Launch) -> ProcessHandle:
         try:
-            yield lambda arguments, log, cwd: processes.spawn([*self.command.argv, *arguments], log, cwd=cwd)
+            return processes.spawn([*self.command.argv, *launch.arguments], launch.log_path, cwd=launch.cwd)
         except OSError as error:
             raise LaunchError(f"cannot run {self.command.argv[0]}: {error.strerror}") from error
 
