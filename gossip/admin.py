@@ -14,7 +14,7 @@ from .core import ClusterCore
 from .failover.manual import MANUAL_TIMEOUT_MS
 from .model.effects import DropData, SlotMapChanged
 from .model.errors import AnswerPending, ClusterError, StaleEpoch
-from .model.member import BEHIND, LEARNER, NEVER, Node, NodeRecord, random_id
+from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, Node, NodeRecord, is_valid_host, random_id
 from .model.nodes_conf import BUS_PORT_OFFSET
 from .model.position import NO_DATA
 from .model.slot_map import drop_moves
@@ -53,7 +53,7 @@ def meet(core: ClusterCore, host: str, port: int, bus_port: int | None, now_ms: 
         host = str(ip_address(host))
     except ValueError:
         raise ClusterError(f"Invalid node address specified: {host}:{port}") from None
-    if not 0 < port <= 65535 or not 0 < bus_port <= 65535:
+    if not 0 < port <= 65535 or not 0 < bus_port <= 65535 or not is_valid_host(host):
         raise ClusterError(f"Invalid node address specified: {host}:{port}")
     core.membership.start_handshake((host, bus_port))
 
@@ -216,7 +216,7 @@ def bump_epoch(core: ClusterCore, now_ms: float) -> bool:
 def set_config_epoch(core: ClusterCore, epoch: int, now_ms: float) -> None:
     """Give a new node its first config epoch (CLUSTER SET-CONFIG-EPOCH)."""
     core.advance(now_ms)
-    if epoch < 0:
+    if not 0 <= epoch <= COUNTER_STEP_MAX:
         raise ClusterError(f"Invalid config epoch specified: {epoch}")
     if len(core.nodes) > 1:
         raise ClusterError("The user can assign a config epoch only when the node does not know any other node.")
@@ -446,6 +446,8 @@ def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> Non
     core.advance(now_ms)
     require_primary(core)
     _require_no_handoff_or_election(core)
+    if epoch > core.current_epoch + COUNTER_STEP_MAX:
+        raise ClusterError(f"Invalid config epoch specified: {epoch}")
     for node in core.nodes.values():
         if node.owned & slots:
             _require_uncontested(core, node)

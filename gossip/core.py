@@ -39,8 +39,8 @@ from .model.config import ClusterConfig
 from .model.effects import Effect, SlotMapChanged
 from .model.errors import Dropped
 from .model.interfaces import LocalReplication, Rng
-from .model.member import NEVER, Address, Node, NodeRecord
-from .model.messages import Keyring, Kind, Message
+from .model.member import NEVER, Address, Node, NodeRecord, check_step
+from .model.messages import EPOCH_FIELDS, Keyring, Kind, Message
 from .model.nodes_conf import SavedState
 from .model.position import CopyStatus
 from .model.view import ClusterView
@@ -57,6 +57,8 @@ from .state.registry import Registry
 
 LATE_MS: Final = 100
 """A tick that is overdue by more than this means that the process was paused or starved."""
+BATCH_MAX: Final = 64
+"""The most datagrams that a driver passes in before it takes their effects, and serves its clients."""
 _PING: Final = int(Kind.PING)
 _PONG: Final = int(Kind.PONG)
 _GOSSIP: Final = int(Kind.GOSSIP)
@@ -145,7 +147,7 @@ class ClusterCore:
         )  # fmt: skip
         self.rediscovery = Rediscovery(config, clock, view, outbox, records, detector, health)
         self._rumor_handler = RumorHandler(
-            view, registry, detector, self.merger, self.unsharded_databases, self.membership, self.rediscovery
+            view, registry, records, detector, self.merger, self.unsharded_databases, self.membership, self.rediscovery
         )
         self._handlers = self._message_handlers()
 
@@ -212,7 +214,7 @@ class ClusterCore:
         elif not self.replay_protection.admit(sender, message, source) or sender is None:
             return
         sender.source = source
-        sender.heard_at_ms = now_ms
+        sender.heard_at_ms = self.detector.heard_at_ms = now_ms
         if message.copy is not None and message.sequence == sender.sequence:  # It has not been overtaken.
             sender.copy, sender.copy_at_ms = message.copy, now_ms
         if message.rumors or not self._is_quiescent or message.epoch > self.view.current_epoch:
@@ -233,14 +235,14 @@ class ClusterCore:
         elif kind != _GOSSIP:
             if kind not in _DETECTOR_KINDS:
                 self.clock.is_dirty = True
+            if kind in EPOCH_FIELDS:
+                check_step(self.view.current_epoch, message.body[EPOCH_FIELDS[kind]])
             self._handlers[kind](sender, message)
 
     def _apply_updates(self, sender: Node, message: Message) -> None:
         if self._is_electing:
             self.clock.is_dirty = True  # Otherwise only a real change marks the core dirty.
-        if message.epoch > self.view.current_epoch:
-            self.view.current_epoch = message.epoch
-            self.outbox.persist_lazily()
+        self.records.observe_epoch(message.epoch)
         for rumor in message.rumors:
             self._rumor_handler.on_rumor(rumor, sender)
         if message.kind == _PING and sender.contact_at_ms == NEVER and self.myself.is_learner:
@@ -315,6 +317,12 @@ class ClusterCore:
         if node is not None and node is not self.myself:
             self.detector.probe(node)
 
+    def on_replica_lost(self, now_ms: float) -> None:
+        """Probe the replicas and the quorum: if a firewall has reset a replica's link, it can stand for election."""
+        self.advance(now_ms)
+        self.detector.probe_some(self.member_index.replicas_of(self.myself.id))
+        self.detector.probe_voters()
+
     def on_data_loaded(self, now_ms: float, *, is_from_journal: bool) -> None:
         """Handle the end of the initial load. `is_from_journal` means an AOF rather than a snapshot or no data.
 
@@ -333,7 +341,8 @@ class ClusterCore:
         self._move_clock(now_ms)
         if not self._is_quiescent or now_ms >= self.clock.update_due_ms:
             self.clock.is_dirty = True
-        self.detector.tick(is_confirmed=self.health.confirmed, is_isolated=self.health.is_isolated)
+        health = self.health
+        self.detector.tick(None if health.confirmed else health.probe_for_confirmation, is_isolated=health.is_isolated)
         self.replica_migration.tick()
         self.rediscovery.tick()
         self.roles.tick()
@@ -354,7 +363,7 @@ class ClusterCore:
         if lag_ms > LATE_MS:
             self.clock.is_dirty = True
             self.clock.expected_tick_ms = now_ms
-            absence_max_ms = self.config.absence_max_ms
+            absence_max_ms = self.config.node_timeout_ms - self.detector.period_ms()
             # A shorter stall is enough if this node was already isolated when it began.
             is_isolated = len(self.detector.silent_for(absence_max_ms)) >= self.view.majority()
             self.detector.shift_clocks(lag_ms)

@@ -36,7 +36,7 @@ from .dispatch.client import (
     Client,
 )
 from .dispatch.command import CommandTable
-from .dispatch.connection import Connection, ConnectionHooks, TlsConnection, close_unanswered
+from .dispatch.connection import Connection, ConnectionHooks, TlsConnection
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.faults import Faults
 from .dispatch.output_limits import OutputLimits
@@ -97,7 +97,9 @@ from .state import NodeState
 log = logging.getLogger("pyredis")
 
 CRON_INTERVAL_SECONDS = 0.1
-CRON_LATE_MS = 500
+IDLE_CRON_SLOWDOWN = 5
+IDLE_COMMANDS_PER_SECOND = 10
+CRON_LATE_MS = 750
 """A longer gap between two cron runs counts as a stall, after which idle timeouts are skipped once."""
 RUN_ID_BYTES = 20
 _NEVER_IDLE = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_REPLICA | CLIENT_PUBSUB | CLIENT_MONITOR
@@ -267,7 +269,6 @@ class Server:
         )
 
     def _connect_hooks(self) -> None:
-        self.reactor.on_barrier_fault = lambda: close_unanswered(self.clients, "internal error")
         self.before_serving: list[Callable[[], None]] = [self.loader.prepare, self.defragmenter.warn_if_unsupported]
         """Called in order before the ports are opened."""
         self.after_loading: list[Callable[[], None]] = [self.replication.on_data_loaded, self.eviction.check_limit]
@@ -359,7 +360,7 @@ class Server:
         self.tasks += [bus.run, self.gateway.run]
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
         self.cron += [bus.unsharded_databases.expire_write_block, self.blocking.check_conditions]
-        self.cron += [self.gateway.cron, peers.cron, links.cron, sharing.on_time_slice]
+        self.cron += [self.gateway.cron, peers.cron, links.cron, sharing.on_time_slice, self._pace_cron]
         self.at_exit += [links.close, bus.close]
 
     def _enable_migrations(self, links: ShardLinks) -> None:
@@ -526,7 +527,7 @@ class Server:
 
     async def _run_cron(self) -> None:
         while True:
-            await trio.sleep(seconds_to_tick(CRON_INTERVAL_SECONDS))
+            await trio.sleep(seconds_to_tick(CRON_INTERVAL_SECONDS * self.state.cron_slowdown))
             self.clock.update()
             if self.state.is_cron_paused or self.state.is_loading:
                 continue
@@ -538,6 +539,17 @@ class Server:
                 run_logging_errors("cron hook", hook)
             self.reactor.cycles += 1
             self.reactor.busy_ns += perf_counter_ns() - started_ns
+
+    def _pace_cron(self) -> None:
+        """Let an idle member of a large cluster wake up less often, because it may share its CPU with the others."""
+        is_idle = (
+            self.cluster.core.view.is_large()
+            and self.sampler.commands_rate.per_second() < IDLE_COMMANDS_PER_SECOND
+            and self.append_only.synced_offset in (-1, self.journal.offset)
+            and not self.config.watchdog_period
+            and not any(database.expires or database.subexpires for database in self.keyspace.databases)
+        )
+        self.state.cron_slowdown = IDLE_CRON_SLOWDOWN if is_idle else 1
 
     async def _run_timer(self) -> None:
         while True:

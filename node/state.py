@@ -19,3 +19,5 @@ class NodeState:
     is_cron_paused: bool = False
     verifies_checksums: bool = True
     allows_noscript: bool = False
+    cron_slowdown: int = 1
+    """The factor by which the intervals of periodic work are stretched, because there is nothing to do."""

@@ -60,6 +60,15 @@ class Health:
         if self._myself.is_learner:
             self._records.change_self(flags=self._myself.record.flags & ~LEARNER)
 
+    def probe_for_confirmation(self) -> None:
+        """Probe the members that a pending confirmation is waiting for."""
+        if self._convergence is None:
+            return
+        if not self._view.is_large():
+            self._detector.probe_voters()
+        elif not self.is_isolated:
+            self._detector.probe_some(self._convergence.find_missing())
+
     def deadline_ms(self) -> float:
         due_ms = self._detector.first_deadline_ms(self._config.quorum_timeout_ms)
         return due_ms if self._convergence is None else min(due_ms, self._convergence.deadline_ms())

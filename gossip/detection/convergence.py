@@ -49,11 +49,10 @@ class ConvergenceCheck:
     def is_reached(self) -> bool:
         """Return whether the check has succeeded. Call it after each input. O(voters)."""
         agreeing = in_reach = own_vote = 1 if self._myself.id in self._view.voter_ids() else 0
-        for node in self._view.voters():
-            if node is self._myself:
-                continue
-            agreeing += self._agrees(node)
-            in_reach += node.answered > self._last_probe_before
+        before = self._last_probe_before
+        answered = [node for node in self._view.voters() if node.answered > before]
+        in_reach += len(answered)
+        agreeing += len([node for node in answered if node.agreed > before])
         if self._myself.is_learner:
             needed = self._view.majority() if self._registry.is_sync else own_vote + 1
             return in_reach >= self._view.majority() and agreeing >= needed
@@ -65,6 +64,18 @@ class ConvergenceCheck:
         elif self._in_reach_since_ms is None:
             self._in_reach_since_ms = self._clock.now_ms
         return self._clock.now_ms >= self._due_ms()
+
+    def find_missing(self) -> list[Node]:
+        """Return the voters whose replies could complete the check.
+
+        Those that have disagreed are left out while the state keeps changing, because they would disagree again.
+        """
+        voters = [node for node in self._view.voters() if node is not self._myself]
+        latest = max(voters, key=lambda node: node.answered, default=self._myself)
+        if latest.answered_digest == self._view.digest:
+            return [node for node in voters if not self._agrees(node)]
+        unheard = [node for node in voters if node.answered <= self._last_probe_before]
+        return unheard if self._in_reach_since_ms is None else []
 
     def _unheard_learners(self) -> int:
         if len(self._view.voter_ids()) == len(self._view.nodes):

@@ -13,11 +13,13 @@ The extensions of Lifeguard (arXiv 1707.00788) appear as follows:
 - Buddy system: each probe of a suspect carries the suspicion, so that it can refute it.
 
 The work per datagram and per period does not depend on the cluster size. A failure costs each member about two dozen
-datagrams.
+datagrams. In an overloaded cluster every member looks suspect, so the reaction to late replies must not add to the
+load: timeouts follow the round-trip time, and indirect probes, urgent rumors and repeated reports are rate-limited.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import islice
 from math import inf
@@ -28,31 +30,32 @@ from ..model.interfaces import Rng
 from ..model.member import NEVER, Address, Node
 from ..model.messages import PING_PADDING, Evidence, Kind, Message, Rumor, RumorKind
 from ..model.prng import sample
-from ..model.view import ClusterView
+from ..model.view import SMALL_CLUSTER_MAX, ClusterView
 from ..state.broadcast import EAGER_ALL_MAX
 from ..state.clock import Clock
 from ..state.outbox import Outbox
+from ..state.rate_limit import RateLimit
 from ..state.records import Records
-from .report_targets import REPORT_ALL_MAX, collectors
+from .report_targets import collectors
 
 INDIRECT_PROBES = 3
 """How many members are asked to repeat a late probe."""
+ISOLATION_PROBES: Final = 4
 SUSPECT_PROBES_MAX = 8
 """How many suspects are probed in each period, in addition to the regular probe."""
-SUSPECT_SHARE_MIN = 0.5
-"""The share of periods in which a suspect is probed in a large cluster.
-
-All members do that, and a stopped process has a socket buffer of only a few hundred datagrams.
-"""
 RUMOR_TIMEOUT_SHARE = 0.25
 """The share of the probe timeout after which a rumored suspicion is passed on. Others have already waited longer."""
 HEALTH_PENALTY_MAX: Final = 4
 """Each point of penalty adds one probe timeout to the wait for a reply. Silence still counts from the first probe."""
 HEALTH_PENALTY_MUTE: Final = 3
 """The penalty from which this node stops reporting silent members."""
-CATCH_UP_PROBES_MAX = 32
+CATCH_UP_PROBES_MAX: Final = 32
 """How many voters an unconfirmed node probes in each period."""
+ALARM_BURST: Final = 3
+ALARM_INTERVAL_MS: Final = 1000.0
+"""Limits how often a member of a large cluster asks for indirect probes, or spreads a suspicion urgently."""
 REPORT_REPEAT_MS = 250
+REPORT_REPEAT_PER_SUBJECT_MS: Final = 60
 FAILURE_BURST_MS = 10_000
 """Failures that follow each other within this time count as one event."""
 PENDING_MAX: Final = 4096
@@ -93,12 +96,16 @@ class Detector:
         self._escalations: list[tuple[float, int, bool]] = []
         """A heap of (due time, probe sequence number, whether indirect probes have been tried)."""
         self._round: list[str] = []
-        self._should_probe_primary = False
+        self._is_odd_period = False
+        self.heard_at_ms = clock.now_ms
+        """When the last datagram of any member arrived."""
         self._next_stray_probe_ms = clock.now_ms
         """When a PING from an address other than its sender's recorded one may next trigger a probe."""
         self._relays: dict[str, list[int]] = {}
         self._rumored: set[str] = set()
         """The IDs of the members that are being probed because a peer suspects them."""
+        self._alarms = RateLimit(ALARM_BURST, ALARM_INTERVAL_MS)
+        self._refute_until_ms = self._isolation_checked_at_ms = NEVER
         self.health_penalty = 0
         """Lifeguard's local health multiplier: raised by a failed probe, lowered by a timely reply."""
         self.unanswered: dict[str, Node] = {}
@@ -136,14 +143,17 @@ class Detector:
             found.append(node)
         return found
 
-    def tick(self, *, is_confirmed: bool, is_isolated: bool) -> None:
+    def tick(self, catch_up: Callable[[], None] | None, *, is_isolated: bool) -> None:
+        """Run the timers. While this node is unconfirmed, `catch_up` sends the extra probes of each period."""
         now_ms = self._clock.now_ms
         while self._escalations and self._escalations[0][0] <= now_ms:
             _, sequence, again = heappop(self._escalations)
             self._escalate(sequence, again=again)
         if now_ms >= self.next_probe_at_ms:
-            self._begin_period()
-            self._probe_round(is_confirmed=is_confirmed)
+            if self._view.is_large():
+                self._probe_large_cluster(catch_up)
+            else:
+                self._probe_small_cluster(catch_up)
         if self.unanswered:
             silent = self.silent_for(self._config.node_timeout_ms)
             for node in [*self.refused.values(), *silent] if self.refused else silent:
@@ -153,6 +163,8 @@ class Detector:
 
     def shift_clocks(self, lag_ms: float) -> None:
         """Discount a stall of this node from every member's silence."""
+        if lag_ms >= self._config.node_timeout_ms / 2:
+            self._refute_until_ms = self._clock.now_ms + self._config.node_timeout_ms
         for node in self.unanswered.values():
             node.unanswered_since_ms += lag_ms
         self._silence_due_ms += lag_ms
@@ -192,7 +204,11 @@ class Detector:
 
     def ack_timeout_ms(self) -> float:
         """Return how long to wait for a reply to a direct or an indirect probe."""
-        return self._config.probe_timeout_ms * (1 + self.health_penalty)
+        return self._timeout_ms(1 + self.health_penalty)
+
+    def _timeout_ms(self, probe_timeouts: float) -> float:
+        wait_ms = self._clock.retry_delay_ms(self._config.probe_timeout_ms * probe_timeouts)
+        return min(wait_ms, self._config.node_timeout_ms / 3)  # A probe is forgotten after the node timeout.
 
     def raise_health_penalty(self) -> None:
         """Record a sign that this node itself is slow or losing datagrams."""
@@ -207,9 +223,8 @@ class Detector:
         node.refused_at_ms = NEVER
         node.suspected = False
 
-    def _begin_period(self) -> None:
+    def _begin_period(self, period_ms: float) -> None:
         config, now_ms = self._config, self._clock.now_ms
-        period_ms = config.probe_period_ms
         self.next_probe_at_ms = max(self.next_probe_at_ms + period_ms, now_ms + period_ms / 2)
         horizon_ms = now_ms - config.node_timeout_ms
         pending = self._pending
@@ -223,71 +238,76 @@ class Detector:
             if probe.relay is not None:
                 self._relays.pop(probe.subject.id, None)
 
-    def _probe_round(self, *, is_confirmed: bool) -> None:
-        suspects = self._overdue()
-        self._probe_again(suspects)
-        has_suspects = bool(suspects) and len(self._view.nodes) <= REPORT_ALL_MAX
-        if has_suspects or not is_confirmed:
+    def _probe_small_cluster(self, catch_up: Callable[[], None] | None) -> None:
+        """Probe one member, or all of them at the first sign of trouble."""
+        self._begin_period(self._config.probe_period_ms)
+        suspects = self._overdue(2 * self._config.probe_timeout_ms)
+        for node in sample(self._rng, [*suspects, *self._view.failed.values()], SUSPECT_PROBES_MAX):
+            self.probe(node)
+        if suspects or catch_up is not None:
             self.probe_voters()
-        else:
-            regular = self._next_in_round()
-            if regular is not None and regular not in suspects:
-                self.probe(regular)
+            return
+        self._is_odd_period = not self._is_odd_period
+        if not (self._is_odd_period and self._probe_primary()):
+            self._probe_next_in_round()
+
+    def _probe_large_cluster(self, catch_up: Callable[[], None] | None) -> None:
+        """Probe samples, which bounds both a suspect's incoming traffic and the cost of dead members."""
+        self._begin_period(self.period_ms())
+        suspects, failed = self._overdue(self._timeout_ms(2)), self._view.failed
+        for node in sample(self._rng, suspects, SUSPECT_PROBES_MAX):
+            self.probe(node)
+        if failed and self._rng.random() < SMALL_CLUSTER_MAX * len(failed) / len(self._view.nodes):
+            self.probe(sample(self._rng, [*failed.values()], 1)[0])
+        if catch_up is not None:
+            catch_up()
+        self._probe_primary()
+        self._is_odd_period = not self._is_odd_period
+        is_quiet = self._clock.now_ms - self.heard_at_ms > self._config.probe_period_ms
+        if self._is_odd_period or (is_quiet and self._view.is_serving()):
+            self._probe_next_in_round()
+
+    def period_ms(self) -> float:
+        """Return the longest time between two ticks. Wakeups are most of what an idle node costs."""
+        return self._config.probe_period_ms * (2 if self._view.is_large() else 1)
 
     def probe_voters(self) -> None:
-        """Probe up to CATCH_UP_PROBES_MAX voters that have no outstanding probe.
-
-        A voter also probes learners, because an unreachable one may have become a voter.
-        """
+        """Probe some voters. A voter also probes learners, because an unreachable one may have become a voter."""
         asked = (
             self._view.voters()
             if self._config.voters_primaries_only or self._myself.is_learner
             else self._view.member_index.members()
         )
+        self.probe_some(asked)
+
+    def probe_some(self, asked: list[Node]) -> None:
+        """Probe up to CATCH_UP_PROBES_MAX of those that have no outstanding probe."""
         others = [node for node in asked if node.id not in self.unanswered and node is not self._myself]
         for node in sample(self._rng, others, CATCH_UP_PROBES_MAX):
             self.probe(node)
 
-    def _probe_again(self, suspects: list[Node]) -> None:
-        """Probe suspects and failed members again.
-
-        Large clusters sample them, which bounds both a suspect's incoming traffic and the cost of dead members.
-        """
-        share = REPORT_ALL_MAX / len(self._view.nodes)
-        if share >= 1:
-            again = sample(self._rng, suspects + list(self._view.failed.values()), SUSPECT_PROBES_MAX)
-        else:
-            probability = max(share, SUSPECT_SHARE_MIN)
-            again = [
-                node for node in sample(self._rng, suspects, SUSPECT_PROBES_MAX) if self._rng.random() < probability
-            ]
-            if self._view.failed and self._rng.random() < share * len(self._view.failed):
-                again += sample(self._rng, list(self._view.failed.values()), 1)
-        for node in again:
-            self.probe(node)
-
-    def _overdue(self) -> list[Node]:
-        """Return the members for which both direct and indirect probes have timed out."""
-        late = self.silent_for(2 * self._config.probe_timeout_ms)
+    def _overdue(self, silence_ms: float) -> list[Node]:
+        """Return the members that are suspected or have not answered for `silence_ms`, longest silent first."""
+        late = self.silent_for(silence_ms)
         return late + [node for node in islice(self.unanswered.values(), len(late), None) if node.suspected]
 
-    def _next_in_round(self) -> Node | None:
-        """Return the next member in a shuffled round.
-
-        A replica probes its primary in every second period, so that failover time does not grow with the cluster.
-        """
+    def _probe_primary(self) -> bool:
+        """Probe this replica's primary, if any, so that failover time does not grow with the cluster."""
         primary = self._view.my_primary()
-        self._should_probe_primary = not self._should_probe_primary
-        if self._should_probe_primary and primary is not None and not primary.failed:
-            return primary
+        if primary is None or primary.failed:
+            return False
+        self.probe(primary)
+        return True
+
+    def _probe_next_in_round(self) -> None:
         for _ in range(2):
             while self._round:
                 node = self._view.nodes.get(self._round.pop())
                 if node is not None and node is not self._myself:
-                    return node
+                    self.probe(node)
+                    return
             self._round = sorted(self._view.nodes)
             self._rng.shuffle(self._round)
-        return None
 
     def _escalate(self, sequence: int, *, again: bool) -> None:
         probe = self._pending.get(sequence)
@@ -298,17 +318,37 @@ class Detector:
             return
         if probe.sent_at_ms < subject.unanswered_since_ms:
             return  # An indirect probe was answered, and the current silence began later.
-        if not again and subject.id not in self._rumored:
+        # Few others probe a primary in a large cluster, so its failover depends on its replicas' alarm.
+        is_urgent = self._view.is_large() and subject is self._view.my_primary() and not self.health_penalty
+        if not again and not is_urgent and subject.id not in self._rumored:
+            self._check_isolation(probe)
             self.raise_health_penalty()
-            for helper in self._view.member_index.pick(self._rng, INDIRECT_PROBES, self._can_relay):
-                if helper.address is not None:
-                    self._outbox.send(helper.address, Kind.PING_REQ, (sequence, bytes.fromhex(subject.id)))
-            self.probe(subject)
+            if self._acquire_alarm():
+                for helper in self._view.member_index.pick(self._rng, INDIRECT_PROBES, self._is_responsive):
+                    self._outbox.send_to(helper, Kind.PING_REQ, (sequence, bytes.fromhex(subject.id)))
+                self.probe(subject)
             self._schedule_escalation(self._clock.now_ms + self.ack_timeout_ms(), sequence, again=True)
         else:
             self._suspect(subject, Evidence.SILENT)
 
-    def _can_relay(self, node: Node) -> bool:
+    def _check_isolation(self, lost: _Probe) -> None:
+        """Let a large cluster's primary that hears nothing probe a few members, and then all.
+
+        At one probe per period, it would go on acknowledging writes long after it had been replaced.
+        """
+        if not self._view.is_large() or not self._view.is_serving() or self.heard_at_ms > lost.sent_at_ms:
+            return
+        if self._isolation_checked_at_ms <= self.heard_at_ms:
+            self._isolation_checked_at_ms, count = self._clock.now_ms, ISOLATION_PROBES
+        else:
+            count = len(self._view.nodes) if lost.sent_at_ms >= self._isolation_checked_at_ms else 0
+        for node in self._view.member_index.pick(self._rng, count, self._is_responsive):
+            self.probe(node)
+
+    def _acquire_alarm(self) -> bool:
+        return not self._view.is_large() or self._alarms.acquire(self._clock.now_ms)
+
+    def _is_responsive(self, node: Node) -> bool:
         return node is not self._myself and node.id not in self.unanswered and not node.failed
 
     def _suspect(self, subject: Node, evidence: int) -> None:
@@ -318,7 +358,7 @@ class Detector:
         subject.suspected_at_ms = self._clock.now_ms
         self._outbox.stats.suspicions += 1
         self._outbox.log("notice", f"Suspecting node {subject.label} of having failed.")
-        origin = subject.id not in self._rumored or len(self._view.nodes) > EAGER_ALL_MAX
+        origin = (subject.id not in self._rumored or len(self._view.nodes) > EAGER_ALL_MAX) and self._acquire_alarm()
         self._outbox.broadcast(self._suspect_rumor(subject, evidence), bytes.fromhex(subject.id), origin=origin)
 
     @staticmethod
@@ -345,6 +385,8 @@ class Detector:
         now_ms = self._clock.now_ms
         trip_ms = now_ms - probe.sent_at_ms
         self._outbox.stats.record_round_trip(sender, trip_ms)
+        if sender.ping_sent_ms != NEVER:  # A member that resumes answers many probes, but counts only once.
+            self._clock.record_round_trip(trip_ms)
         sender.contact_at_ms = now_ms
         sender.answered, sender.answered_digest = sequence, message.digest
         if message.digest == self._view.digest:
@@ -404,27 +446,30 @@ class Detector:
             return
         if subject.unanswered_since_ms == NEVER and subject.contact_at_ms != NEVER:
             config = self._config
-            fresh_ms = config.probe_period_ms if evidence == Evidence.SILENT else config.probe_timeout_ms / 4
+            fresh_ms = self._timeout_ms(2) if evidence == Evidence.SILENT else config.probe_timeout_ms / 4
             if self._clock.now_ms - subject.contact_at_ms < fresh_ms:
                 return
         self._rumored.add(subject.id)
         self.probe(subject)
-        due_ms = self._clock.now_ms + self._config.probe_timeout_ms * RUMOR_TIMEOUT_SHARE
+        due_ms = self._clock.now_ms + self._timeout_ms(RUMOR_TIMEOUT_SHARE * (1 + self.health_penalty))
         self._schedule_escalation(due_ms, self.last_probe, again=False)
 
     def on_self_suspected(self) -> None:
         """Refute a suspicion of this node.
 
-        In a large cluster a new record version spreads faster than replies to individual probes would.
+        Replies to the probes usually do that. But a long stall in a large cluster overflows the socket buffer, so this
+        node then announces one new record version. Doing so for every suspicion would overload the cluster:
+        1. A reply is late. 2. All members merge, relay and save the new record. 3. That makes more replies late.
         """
-        self._clock.mark_dirty()
         self.raise_health_penalty()
-        if len(self._view.nodes) > REPORT_ALL_MAX:
+        if self._view.is_large() and self._clock.now_ms < self._refute_until_ms:
+            self._refute_until_ms = NEVER
             self._records.change_self()
 
-    def on_new_version(self, node: Node) -> None:
-        """Treat a suspect's new record version as a reply."""
-        if node.suspected and node.refused_at_ms == NEVER and len(self._view.nodes) > REPORT_ALL_MAX:
+    def on_new_version(self, node: Node, *, has_restarted: bool) -> None:
+        """In a large cluster, treat a suspect's new record version as a reply."""
+        if self._view.is_large() and (has_restarted or (node.suspected and node.refused_at_ms == NEVER)):
+            node.reported_at_ms = NEVER  # A report about an earlier version needs no withdrawal.
             self._clear_suspicion(node)
 
     def on_refused(self, address: Address, *, is_isolated: bool) -> None:
@@ -439,7 +484,7 @@ class Detector:
             self.probe(subject)
             return
         is_first_refusal = subject.refused_at_ms == NEVER
-        if is_first_refusal and self._view.is_serving() and len(self._view.nodes) <= REPORT_ALL_MAX:
+        if is_first_refusal and self._view.is_serving() and not self._view.is_large():
             self.probe_voters()  # If they refuse too, this primary is behind a firewall and must stop at once.
         subject.refused_at_ms = self._clock.now_ms
         self.refused[subject.id] = subject
@@ -495,7 +540,10 @@ class Detector:
         if evidence is Evidence.SILENT and self.health_penalty >= HEALTH_PENALTY_MUTE:
             return
         now_ms = self._clock.now_ms
-        if now_ms - subject.reported_at_ms >= REPORT_REPEAT_MS:
+        paced_ms = self._clock.retry_delay_ms(REPORT_REPEAT_PER_SUBJECT_MS * len(self.unanswered))
+        if now_ms - subject.reported_at_ms >= max(
+            REPORT_REPEAT_MS, min(paced_ms, self._config.report_window_ms * 0.75)
+        ):
             subject.reported_at_ms = now_ms
             self._report(subject, evidence)
             self._fail_on_majority(subject)

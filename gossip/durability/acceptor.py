@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..model.member import Node
 from ..model.messages import Kind, Message, Rumor, RumorKind
-from ..model.sync_set import SyncSet, unpack_sync_set
+from ..model.sync_set import SyncSet
 from ..model.view import ClusterView
 from ..ownership.voting import Voter
 from ..state.outbox import Outbox
@@ -59,7 +59,7 @@ class Acceptor:
         self._outbox.send_to(sender, Kind.PROMISE, body, self._updates_for(sender, shard_id))
 
     def on_propose(self, sender: Node, message: Message) -> None:
-        sync_set = unpack_sync_set(message.body[0])
+        sync_set = self._registry.unpack(message.body[0])
         is_accepted = self.accept(sender, sync_set, message.body[1])
         body = (sync_set.epoch, sync_set.version, is_accepted, self._registry.promised_epoch(sync_set.shard_id))
         rumors = () if is_accepted else self._updates_for(sender, sync_set.shard_id)

@@ -167,7 +167,8 @@ class Leadership:
         self.followers.on_stepped_down()
         self.chosen = self._quorum = self._proposal = None
         self._ballot = 0
-        self._not_before_ms = self._clock.now_ms + RETRY_MS * (0.5 + self._rng.random())
+        wait_ms = self._clock.retry_delay_ms(RETRY_MS, len(self._view.nodes) - 1)
+        self._not_before_ms = self._clock.now_ms + wait_ms * (0.5 + self._rng.random())
 
     def on_slots_lost(self, slots: int) -> None:
         """Withdraw the pending replies if some were computed under a claim that has now lost."""
@@ -280,7 +281,7 @@ class Leadership:
             self._on_preempted(taken)
 
     def _on_preempted(self, epoch: int) -> None:
-        self._view.current_epoch = max(self._view.current_epoch, min(epoch, COUNTER_MAX))
+        self._view.current_epoch = max(self._view.current_epoch, epoch)
         self._step_down()
 
     def _collect_promises(self, quorum: Quorum) -> None:

@@ -38,22 +38,25 @@ class Quorum:
         return len(self._view.nodes) // 2 + 1 if self._registry.is_sync else self._view.blocking_quorum(0)
 
     def is_reached(self) -> bool:
-        return valid_votes(self._view, self.agreed) >= self.size()
+        size = self.size()
+        return len(self.agreed) >= size and valid_votes(self._view, self.agreed) >= size
 
     def is_outdated(self) -> bool:
         """Return whether a node has joined or left, so that the answers may not form a majority any more."""
         return self.membership != self._registry.membership_digest()
 
     def is_due(self) -> bool:
-        """Return whether to send the request now, and if so, schedule its repetition."""
-        if self._clock.now_ms < self.repeat_at_ms:
-            return False
-        self.repeat_at_ms = self._clock.now_ms + self._repeat_ms
-        self._repeat_ms = min(2 * self._repeat_ms, REPEAT_MAX_MS)
-        return True
+        return self._clock.now_ms >= self.repeat_at_ms
 
     def ask(self, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...], always_ask: list[Node]) -> None:
-        """Send the request to the members that have not agreed, and to those in `always_ask`."""
-        for node in self._view.nodes.values():
-            if node is not self._myself and (node.id not in self.agreed or node in always_ask):
-                self._outbox.send_to(node, kind, body, rumors)
+        """Send the request to the members whose answer is needed and to `always_ask`, and schedule its repetition."""
+        is_reached = self.is_reached()
+        asked = [
+            node
+            for node in self._view.nodes.values()
+            if node is not self._myself and (node in always_ask or not (is_reached or node.id in self.agreed))
+        ]
+        for node in asked:
+            self._outbox.send_to(node, kind, body, rumors)
+        self.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(self._repeat_ms, len(asked))
+        self._repeat_ms = min(2 * self._repeat_ms, REPEAT_MAX_MS)

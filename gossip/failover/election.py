@@ -161,7 +161,6 @@ class Election:
             self._retry_later("expired")
         elif now_ms >= candidacy.repeat_at_ms:
             candidacy.repeat_ms *= 2
-            candidacy.repeat_at_ms = now_ms + candidacy.repeat_ms
             self._ask_voters(candidacy)
         else:
             self._count(candidacy)
@@ -305,7 +304,6 @@ class Election:
         candidacy.epoch = epoch = self._next_epoch(primary)
         candidacy.claim = slots_digest(primary.owned)
         self._view.current_epoch = max(self._view.current_epoch, epoch)
-        candidacy.repeat_at_ms = self._clock.now_ms + candidacy.repeat_ms
         candidacy.give_up_at_ms = self._clock.now_ms + request_timeout_ms(self._view)
         self._outbox.stats.record_election_start(epoch, self._clock.now_ms)
         self._outbox.log("notice", f"Starting a failover election for epoch {epoch}.")
@@ -317,6 +315,9 @@ class Election:
         self._count(candidacy)
 
     def _ask_voters(self, candidacy: _Candidacy) -> None:
+        candidacy.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(
+            candidacy.repeat_ms, len(self._view.nodes)
+        )
         for voter in self._view.voters():
             if voter is self._myself or voter.failed:
                 continue
@@ -365,7 +366,7 @@ class Election:
         if self._candidacy is not None:
             self._epoch_floor = max(self._epoch_floor, self._candidacy.epoch, self._candidacy.floor)
         self._abandon(outcome)
-        wait_ms = min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS)
+        wait_ms = self._clock.retry_delay_ms(min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS))
         self._attempts = min(self._attempts + 1, 16)
         self._not_before_ms = self._clock.now_ms + wait_ms * (0.25 + self._rng.random())
 

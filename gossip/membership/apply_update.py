@@ -7,10 +7,10 @@ from typing import Final
 from ..detection.detector import Detector
 from ..model.deltas import apply_delta
 from ..model.errors import Dropped
-from ..model.member import Node, unpack_record
-from ..model.messages import Rumor, RumorKind
-from ..model.sync_set import unpack_sync_set
+from ..model.member import Node, check_step
+from ..model.messages import ID_BYTES, RUMOR_RECORD_MAX_BYTES, Rumor, RumorKind
 from ..model.view import ClusterView
+from ..state.records import Records
 from ..state.registry import Registry
 from .join import Membership
 from .merging import Merger
@@ -25,11 +25,12 @@ class RumorHandler:
     """Passes each rumor to the component that it concerns."""
 
     def __init__(
-        self, view: ClusterView, registry: Registry, detector: Detector, merger: Merger,
+        self, view: ClusterView, registry: Registry, records: Records, detector: Detector, merger: Merger,
         unsharded_databases: UnshardedDatabases, membership: Membership, rediscovery: Rediscovery,
     ) -> None:  # fmt: skip
         self._view = view
         self._registry = registry
+        self._records = records
         self._detector = detector
         self._merger = merger
         self._unsharded_databases = unsharded_databases
@@ -41,17 +42,21 @@ class RumorHandler:
         """Apply one rumor, or raise Dropped if it is malformed."""
         kind = rumor[0]
         if kind == _RECORD:
-            self._merger.merge(unpack_record(rumor[1]))
+            self._merger.merge(self._records.unpack(rumor[1]))
             return
         if kind == RumorKind.UNSHARDED_DATABASES:
+            check_step(self._unsharded_databases.epoch, rumor[2])
             self._unsharded_databases.merge(rumor[2], int.from_bytes(rumor[1], "little"), sender)
             return
         if kind == RumorKind.DURABILITY:
+            check_step(self._registry.mode_epoch, rumor[1])
             self._registry.merge_mode(rumor[1], rumor[2])
             return
         if kind == RumorKind.SYNC_SET:
-            self._registry.merge_set(unpack_sync_set(rumor[1]))
+            self._registry.merge_set(self._registry.unpack(rumor[1]))
             return
+        if len(rumor[1]) != ID_BYTES:
+            raise Dropped("malformed")
         node = self._view.nodes.get(rumor[1].hex())
         if kind == RumorKind.FORGET:
             self._membership.on_forget(node, rumor[1].hex(), rumor[2])
@@ -73,8 +78,8 @@ class RumorHandler:
             self._detector.on_suspicion(node, rumor[3])
 
     def _on_delta(self, node: Node | None, rumor: Rumor, sender: Node) -> None:
-        header = unpack_record(rumor[2])
-        if header.id != rumor[1].hex():
+        header = self._records.unpack(rumor[2])
+        if header.id != rumor[1].hex() or len(rumor[2]) + len(rumor[4]) > RUMOR_RECORD_MAX_BYTES:
             raise Dropped("malformed")
         if node is self._myself or (node is not None and header.version <= node.record.version):
             return

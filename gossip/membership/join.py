@@ -18,7 +18,7 @@ from ..model import slot_set
 from ..model.config import ClusterConfig
 from ..model.errors import Dropped
 from ..model.interfaces import Rng
-from ..model.member import LEARNER, Address, Node, NodeRecord, unpack_record
+from ..model.member import LEARNER, Address, Node, NodeRecord, is_valid_host, unpack_record
 from ..model.messages import MEET_PADDED_BYTES, MEET_RECORD_MAX_BYTES, Kind, Message, RumorKind
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -34,6 +34,9 @@ MEET_TIMEOUT_MS = 15_000
 MEET_REPEAT_MS = 250
 HANDSHAKES_MAX = 1024
 SYNC_INTERVAL_MS = 400
+SYNC_INTERVAL_MAX_MS = 2000
+SYNC_PER_MEMBER_MS = 10
+"""A sync takes O(members) time, so a large cluster has them less often."""
 MISMATCHES_BEFORE_SYNC = 2
 """Digests differ briefly after every change, so a single mismatch starts no sync."""
 _INVITER_VIEW = Struct("20s60p")
@@ -116,7 +119,7 @@ class Membership:
         return node is not None and node.heard_at_ms > handshake.answered_at_ms
 
     def _send_meet(self, address: Address, handshake: _Handshake) -> None:
-        handshake.repeat_at_ms = self._clock.now_ms + MEET_REPEAT_MS
+        handshake.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(MEET_REPEAT_MS, len(self._handshakes))
         record = self._records.introduction()
         padding = self._pack_view(address, handshake).ljust(MEET_PADDED_BYTES - len(record), b"\0")
         self._outbox.send(address, Kind.MEET, (handshake.nonce, address[0], record, padding))
@@ -129,12 +132,16 @@ class Membership:
 
     def on_meet(self, sender: Node | None, message: Message, source: Address) -> None:
         record = unpack_record(message.body[2])
-        if record.id != message.sender or len(message.body[2]) > MEET_RECORD_MAX_BYTES:
+        if (
+            record.id != message.sender
+            or len(message.body[2]) > MEET_RECORD_MAX_BYTES
+            or not is_valid_host(message.body[1])
+        ):
             raise Dropped("malformed")
         if message.kind == Kind.MEET:
             self._on_invitation(sender, message, source)
         else:
-            self._on_acceptance(record, message, source)
+            self._on_acceptance(message, source)
 
     def _on_invitation(self, sender: Node | None, message: Message, source: Address) -> None:
         """Answer a MEET with a challenge. Nothing in it is trusted yet, because it may be a replay."""
@@ -160,18 +167,19 @@ class Membership:
         expected_id, assigned = _INVITER_VIEW.unpack_from(padding)
         return expected_id.hex() != self._myself.id and slot_set.decode(assigned) & ~self._slot_map.unassigned != 0
 
-    def _on_acceptance(self, record: NodeRecord, message: Message, source: Address) -> None:
-        nonce, my_ip, _, challenge = message.body
+    def _on_acceptance(self, message: Message, source: Address) -> None:
+        nonce, my_ip, packed, challenge = message.body
         ours = [address for address, handshake in self._handshakes.items() if handshake.nonce == nonce]
         if not ours:
             raise Dropped("unknown_sender")
+        self._records.observe_epoch(message.epoch)
+        record = self._records.unpack(packed)
         if challenge:
             handshake = self._handshakes[ours[0]]
             handshake.answered_by, handshake.answered_at_ms = record.id, self._clock.now_ms
         else:
             del self._handshakes[ours[0]]
         self._welcome(record.id, my_ip)
-        self._view.current_epoch = max(self._view.current_epoch, message.epoch)
         self._merger.merge(record)
         node = self._view.nodes[record.id]
         self._replay_protection.mark_verified(node, message, source)
@@ -184,11 +192,12 @@ class Membership:
     def on_proof(self, sender: Node | None, message: Message, source: Address) -> None:
         """Accept a new process or member that has answered its challenge."""
         challenge = self._replay_protection.take_challenge(message)
+        self._records.observe_epoch(message.epoch)
         if challenge.met_at:
             self._welcome(message.sender, challenge.met_at)
         for rumor in message.rumors:
             if rumor[0] == RumorKind.RECORD:
-                record = unpack_record(rumor[1])
+                record = self._records.unpack(rumor[1])
                 if record.id == message.sender:
                     self._merger.merge(record)
         node = self._view.nodes.get(message.sender)
@@ -197,9 +206,6 @@ class Membership:
         self._replay_protection.mark_verified(node, message, source)
         if challenge.peer_nonce:
             self._replay_protection.answer(challenge.peer_nonce, source)
-        if message.epoch > self._view.current_epoch:
-            self._view.current_epoch = message.epoch
-            self._outbox.persist_lazily()
         if sender is None:
             self._outbox.announce(node, origin=True)
             self._outbox.persist()
@@ -277,7 +283,10 @@ class Membership:
     def schedule_sync(self, node: Node) -> None:
         if self._clock.now_ms < self._next_sync_at_ms:
             return
-        self._next_sync_at_ms = self._clock.now_ms + SYNC_INTERVAL_MS * (0.75 + self._rng.random() / 2)
+        wait_ms = self._clock.retry_delay_ms(max(SYNC_INTERVAL_MS, SYNC_PER_MEMBER_MS * len(self._view.nodes)))
+        self._next_sync_at_ms = self._clock.now_ms + min(wait_ms, SYNC_INTERVAL_MAX_MS) * (
+            0.75 + self._rng.random() / 2
+        )
         self._outbox.stats.syncs += 1
         self._outbox.request_sync(node)
 
@@ -319,4 +328,4 @@ class Membership:
         for record, failed in records:
             self._merger.merge(record, failed=failed)
         if self._myself.is_learner:
-            self._detector.probe_voters()
+            self._health.probe_for_confirmation()

@@ -53,12 +53,12 @@ class Merger:
             if len(self._view.nodes) <= EAGER_ALL_MAX:
                 self._detector.probe(node)
             self._on_record_merged(node, record, node.owned)
-        elif record.supersedes(node.record):
+        elif record is not node.record and record.supersedes(node.record):
             if record.primary_id == self._myself.id != node.primary_id:
                 self._outbox.persist()  # A restarted primary waits only for the data of the replicas that it knows of.
             is_newer = record.version > node.record.version
             if is_newer:
-                self._detector.on_new_version(node)
+                self._detector.on_new_version(node, has_restarted=record.boot != node.record.boot)
             changed = self._records.replace_record(node, record)
             if is_newer and node.failed:
                 self._detector.set_failed(node, failed=False)

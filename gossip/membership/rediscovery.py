@@ -19,7 +19,7 @@ from ..detection.detector import Detector
 from ..model.config import ClusterConfig
 from ..model.effects import Resolve
 from ..model.errors import Dropped
-from ..model.member import NEVER, Node
+from ..model.member import NEVER, Node, is_valid_host
 from ..model.messages import Kind, RumorKind
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -121,7 +121,7 @@ class Rediscovery:
             is_only_local = new_ip.is_loopback and not ip_address(old_ip).is_loopback
         except ValueError:
             raise Dropped("malformed") from None
-        if not is_only_local:
+        if not is_only_local and is_valid_host(str(new_ip)):
             self._has_moved = True
             self._outbox.log("warning", f"Other nodes cannot reach me at {old_ip}. Announcing {new_ip} instead.")
             self._records.change_self(ip=str(new_ip))

@@ -14,7 +14,7 @@ from typing import Final
 
 from ..model.config import ClusterConfig
 from ..model.effects import KeepEmpty, UnshardedDatabasesChanged, UnshardedDatabasesDecided
-from ..model.errors import ClusterError
+from ..model.errors import ClusterError, Dropped
 from ..model.interfaces import LocalReplication
 from ..model.member import DIGEST_BITS, Node
 from ..model.messages import Kind, Message, RumorKind
@@ -86,7 +86,9 @@ class UnshardedDatabases:
         self._set(0, self.databases)
 
     def merge(self, epoch: int, databases: int, sender: Node) -> None:
-        """Merge the value that `sender` has."""
+        """Merge the value that `sender` has, or raise Dropped."""
+        if databases >> DATABASES_MAX:
+            raise Dropped("malformed")
         is_later = epoch > 0 and (epoch, databases) > (self.epoch, self.databases)
         is_from_slot_owner = not epoch and not self.epoch and bool(sender.owned) and not self._myself.owned
         if is_later or (is_from_slot_owner and databases != self.databases):

@@ -7,6 +7,7 @@ exchanged their state agree.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from math import inf
@@ -22,9 +23,12 @@ from .position import NO_DATA, CopyStatus, Position
 
 Address = tuple[str, int]
 
-TEXT_MAX_CHARS = 255
+TEXT_MAX_BYTES = 255
 COUNTER_MAX = 2**62
 """The highest accepted epoch, version or offset. It leaves room for increments within 64 bits."""
+COUNTER_STEP_MAX: Final = 1 << 32
+"""The most by which one datagram can raise an epoch or a version. One that reached COUNTER_MAX would stop the bus."""
+_HOST: Final = re.compile(r"([\w:%-]{1,63}(\.|$))*", re.ASCII)
 RECORDS_CACHED_MAX = 2048
 DIGEST_BITS: Final = 60
 """Small enough for mypyc to keep a digest in a machine word."""
@@ -126,7 +130,7 @@ class NodeRecord:
                 self.port,
                 self.bus_port,
                 self.hostname,
-                self.human_nodename[:TEXT_MAX_CHARS],
+                self.human_nodename,
                 bytes.fromhex(self.shard_id),
                 bytes.fromhex(self.primary_id),
                 self.config_epoch,
@@ -135,7 +139,7 @@ class NodeRecord:
                 self.priority,
                 self.boot,
                 self.tls_port,
-                self.zone[:TEXT_MAX_CHARS],
+                self.zone,
                 self.promotion_epoch,
                 *self.final_position,
             ]
@@ -172,6 +176,22 @@ def first_version(config_epoch: int) -> int:
     return min(config_epoch, VERSION_EPOCH_MAX) << VERSION_EPOCH_SHIFT
 
 
+def is_valid_text(text: str) -> bool:
+    """Return whether a record's field fits into a datagram, and cannot break a line of nodes.conf."""
+    return text.isprintable() and " " not in text and "," not in text and len(text.encode()) <= TEXT_MAX_BYTES
+
+
+def is_valid_host(host: str) -> bool:
+    """Return whether a string is empty, or has the form of an IP address or a hostname."""
+    return is_valid_text(host) and _HOST.fullmatch(host) is not None
+
+
+def check_step(known: int, received: int) -> None:
+    """Raise Dropped if a datagram's counter is implausibly far ahead. A sync can still bring it."""
+    if received > known + COUNTER_STEP_MAX:
+        raise Dropped("malformed")
+
+
 def random_id(rng: Rng) -> str:
     """Return a new node ID or shard ID."""
     return rng.getrandbits(160).to_bytes(20, "big").hex()
@@ -201,11 +221,13 @@ def _unpack_record(data: bytes) -> NodeRecord:
     for value, kind in zip(fields, _FIELD_TYPES, strict=True):
         if type(value) is not kind or (isinstance(value, int) and not 0 <= value <= COUNTER_MAX):
             raise Dropped("malformed")
-        if isinstance(value, str) and len(value) > TEXT_MAX_CHARS:
+        if isinstance(value, str) and not is_valid_text(value):
             raise Dropped("malformed")
     node_id, version, ip, port, bus_port, hostname, nodename, shard, primary, epoch, slots, *rest = fields
     flags, priority, boot, tls_port, zone, promotion_epoch, *final = rest
     if len(node_id) != 20 or len(shard) != 20 or len(primary) not in (0, 20) or max(port, bus_port, tls_port) > 65535:
+        raise Dropped("malformed")
+    if not is_valid_host(ip) or primary == node_id:
         raise Dropped("malformed")
     return NodeRecord(
         node_id.hex(), version, ip, port, bus_port, hostname, nodename, shard.hex(), primary.hex(), epoch,

@@ -144,6 +144,17 @@ BODIES: dict[int, tuple[type, ...]] = {
 }
 
 
+EPOCH_FIELDS: Final[dict[int, int]] = {
+    Kind.AUTH_REQUEST: 0,
+    Kind.AUTH_NACK: 1,
+    Kind.EPOCH_REQUEST: 0,
+    Kind.PREPARE: 1,
+    Kind.PROMISE: 2,
+    Kind.SYNC_ACCEPTED: 3,
+}
+"""The place in each body of an epoch that later ballots will have to exceed."""
+
+
 class Evidence(IntEnum):
     """The kinds of failure report. CLEAR withdraws an earlier one."""
 
@@ -324,8 +335,8 @@ def _is_known(rumor: Any) -> bool:
 
 
 def _check_fields(values: tuple[Any, ...], types: tuple[type, ...]) -> None:
-    if len(values) != len(types):
+    if tuple(map(type, values)) != types:
         raise Dropped("malformed")
-    for value, kind in zip(values, types, strict=True):
-        if type(value) is not kind or (isinstance(value, int) and value < 0):
+    for value in values:
+        if type(value) is int and value < 0:
             raise Dropped("malformed")

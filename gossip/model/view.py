@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from .config import ClusterConfig
 from .member import Node, NodeRecord
 from .member_index import MemberIndex
 from .slot_map import SlotMap
+
+SMALL_CLUSTER_MAX: Final = 16
 
 
 class ClusterView:
@@ -31,6 +35,10 @@ class ClusterView:
     def max_epoch(self) -> int:
         """Return the highest known epoch."""
         return max(self.current_epoch, *(node.config_epoch for node in self.nodes.values()))
+
+    def is_large(self) -> bool:
+        """Return whether there are too many members for each to probe all the others at once."""
+        return len(self.nodes) > SMALL_CLUSTER_MAX
 
     # Voters
 

@@ -96,7 +96,7 @@ class EpochReservation:
         return ballot
 
     def _ask(self, node: Node, ballot: _Ballot) -> None:
-        ballot.repeat_at_ms = self._clock.now_ms + REPEAT_MS
+        ballot.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(REPEAT_MS, len(self._view.nodes))
         body = (ballot.epoch, bytes.fromhex(node.id), slots_digest(self._myself.owned))
         rumors = slot_rumors(self._view, self._myself)
         for voter in self._view.voters():
@@ -127,6 +127,6 @@ class EpochReservation:
         ballot.refused[sender.id] = None
         if votes_left(self._view, ballot.refused) < self._view.majority() and self._clock.now_ms < ballot.expires_at_ms:
             ballot.expires_at_ms = self._clock.now_ms
-            wait_ms = min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS)
+            wait_ms = self._clock.retry_delay_ms(min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS))
             self._attempts = min(self._attempts + 1, 16)
             self._not_before_ms = self._clock.now_ms + wait_ms * (0.5 + self._rng.random())

@@ -14,15 +14,22 @@ from math import ceil, inf, log10
 from typing import Final
 
 from ..model.messages import RUMORS_MAX_BYTES, Rumor, RumorKind, rumor_size
+from .rate_limit import RateLimit
 
 EAGER_ALL_MAX: Final = 24
 """Up to this cluster size, the origin of a rumor sends it to every member."""
-EAGER_ORIGIN_FANOUT = 8
-EAGER_RELAY_FANOUT = 4
-EAGER_BURST_MAX: Final = 32
-"""How many eager rounds may be sent without delay. A round is one datagram to several members."""
-EAGER_ROUND_MS: Final = 5.0
-"""The interval between eager rounds after a burst."""
+ORIGIN_FANOUT: Final = 8
+ORIGIN_BURST: Final = 32
+ORIGIN_ROUND_MS: Final = 5.0
+"""The interval between eager rounds after a burst. A round is one datagram to several members."""
+RELAY_FANOUT: Final = 4
+RELAY_BURST: Final = 4
+RELAY_ROUND_MS: Final = 200.0
+"""Far longer than ORIGIN_ROUND_MS, because every member relays every rumor."""
+RELAY_BACKLOG: Final = 40
+"""This many rumors fill a datagram, so that waiting for more would save nothing."""
+RELAY_ROUND_TRIPS: Final = 8
+"""The least interval between relayed rounds, in round trips, so that they slow down under load."""
 RETRANSMIT_FACTOR = 4
 QUEUE_MAX = 4096
 """The oldest rumors beyond this number are dropped and left to anti-entropy."""
@@ -38,15 +45,20 @@ class _QueuedRumor:
         self.left = left
 
 
+class _EagerQueue:
+    def __init__(self, fanout: int, limit: RateLimit) -> None:
+        self.fanout = fanout
+        self.limit = limit
+        self.waiting: dict[tuple[int, bytes], Rumor] = {}
+
+
 class BroadcastQueue:
     """The pending rumors. A new one replaces an older one of the same kind and subject."""
 
-    def __init__(self, now_ms: float) -> None:
+    def __init__(self) -> None:
         self._queue: dict[tuple[int, bytes], _QueuedRumor] = {}
-        self._originated: dict[tuple[int, bytes], Rumor] = {}
-        self._relayed: dict[tuple[int, bytes], Rumor] = {}
-        self._spent_until_ms = now_ms
-        """The rate limiter's virtual time. Each eager round advances it by EAGER_ROUND_MS."""
+        self._originated = _EagerQueue(ORIGIN_FANOUT, RateLimit(ORIGIN_BURST, ORIGIN_ROUND_MS))
+        self._relayed = _EagerQueue(RELAY_FANOUT, RateLimit(RELAY_BURST, RELAY_ROUND_MS))
 
     def enqueue(self, rumor: Rumor, subject: bytes, members: int, *, origin: bool) -> None:
         """Queue a rumor about `subject` for piggybacking and, if appropriate, for the next eager round."""
@@ -57,27 +69,21 @@ class BroadcastQueue:
         transmissions = RETRANSMIT_FACTOR * ceil(log10(members + 1))
         self._queue[key] = _QueuedRumor(key, rumor, transmissions)
         while len(self._queue) > QUEUE_MAX:
-            del self._queue[next(iter(self._queue))]
+            self._drop(next(iter(self._queue)))
         if origin:
-            self._add_bounded(self._originated, key, rumor)
+            self._originated.waiting[key] = rumor
         elif members > EAGER_ALL_MAX:
-            self._add_bounded(self._relayed, key, rumor)
-
-    @staticmethod
-    def _add_bounded(eager: dict[tuple[int, bytes], Rumor], key: tuple[int, bytes], rumor: Rumor) -> None:
-        eager[key] = rumor
-        while len(eager) > QUEUE_MAX:
-            del eager[next(iter(eager))]
+            self._relayed.waiting[key] = rumor
 
     def clear(self) -> None:
         """Drop all rumors, so that they cannot reach another cluster after CLUSTER RESET."""
-        for waiting in (self._queue, self._originated, self._relayed):
+        for waiting in (self._queue, self._originated.waiting, self._relayed.waiting):
             waiting.clear()
 
     def _drop(self, key: tuple[int, bytes]) -> None:
         self._queue.pop(key, None)
-        self._originated.pop(key, None)
-        self._relayed.pop(key, None)
+        self._originated.waiting.pop(key, None)
+        self._relayed.waiting.pop(key, None)
 
     def piggyback(self) -> tuple[Rumor, ...]:
         """Return the rumors for one datagram, least recently sent first."""
@@ -86,38 +92,38 @@ class BroadcastQueue:
         picked: list[_QueuedRumor] = []
         free_bytes = RUMORS_MAX_BYTES
         for entry in self._queue.values():
-            if entry.size <= free_bytes:
-                free_bytes -= entry.size
-                picked.append(entry)
-                if free_bytes < 32:
-                    break
+            free_bytes -= entry.size
+            if free_bytes < 0:
+                break
+            picked.append(entry)
         for entry in picked:
             del self._queue[entry.key]
             entry.left -= 1
             if entry.left > 0:
                 self._queue[entry.key] = entry
+            else:
+                self._relayed.waiting.pop(entry.key, None)
         return tuple([entry.rumor for entry in picked])
 
-    def take_eager(self, now_ms: float) -> list[tuple[int, tuple[Rumor, ...]]]:
+    def take_eager(self, now_ms: float, round_trip_ms: float = 0.0) -> list[tuple[int, tuple[Rumor, ...]]]:
         """Return the eager rounds that may be sent now, each as its fan-out and the rumors of one datagram."""
         rounds: list[tuple[int, tuple[Rumor, ...]]] = []
-        if not self._originated and not self._relayed:
-            return rounds
-        for fanout, waiting in ((EAGER_ORIGIN_FANOUT, self._originated), (EAGER_RELAY_FANOUT, self._relayed)):
-            while waiting and now_ms >= self._due_ms():
-                rumors = fit_in_datagram(waiting.values())
-                for key in list(islice(waiting, len(rumors))):
-                    del waiting[key]
-                rounds.append((fanout, rumors))
-                self._spent_until_ms = max(self._spent_until_ms, now_ms) + EAGER_ROUND_MS
+        relay_ms = RELAY_ROUND_MS if len(self._relayed.waiting) < RELAY_BACKLOG else ORIGIN_ROUND_MS
+        relay_ms = max(relay_ms, RELAY_ROUND_TRIPS * round_trip_ms)
+        for queue, cost_ms in ((self._originated, ORIGIN_ROUND_MS), (self._relayed, relay_ms)):
+            while queue.waiting and queue.limit.acquire(now_ms, cost_ms):
+                rumors = fit_in_datagram(queue.waiting.values())
+                for key in list(islice(queue.waiting, len(rumors))):
+                    del queue.waiting[key]
+                rounds.append((queue.fanout, rumors))
         return rounds
 
     def deadline_ms(self) -> float:
         """Return when the next delayed eager round is due."""
-        return self._due_ms() if self._originated or self._relayed else inf
-
-    def _due_ms(self) -> float:
-        return self._spent_until_ms - (EAGER_BURST_MAX - 1) * EAGER_ROUND_MS
+        originated, relayed = self._originated, self._relayed
+        return min(
+            originated.limit.due_ms if originated.waiting else inf, relayed.limit.due_ms if relayed.waiting else inf
+        )
 
 
 def fit_in_datagram(rumors: Iterable[Rumor]) -> tuple[Rumor, ...]:

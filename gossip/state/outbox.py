@@ -8,7 +8,7 @@ from math import inf
 from typing import Any, Final
 
 from ..model.deltas import record_rumor
-from ..model.effects import Effect, Log, Persist, Send, Sync
+from ..model.effects import Effect, Log, Persist, Send, SlotMapChanged, Sync
 from ..model.interfaces import Rng
 from ..model.member import Address, Node
 from ..model.messages import Kind, Message, Rumor
@@ -19,6 +19,7 @@ from .broadcast import EAGER_ALL_MAX, BroadcastQueue
 from .clock import Clock
 
 PERSIST_LAZY_MS: Final = 500
+PERSIST_LAZY_LARGE_MS: Final = 2000
 """The longest delay before peers' records are saved. Votes, epochs and local changes are saved at once."""
 FIRST_SEQUENCE = 1 << 32
 _PONG: Final = int(Kind.PONG)
@@ -37,10 +38,12 @@ class Outbox:
         self._view = view
         self._myself = view.myself
         self._copy_status = copy_status
-        self.rumors = BroadcastQueue(clock.now_ms)
+        self.rumors = BroadcastQueue()
         self.stats = BusStats()
         self._persist_now = self._persist_durably = False
         self._persist_by_ms = inf
+        self.affects_data_plane = False
+        """Whether the effects must be applied before the next input. Until then, a driver may batch inputs."""
         self._effects: list[Effect] = []
         self._sends: list[Effect] = []
         self._syncs: list[Sync] = []
@@ -49,6 +52,7 @@ class Outbox:
 
     def emit(self, effect: Effect) -> None:
         self._clock.mark_dirty()
+        self.affects_data_plane |= not isinstance(effect, SlotMapChanged)  # No command runs during a batch.
         self._effects.append(effect)
 
     def log(self, level: str, text: str) -> None:
@@ -62,7 +66,8 @@ class Outbox:
 
     def persist_lazily(self) -> None:
         self._clock.mark_dirty()
-        self._persist_by_ms = min(self._persist_by_ms, self._clock.now_ms + PERSIST_LAZY_MS)
+        delay_ms = PERSIST_LAZY_LARGE_MS if self._view.is_large() else PERSIST_LAZY_MS
+        self._persist_by_ms = min(self._persist_by_ms, self._clock.now_ms + delay_ms)
 
     def send(self, address: Address, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...] | None = None) -> None:
         """Queue a datagram. Without explicit `rumors`, queued ones are piggybacked on it."""
@@ -113,7 +118,7 @@ class Outbox:
         self.rumors.enqueue(rumor, subject, len(self._view.nodes), origin=origin)
 
     def _send_eagerly(self) -> None:
-        for fanout, rumors in self.rumors.take_eager(self._clock.now_ms):
+        for fanout, rumors in self.rumors.take_eager(self._clock.now_ms, self._clock.round_trip_ms):
             peers = len(self._view.nodes) if len(self._view.nodes) <= EAGER_ALL_MAX else fanout
             for node in self._view.member_index.pick(
                 self._rng, peers, lambda node: node is not self._myself and not node.failed
@@ -141,4 +146,5 @@ class Outbox:
         effects += self._sends
         effects += self._syncs
         self._effects, self._sends, self._syncs = [], [], []
+        self.affects_data_plane = False
         return effects

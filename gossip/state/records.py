@@ -7,7 +7,15 @@ from typing import Any
 
 from ..model.deltas import History
 from ..model.effects import SlotMapChanged
-from ..model.member import VERSION_MAJOR_STEP, Node, NodeRecord, first_version
+from ..model.member import (
+    COUNTER_STEP_MAX,
+    VERSION_MAJOR_STEP,
+    Node,
+    NodeRecord,
+    check_step,
+    first_version,
+    unpack_record,
+)
 from ..model.messages import MEET_RECORD_MAX_BYTES
 from ..model.slot_map import drop_moves
 from ..model.view import ClusterView
@@ -70,6 +78,22 @@ class Records:
         if changed or has_ended_migration:
             self._outbox.emit(SlotMapChanged())
         return changed
+
+    def observe_epoch(self, epoch: int) -> None:
+        """Raise the current epoch towards that of a datagram."""
+        if epoch > self._view.current_epoch:
+            self._view.current_epoch = min(epoch, self._view.current_epoch + COUNTER_STEP_MAX)
+            self._outbox.persist_lazily()
+
+    def unpack(self, packed: bytes) -> NodeRecord:
+        """Decode a record from a datagram, or raise Dropped if it is malformed or implausible."""
+        record = unpack_record(packed)
+        node, epoch = self._view.nodes.get(record.id), self._view.current_epoch
+        if node is None or node.record is not record:
+            check_step(epoch, record.config_epoch)
+            version = first_version(max(epoch, record.config_epoch))
+            check_step(version if node is None else max(version, node.record.version), record.version)
+        return record
 
     def introduction(self) -> bytes:
         """Return this node's packed record, without its slots if they do not fit into a datagram."""

@@ -14,7 +14,7 @@ from ..model.config import ClusterConfig
 from ..model.effects import DurabilityChanged
 from ..model.errors import Dropped
 from ..model.interfaces import LocalReplication
-from ..model.member import COUNTER_MAX, DIGEST_BITS, Node
+from ..model.member import COUNTER_MAX, DIGEST_BITS, Node, check_step
 from ..model.messages import Rumor, RumorKind
 from ..model.nodes_conf import SavedState
 from ..model.sync_set import SyncSet, unpack_sync_set
@@ -134,6 +134,13 @@ class Registry:
         known = self.set_of(self._myself)
         position = self._replication.position_in(self._myself.record.shard_id)
         return max(position.epoch, known.epoch if known is not None else 0)
+
+    def unpack(self, packed: bytes) -> SyncSet:
+        """Decode a set from a datagram, or raise Dropped if it is malformed or implausible."""
+        sync_set = unpack_sync_set(packed)
+        check_step(self.mode_epoch, sync_set.mode_epoch)
+        check_step(self._view.current_epoch, sync_set.epoch)
+        return sync_set
 
     def merge_set(self, sync_set: SyncSet) -> None:
         """Adopt a set if it is later than the known one."""

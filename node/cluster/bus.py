@@ -12,13 +12,13 @@ import os
 import secrets
 import socket
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Protocol, TypeVar
 
 import trio
-from pyredis_cluster.gossip.core import LATE_MS, ClusterCore
+from pyredis_cluster.gossip.core import BATCH_MAX, LATE_MS, ClusterCore
 from pyredis_cluster.gossip.model import effects, slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.errors import ClusterError, Dropped, StaleEpoch
@@ -37,14 +37,14 @@ from ..modules.listeners import KeyspaceListeners
 from ..networking.listeners import ListenError
 from ..networking.reactor import Reactor
 from ..networking.tls import Tls
-from ..process.internal_errors import RESTART_DELAY_SECONDS, report, restart_on_error, run_logging_errors
 from ..process.logging import VERBOSE
 from ..pubsub.channels import PubSub
 from ..pubsub.tracking import Tracking
 from ..replication.replication import Replication
 from ..scripting.scripting import Scripting
 from .bus_report import FirstWrite, failover_text
-from .datagrams import DRAIN_MAX, BusSockets
+from .critical import CORE_INPUT, CORE_SECTION
+from .datagrams import BusSockets
 from .durability import Durability
 from .event_log import EventLog
 from .fence import Fence
@@ -64,10 +64,13 @@ STALE_EPOCH = "STALEEPOCH"
 """The error code for a claim under an epoch that is no longer the highest. The source can retry with a later one."""
 NODE_TIMEOUT_MIN_MS = 20
 ID_BYTES = 20
+PAUSE = float(os.environ.get("PAUSE", 0.025))
 PORT_MAX = 65535
 _DURABILITY_CHANGED = effects.DurabilityChanged()
 FLOOD_PAUSE_SECONDS = 0.002
 """How long the socket is left unread after a dropped datagram, so that a flood causes few wakeups."""
+HEARTBEAT_UPDATE_MS = 1000
+"""How often a member of a large cluster checks the heartbeat's recipients, which takes O(members) time."""
 _LEVELS = {"verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
 _WATCHED_DIRECTIVES = (
     "cluster-node-timeout",
@@ -182,6 +185,7 @@ class Bus(LocalReplication):
         self._fence = Fence(self.reactor, self.dispatcher, self.clients, self.core, self._serve_once)
         self._heartbeat = BusyHeartbeat(lambda: encode(self.core.outbox.busy_notice(), self.keyring))
         self._heartbeat_digest = 0
+        self._heartbeat_update_ms = 0.0
         self._heartbeat_signer = (record.id, self.keyring)
         self.reactor.update_clock = self._update_clock
         self.reactor.urgent = self._poll_urgent
@@ -255,14 +259,14 @@ class Bus(LocalReplication):
         """Update the reactor's clock. After a stall, let the core notice it before anything is run or answered."""
         now_ms = self.dispatcher.clock.update()
         if (now_ms > self._late_at_ms or self._fence.is_raised) and self.scripting.running is None:
-            run_logging_errors("bus", self._advance)
+            self._advance()
             if self._fence.is_raised:
                 self._fence.await_confirmation()
             self.dispatcher.clock.update()
 
     def _advance(self) -> None:
-        self.core.advance(self.now_ms())
-        self.apply_effects()
+        with self.changing() as core:
+            core.advance(self.now_ms())
 
     # Running
 
@@ -272,9 +276,9 @@ class Bus(LocalReplication):
             self._nursery = nursery
             self._move_timer()
             nursery.start_soon(self._streams.serve, nursery)
-            nursery.start_soon(restart_on_error, self._run_timer)
+            nursery.start_soon(self._run_timer)
             for sock in self._sockets.sockets:
-                nursery.start_soon(restart_on_error, partial(self._receive, sock))
+                nursery.start_soon(self._receive, sock)
             self._start_syncs()
 
     async def _run_timer(self) -> None:
@@ -282,47 +286,42 @@ class Bus(LocalReplication):
             wait_seconds = max(0.0, (self.core.next_deadline_ms() - self.now_ms()) / 1000)
             with trio.CancelScope(deadline=trio.current_time() + wait_seconds) as self._timer:
                 await trio.sleep_forever()
-            if self.now_ms() >= self.core.next_deadline_ms() and not run_logging_errors("bus", self._tick):
-                await trio.sleep(RESTART_DELAY_SECONDS)
-
-    def _tick(self) -> None:
-        self.core.tick(self.now_ms())
-        self.apply_effects()
+            self._poll_urgent()
 
     async def _receive(self, sock: socket.socket) -> None:
         while True:
             await trio.lowlevel.wait_readable(sock)
             dropped = self.core.stats.dropped.total()
-            taken = self._drain(sock)
-            self._read_refusals(sock)
-            if taken < DRAIN_MAX and self.core.stats.dropped.total() != dropped:
-                await trio.sleep(FLOOD_PAUSE_SECONDS)
+            self._read_batch(sock)
+            pause_s = min(self.core.clock.round_trip_ms / 4000, PAUSE) if self.core.view.is_large() else 0
+            if (
+                pause_s > FLOOD_PAUSE_SECONDS or self.core.stats.dropped.total() != dropped
+            ) and not self._sockets.has_arrivals:
+                await trio.sleep(max(pause_s, FLOOD_PAUSE_SECONDS))
 
-    def _drain(self, sock: socket.socket) -> int:
-        """Handle the waiting datagrams and return their number."""
-        taken = 0
-        for data, source in self._sockets.receive(sock):
-            taken += 1
-            try:
-                self._on_datagram(data, source)
-            except Exception as error:
-                report("handling a cluster bus datagram", error)
-        return taken
-
-    def _read_refusals(self, sock: socket.socket) -> None:
-        """Report the addresses that answered a datagram with ICMP "port unreachable" to the core."""
-        for address in self._sockets.read_refusals(sock):
-            run_logging_errors("bus", partial(self._on_port_unreachable, address))
+    def _read_batch(self, sock: socket.socket) -> None:
+        """Handle the waiting datagrams and refusals. They share one update of the core and one save of nodes.conf."""
+        core, handled = self.core, 0
+        with CORE_SECTION:
+            for data, source in self._sockets.receive(sock):
+                handled += self._on_datagram(data, source)
+                if core.outbox.affects_data_plane:
+                    self.apply_effects()
+                if handled == BATCH_MAX:
+                    break
+            for address in self._sockets.read_refusals(sock):
+                core.on_refused(address, self.now_ms())
+        self.apply_effects()
 
     def _poll_urgent(self) -> None:
-        """Handle waiting datagrams and a due tick while the reactor is busy with clients."""
+        """Handle waiting datagrams and then a due tick, so that an unread reply does not count as silence."""
         if self._sockets.has_arrivals:
             for sock in self._sockets.sockets:
-                self._drain(sock)
-                if self._sockets.error_seen:
-                    self._read_refusals(sock)
+                self._read_batch(sock)
         if self.now_ms() >= self.core.next_deadline_ms():
-            run_logging_errors("bus", self._tick)
+            with CORE_SECTION:
+                self.core.tick(self.now_ms())
+            self.apply_effects()
 
     def _serve_once(self) -> bool:
         """Block until a datagram arrives or a tick is due, and handle it. Return False if the bus is already busy."""
@@ -332,7 +331,8 @@ class Bus(LocalReplication):
         self._poll_urgent()
         return True
 
-    def _on_datagram(self, data: bytes, source: Address) -> None:
+    def _on_datagram(self, data: bytes, source: Address) -> bool:
+        """Pass a datagram to the core, and return whether it was valid."""
         try:
             message = decode(data, self.keyring)
             if message.kind in self.filtered:
@@ -343,13 +343,9 @@ class Bus(LocalReplication):
             if dropped.reason == "version" and self.core.stats.dropped["version"] == 1:
                 text = "%s:%d uses cluster bus version %d, which is incompatible with this node's version %d"
                 log.warning(text, *source, data[0], PROTOCOL_VERSION)
-        else:
-            self.core.stats.received_bytes[message.kind] += len(data)
-            self.apply_effects()
-
-    def _on_port_unreachable(self, address: Address) -> None:
-        self.core.on_refused(address, self.now_ms())
-        self.apply_effects()
+            return False
+        self.core.stats.received_bytes[message.kind] += len(data)
+        return True
 
     def apply_effects(self) -> None:
         """Apply the core's pending effects. Call this after each input to the core."""
@@ -357,7 +353,7 @@ class Bus(LocalReplication):
             self._has_more_effects = True
             return
         self._is_applying = True
-        try:
+        with CORE_SECTION:
             while True:
                 self._has_more_effects = False
                 pending = self.core.take_effects()
@@ -368,20 +364,26 @@ class Bus(LocalReplication):
                     self._handlers[type(effect)](effect)
                 if not self._has_more_effects:
                     break
-        finally:
             self._is_applying = False
-        self._move_timer()
-        self._fence.update()
-        self.durability.output.schedule_release()
+            self._move_timer()
+            self._fence.update()
+            self.durability.output.schedule_release()
 
-    def operate(self, operation: Callable[[], T]) -> T:
-        """Run an operation on the core and apply its effects. ClusterError is converted to CommandError."""
+    @contextmanager
+    def changing(self) -> Iterator[ClusterCore]:
+        """Yield the core for an input, and then apply its effects. ClusterError is converted to CommandError."""
         try:
-            return operation()
+            with CORE_INPUT:
+                yield self.core
         except ClusterError as error:
             raise CommandError(str(error), STALE_EPOCH if isinstance(error, StaleEpoch) else None) from None
         finally:
             self.apply_effects()
+
+    def operate(self, operation: Callable[[], T]) -> T:
+        """Run an operation on the core. See `changing`."""
+        with self.changing():
+            return operation()
 
     def _update_halt(self) -> None:
         """Freeze the data and the journal while this primary cannot commit writes, or may lack some."""
@@ -406,10 +408,12 @@ class Bus(LocalReplication):
     def _move_timer(self) -> None:
         if self._nursery is not None:
             due_ms = self.core.next_deadline_ms()
-            self._late_at_ms = due_ms + LATE_MS - 1  # The cached clock rounds down.
-            self._timer.deadline = trio.current_time() + max(0.0, (due_ms - self.now_ms()) / 1000)
+            late_at_ms = due_ms + LATE_MS - 1  # The cached clock rounds down.
+            if late_at_ms != self._late_at_ms:
+                self._late_at_ms = late_at_ms
+                self._timer.deadline = trio.current_time() + max(0.0, (due_ms - self.now_ms()) / 1000)
             self._heartbeat.set_deadline(due_ms)
-            if self.core.view.digest != self._heartbeat_digest:
+            if self.core.view.digest != self._heartbeat_digest and self.core.now_ms >= self._heartbeat_update_ms:
                 self._schedule_heartbeat()
 
     def _schedule_heartbeat(self) -> None:
@@ -417,13 +421,15 @@ class Bus(LocalReplication):
         if self._nursery is None:
             return
         self._heartbeat_digest = core.view.digest
+        if core.view.is_large():
+            self._heartbeat_update_ms = core.now_ms + HEARTBEAT_UPDATE_MS
         peers = [] if core.myself.is_stopped else [node for node in core.nodes.values() if node is not core.myself]
         addresses = [node.address for node in peers if node.address is not None]
         targets = tuple((sock, address) for address in addresses if (sock := self._sockets.socket_for(address)))
         # The other nodes allow one more node timeout after the last heartbeat.
         limit_ms = self._config.cluster_busy_timeout - core.config.node_timeout_ms
         signer, self._heartbeat_signer = self._heartbeat_signer, (core.myself.id, self.keyring)
-        schedule = Schedule(targets, int(core.config.probe_period_ms), limit_ms)
+        schedule = Schedule(targets, int(core.detector.period_ms()), limit_ms)
         self._heartbeat.set_schedule(schedule, sign_again=signer != self._heartbeat_signer)
 
     # Effects
@@ -505,11 +511,8 @@ class Bus(LocalReplication):
 
     async def _look_up(self, effect: effects.Resolve) -> None:
         if ips := await self._resolver.resolve(effect.hostname):
-            run_logging_errors("bus", partial(self._on_resolved, effect.node_id, ips))
-
-    def _on_resolved(self, node_id: str, ips: list[str]) -> None:
-        self.core.on_resolved(node_id, ips, self.now_ms())
-        self.apply_effects()
+            with self.changing() as core:
+                core.on_resolved(effect.node_id, ips, self.now_ms())
 
     def _become_primary(self) -> None:
         if not self._has_loaded:
@@ -569,26 +572,23 @@ class Bus(LocalReplication):
     # Server callbacks
 
     def _link_changed(self) -> None:
-        if self.replication.link_up:
-            self.core.copies.on_synced()
-            self.apply_effects()
-        elif self.core.myself.primary_id:
-            self.core.on_link_lost(self.core.myself.primary_id, self.now_ms())
-            self.apply_effects()
+        with self.changing() as core:
+            if self.replication.link_up:
+                core.copies.on_synced()
+            elif core.myself.primary_id:
+                core.on_link_lost(core.myself.primary_id, self.now_ms())
 
     def _replica_lost(self) -> None:
-        """Check the quorum at once: if a firewall has reset the link, the replica can stand for election."""
         if self.core.is_serving() and self.scripting.running is None:
-            self.core.advance(self.now_ms())
-            self.core.detector.probe_voters()
-            self.apply_effects()
+            with self.changing() as core:
+                core.on_replica_lost(self.now_ms())
 
     def _config_changed(self) -> None:
         self._read_config()
-        self.core.roles.follow_primary()  # A change of tls-replication changes the primary's port.
-        self.core.advance(self.now_ms())
-        self._announce()
-        self.apply_effects()
+        with self.changing() as core:
+            core.roles.follow_primary()  # A change of tls-replication changes the primary's port.
+            core.advance(self.now_ms())
+            self._announce()
         self.durability.apply()
         self._schedule_heartbeat()
 

@@ -18,6 +18,7 @@ from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
 from ..resp.reply import OK
 from .bus import Bus
+from .critical import CORE_INPUT, CORE_SECTION
 
 ANSWER_WAIT_MS = 2000
 """How long CLUSTER FORGET and SETSLOT wait for answers from other nodes."""
@@ -95,7 +96,8 @@ class Cluster:
 
     def start_convergence_check(self) -> ConvergenceCheck:
         """Start checking that a majority shares this node's view of the cluster."""
-        self.core.advance(self.bus.now_ms())
+        with CORE_SECTION:
+            self.core.advance(self.bus.now_ms())
         return self.core.start_convergence_check()
 
     def is_handoff_in_progress(self) -> bool:
@@ -130,24 +132,24 @@ class Cluster:
             return False
         if not core.election.pause.is_active:
             replicas.sort(key=lambda node: (node.record.priority, node.id))
-            core.advance(self.bus.now_ms())
-            core.election.request_manual(replicas[self._requests % len(replicas)], self.my_id, core.myself.config_epoch)
+            replica = replicas[self._requests % len(replicas)]
             self._requests += 1
-            self.bus.apply_effects()
+            with self.bus.changing():
+                core.advance(self.bus.now_ms())
+                core.election.request_manual(replica, self.my_id, core.myself.config_epoch)
         return True
 
     def set_shutting_down(self, *, is_shutting_down: bool) -> None:
         """Keep this node from replacing its primary while it is shutting down."""
         self.core.copies.is_shutting_down = is_shutting_down
         if is_shutting_down:
-            self.core.election.cancel_manual()
-            self.bus.apply_effects()
+            self.bus.operate(self.core.election.cancel_manual)
 
     def set_stopped(self, *, is_stopped: bool) -> None:
         """Announce that this node is about to exit. On a primary, a complete copy of its data must remain."""
-        self.core.advance(self.bus.now_ms())
-        self.core.roles.set_stopped(is_stopped=is_stopped)
-        self.bus.apply_effects()
+        with self.bus.changing() as core:
+            core.advance(self.bus.now_ms())
+            core.roles.set_stopped(is_stopped=is_stopped)
 
     def is_awaited_by_primary(self) -> bool:
         """Return whether this is a replica without whose acknowledgements its running primary cannot commit."""
@@ -164,7 +166,8 @@ class Cluster:
             if may_wait and self.bus.scripting.running is not None:
                 return None
             try:
-                operation()
+                with CORE_INPUT:
+                    operation()
             except ClusterError as error:
                 is_waiting = may_wait and isinstance(error, AnswerPending)
                 return None if is_waiting else self._dispatcher.fail(command, CommandError(str(error)))

@@ -32,6 +32,7 @@ class BusSockets:
 
     def __init__(self, hosts: list[str], port: int) -> None:
         self.sockets: list[socket.socket] = []
+        self._by_family: dict[int, list[socket.socket]] = {socket.AF_INET: [], socket.AF_INET6: []}
         self._arrivals = select.poll()
         self.error_seen = False
         """Whether an ICMP error has been reported since the last call of `read_refusals`."""
@@ -71,6 +72,7 @@ class BusSockets:
                 raise
         else:
             self.sockets.append(sock)
+            self._by_family[family].append(sock)
             self._arrivals.register(sock, select.POLLIN)
 
     @property
@@ -105,11 +107,10 @@ class BusSockets:
         host, port = address
         if port in self.drop_to:
             return None
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        candidates = [sock for sock in self.sockets if sock.family == family]
+        candidates = self._by_family[socket.AF_INET6 if ":" in host else socket.AF_INET]
         if len(candidates) < 2:
             return candidates[0] if candidates else None
-        local = ipaddress.ip_address(host).is_loopback
+        local = host.startswith("127.") or host in ("::1", "localhost")
 
         def fits(sock: socket.socket) -> bool:
             bound = ipaddress.ip_address(sock.getsockname()[0])

@@ -22,6 +22,7 @@ from ..errors import CommandError
 from ..journal.epoch import DataEpoch
 from ..persistence.set_aside import SetAsideFiles
 from ..resp.reply import OK
+from .critical import CORE_INPUT, CORE_SECTION
 from .held_output import HeldOutput
 from .routing import DOWN
 
@@ -74,7 +75,8 @@ class Durability:
     def _on_config_set(self) -> None:
         is_sync = self._config.cluster_durability == "sync"
         try:
-            admin.set_durability(self._core, is_sync=is_sync, now_ms=self._bus.now_ms())
+            with CORE_INPUT:
+                admin.set_durability(self._core, is_sync=is_sync, now_ms=self._bus.now_ms())
         except ClusterError as error:
             raise ConfigError(str(error)) from None
         self._bus.apply_effects()
@@ -144,9 +146,9 @@ class Durability:
         return _UNREPLICATED if self._has_unreplicated_writes and _reads_data(command) else None
 
     def _renew_lease(self) -> None:
-        self._core.advance(self._bus.now_ms())
-        self._core.leadership.followers.renew_lease()
-        self._bus.apply_effects()
+        with self._bus.changing() as core:
+            core.advance(self._bus.now_ms())
+            core.leadership.followers.renew_lease()
 
     def start_commit(self) -> int:
         """Append an empty entry and return its offset. Once that is committed, no follower was promoted before now."""
@@ -227,10 +229,10 @@ class Durability:
             record = unpack_record(packed)
         except Dropped:
             return
-        self._core.advance(self._bus.now_ms())
-        self._core.merge(record)
-        self._core.outbox.persist()
-        self._bus.apply_effects()
+        with self._bus.changing() as core:
+            core.advance(self._bus.now_ms())
+            core.merge(record)
+            core.outbox.persist()
 
     # Replicas
 
@@ -241,7 +243,8 @@ class Durability:
 
     def announce_copy(self) -> None:
         """Report that the replication stream has reached a new epoch."""
-        self._core.copies.announce()
+        with CORE_SECTION:
+            self._core.copies.announce()
         self._bus.apply_effects_soon()
 
     def replica_identity(self) -> bytes:
@@ -253,7 +256,8 @@ class Durability:
         """Reply to REPLCONF cluster-replica, once syncing from this node cannot lose a committed write."""
 
         def reply() -> bytes | None:
-            return OK if self._core.leadership.admit_replica(node_id, epoch) else None
+            with CORE_SECTION:
+                return OK if self._core.leadership.admit_replica(node_id, epoch) else None
 
         client.flags |= CLIENT_JOINING
         rejection = _NOT_LEADER.encode()
@@ -265,17 +269,20 @@ class Durability:
 
     def on_ack(self, node_id: str, incarnation: int, offset: int) -> None:
         if self.is_sync:
-            if self._core.leadership.followers.on_ack(node_id, incarnation, offset):
-                self._bus.apply_effects_soon()
+            with CORE_SECTION:
+                if self._core.leadership.followers.on_ack(node_id, incarnation, offset):
+                    self._bus.apply_effects_soon()
             self.output.schedule_release()
 
     def on_full_sync(self, node_id: str) -> None:
         if self.is_sync:
-            self._core.leadership.followers.on_full_sync(node_id)
+            with CORE_SECTION:
+                self._core.leadership.followers.on_full_sync(node_id)
             self._bus.apply_effects_soon()
 
     def on_link_closed(self, node_id: str) -> None:
-        self._core.leadership.followers.on_link_closed(node_id)
+        with CORE_SECTION:
+            self._core.leadership.followers.on_link_closed(node_id)
 
     def info_fields(self) -> dict[str, str | int]:
         """Return the fields for INFO cluster."""

@@ -187,8 +187,8 @@ class BusStreams:
                         if not data:
                             return
                         stats.sync_received_bytes += len(data)
-                        answer = exchange.feed(data, bus.now_ms())
-                        bus.apply_effects()
+                        with bus.changing():
+                            answer = exchange.feed(data, bus.now_ms())
                         if inbound is not None and exchange.proved and not inbound.is_authenticated:
                             inbound.is_authenticated = True
                             limit.deadline += EXCHANGE_SECONDS_MAX

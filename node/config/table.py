@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from pyredis_cluster.gossip.model.member import is_valid_host, is_valid_text
 from pyredis_cluster.gossip.model.sync_set import MEMBERS_MAX as SYNC_MEMBERS_MAX
 
 from ..arguments.numbers import INT_MAX
@@ -87,8 +88,15 @@ def _check_host_name(value: str) -> None:
 
 
 def _check_node_name(value: str) -> None:
-    if set(value) & set("!#$%&()*+:;<>?@[]^{|}~"):
+    if len(value) >= HOST_NAME_MAX:
+        raise ConfigError(f"Node names must be less than {HOST_NAME_MAX} characters")
+    if set(value) & set("!#$%&()*+:;<>?@[]^{|}~") or not is_valid_text(value):
         raise ConfigError("Announced human node name contained invalid character")
+
+
+def _check_announced_ip(value: str) -> None:
+    if not is_valid_host(value):
+        raise ConfigError("cluster-announce-ip must be an IP address or a hostname")
 
 
 def _check_zone_name(value: str) -> None:
@@ -281,7 +289,7 @@ CLUSTER: tuple[Directive, ...] = (
     Databases("cluster-unsharded-databases", (), IMMUTABLE | HIDDEN, alias="cluster-whole-databases"),
     Int("cluster-ping-interval", 0, 0, LONG_MAX, HIDDEN | IGNORED),
     Int("cluster-port", 0, 0, PORT_MAX, IMMUTABLE),
-    String("cluster-announce-ip", ""),
+    String("cluster-announce-ip", "", check=_check_announced_ip),
     Int("cluster-announce-port", 0, 0, PORT_MAX),
     Int("cluster-announce-bus-port", 0, 0, PORT_MAX),
     Int("cluster-announce-tls-port", 0, 0, PORT_MAX),

@@ -150,7 +150,7 @@ class Reclaimer:
     async def run(self) -> None:
         """Reclaim memory until cancelled."""
         while True:
-            await trio.sleep(seconds_to_tick(1 / max(1, self.dispatcher.config.hz)))
+            await trio.sleep(seconds_to_tick(self._state.cron_slowdown / max(1, self.dispatcher.config.hz)))
             with self.reactor.without_lingering():
                 while took_ns := self._timed("expire-cycle", self.slice):
                     await _throttle(took_ns, self._percent())
@@ -158,7 +158,7 @@ class Reclaimer:
     async def run_defragmenter(self) -> None:
         """Defragment in a separate task, so that its long sleeps do not delay expiry."""
         while True:
-            await trio.sleep(seconds_to_tick(DEFRAG_INTERVAL_SECONDS))
+            await trio.sleep(seconds_to_tick(DEFRAG_INTERVAL_SECONDS * self._state.cron_slowdown))
             while took_ns := self._timed("active-defrag-cycle", lambda: self.defragmenter.step(SLICE_NS)):
                 await _throttle(took_ns, self.defragmenter.cpu_percent)
 

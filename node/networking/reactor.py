@@ -2,7 +2,7 @@
 
 Each handler does bounded work per event. Replies are sent after all ready sockets have been handled, with one send per
 client. Other Trio tasks run every `YIELD_INTERVAL_NS` if they are due, and every `YIELD_INTERVAL_MAX_NS` in any case.
-An exception from a handler is a bug, and ends only that handler.
+An exception from a handler is a bug, and ends only that handler. One from the commit barrier stops the node.
 """
 
 from __future__ import annotations
@@ -19,9 +19,11 @@ import trio
 from .. import platform
 from ..clock import Clock
 from ..native.binding import overridden_in_c
-from ..process.internal_errors import report, run_logging_errors
+from ..process.internal_errors import panic, report, run_logging_errors
 
 T = TypeVar("T")
+
+_BARRIER_FAILURE = "after an internal error in the commit barrier, it is unknown which writes are durable"
 
 READABLE = select.POLLIN
 WRITABLE = select.POLLOUT
@@ -32,7 +34,7 @@ DRAIN_TARGET_NS = 1_000_000
 STALL_NS = 50_000_000
 """After commands that took longer than this, `update_clock` is called again before their replies are sent."""
 URGENT_INTERVAL_NS = 1_000_000
-"""The interval between calls of `Reactor.urgent` under load."""
+"""The interval between calls of `Reactor.urgent` under load. Clients get at least as much time as it took."""
 YIELD_INTERVAL_NS = 5_000_000
 YIELD_INTERVAL_MAX_NS = 50_000_000
 """Trio can report tasks whose timers are due, but not those whose sockets are ready, hence this upper bound.
@@ -146,7 +148,6 @@ class Reactor:
         "cycles",
         "flush_or_hold",
         "linger_ms",
-        "on_barrier_fault",
         "update_clock",
         "urgent",
     )
@@ -180,8 +181,6 @@ class Reactor:
         """
         self.flush_or_hold: Callable[[Iterable[Flushable]], None] | None = None
         """If set, the barrier's last stage (`HeldOutput`). It flushes the handlers with output, now or later."""
-        self.on_barrier_fault: Callable[[], None] = _nothing
-        """Called if a condition has raised an exception. It must close the connections that have pending output."""
 
     def is_behind(self, served: int) -> bool:
         """Return whether sockets may still be waiting after an iteration that served `served` clients."""
@@ -267,9 +266,8 @@ class Reactor:
         for condition in self.commit_barrier[:]:
             try:
                 condition()
-            except Exception as error:
-                report("the commit barrier", error)
-                self.on_barrier_fault()
+            except Exception:
+                panic(_BARRIER_FAILURE)
 
     @overridden_in_c("reactor__flush")
     def _flush(self) -> None:
@@ -294,9 +292,8 @@ class Reactor:
             pending, self._pending = self._pending, {}
             try:
                 (self.flush_or_hold or self.flush_all)(pending)
-            except Exception as error:
-                report("the commit barrier", error)
-                self.on_barrier_fault()
+            except Exception:
+                panic(_BARRIER_FAILURE)
         self._working = was_working
 
     def flush_all(self, handlers: Iterable[Flushable]) -> None:
@@ -380,7 +377,8 @@ class Reactor:
                 now_ns = perf_counter_ns()
                 if now_ns > urgent_at_ns:
                     self.urgent()
-                    urgent_at_ns = now_ns + URGENT_INTERVAL_NS
+                    ended_ns = perf_counter_ns()
+                    urgent_at_ns = ended_ns + max(URGENT_INTERVAL_NS, ended_ns - now_ns)
                 if now_ns > slice_ends_ns:
                     are_due = _are_other_tasks_ready()
                     if are_due or were_due or now_ns - yielded_ns > YIELD_INTERVAL_MAX_NS:

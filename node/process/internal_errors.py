@@ -38,6 +38,24 @@ def panic(reason: str) -> None:
         os._exit(1)
 
 
+class CriticalSection:
+    """A reusable context that calls `panic` after an exception, which may have left `state` inconsistent.
+
+    The `expected` exceptions pass through. They reject an input without damaging anything.
+    """
+
+    def __init__(self, state: str, *expected: type[Exception]) -> None:
+        self._state = state
+        self._expected = expected
+
+    def __enter__(self) -> None:
+        return None
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, Exception) and not isinstance(error, self._expected):
+            panic(f"an internal error may have left {self._state} inconsistent")
+
+
 def run_logging_errors(kind: str, work: Callable[[], object]) -> bool:
     """Run `work` and return whether it succeeded. An exception is reported instead of raised."""
     try:

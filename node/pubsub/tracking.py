@@ -220,7 +220,7 @@ class Tracking:
     def invalidate_slots(self, slots: Sequence[int]) -> None:
         """Invalidate the tracked keys of slots that have moved to another node. O(slots + their tracked keys)."""
         held: dict[TrackingState, list[bytes]] = {}
-        for slot in slots:
+        for slot in slots if self._keys else ():
             keys, self._slots[slot] = self._slots[slot], _NO_KEYS
             for key, holders in keys.items():
                 self._keys -= 1

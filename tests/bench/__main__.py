@@ -12,11 +12,13 @@ from pathlib import Path
 
 import click
 from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.local.launcher import NodeCommand
 from pyredis_cluster.node.platform import IS_LINUX
 
 from . import bulk, indexes, report
 from .durability import measure_pauses, measure_throughput
 from .failover import FAULTS, measure_failover
+from .large_cluster import measure_large_cluster
 from .resources import (
     measure_commands,
     measure_idle,
@@ -36,7 +38,7 @@ from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLO
 
 SECTIONS = (
     *("workloads", "production", "latency", "commands", "modules", "redis-benchmark"),
-    *("memory", "failover", "sentinel", "durability", "bulk", "timeseries", "search"),
+    *("memory", "failover", "large-cluster", "sentinel", "durability", "bulk", "timeseries", "search"),
 )
 SLOW_ROUNDS_MAX = 3
 """The limit for the sweep of all commands, and for failovers, which take Redis and Valkey about 20 seconds."""
@@ -137,6 +139,9 @@ def _run_sections(
             trials = [measure_failover(programs, str(tools / "redis-cli"), fault) for _ in range(count)]
             outages[fault.name] = {name: [trial[name] for trial in trials] for name in programs}
         yield report.render_failover(outages, timeouts_ms, count)
+    if "large-cluster" in sections:
+        commands = {report.OURS: NodeCommand(), report.REDIS: NodeCommand(tuple(programs[report.REDIS]), False)}
+        yield report.render_large_cluster({name: dict(measure_large_cluster(each)) for name, each in commands.items()})
     if "sentinel" in sections:
         redis = programs[report.REDIS]
         yield report.render_sentinel(

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from . import durability, indexes, sentinel, timeseries
+from . import durability, indexes, large_cluster, sentinel, timeseries
 from .chart import render_chart
 from .failover import POLL_S, PRIMARIES
 from .resources import (
@@ -190,6 +190,22 @@ or its network. The default `cluster-node-timeout` is {defaults}.
 Times below a second depend on other load. The machine's five-minute load average was {os.getloadavg()[1]:.1f}.
 
 {_table(["Primary", *SERVERS], rows)}
+"""
+
+
+def render_large_cluster(results: Mapping[str, Mapping[str, float]]) -> str:
+    rows = [
+        [label, f"{ours:.1f}", f"{results[REDIS][label]:.1f}", f"{ours / results[REDIS][label]:.2f}{_TIMES}"]
+        for label, ours in results[OURS].items()
+    ]
+    return f"""## Large cluster
+
+{large_cluster.NODES} nodes share {os.cpu_count()} cores, with one replica per primary and default timeouts.
+Each step is measured once, and lasts until every node reports `cluster_state:ok`, considers no node failed and is
+linked to its primary.
+Killed nodes stay down for {large_cluster.DOWN_S:.0f} seconds, which is less than Redis's node timeout.
+
+{_table(["", OURS, REDIS, "Ratio"], rows)}
 """
 
 

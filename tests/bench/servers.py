@@ -43,13 +43,15 @@ class Server:
         return parse_info(self.link.text("INFO"))
 
     def cpu_ns(self) -> int:
-        """Return the user and system time of all threads. psutil counts in ticks, which are too coarse."""
-        return sum(
-            int(path.read_text().split()[0]) for path in Path(f"/proc/{self.process.pid}/task").glob("*/schedstat")
-        )
+        return read_cpu_ns(self.process.pid)
 
     def rss_bytes(self) -> int:
         return self.process.memory_info().rss
+
+
+def read_cpu_ns(pid: int) -> int:
+    """Return the user and system time of all threads. psutil counts in ticks, which are too coarse."""
+    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
 
 
 def connect(port: int, access: Access = DEFAULT_USER) -> NodeLink:

@@ -11,7 +11,7 @@ from pyredis_cluster.gossip.membership.join import MEET_PADDED_BYTES
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.deltas import STEPS_MAX, apply_delta
 from pyredis_cluster.gossip.model.errors import Dropped
-from pyredis_cluster.gossip.model.member import COUNTER_MAX, TEXT_MAX_CHARS, unpack_record
+from pyredis_cluster.gossip.model.member import COUNTER_MAX, TEXT_MAX_BYTES, unpack_record
 from pyredis_cluster.gossip.model.messages import PROTOCOL_VERSION, Keyring, Kind, RumorKind, decode
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.gossip.model.sync_set import MEMBERS_MAX, SyncSet, unpack_sync_set
@@ -59,7 +59,7 @@ def test_datagram_with_one_invalid_field_is_dropped() -> None:
 
 def test_record_with_one_invalid_field_is_dropped() -> None:
     ids, counters, texts, ports = (0, 7, 8), (1, 9, 11, 12, 13, 16, 17, 18), (2, 5, 6, 15), (3, 4, 14)
-    values = {ids: [ID[1:]], counters: [-1, TOO_HIGH], texts: ["x" * (TEXT_MAX_CHARS + 1)], ports: [65536]}
+    values = {ids: [ID[1:]], counters: [-1, TOO_HIGH], texts: ["x" * (TEXT_MAX_BYTES + 1)], ports: [65536]}
     valid = msgpack.unpackb(record(2, tls_port=1).packed)
     check_fields(unpack_record, valid, {at: invalid for indexes, invalid in values.items() for at in indexes})
 

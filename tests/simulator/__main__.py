@@ -25,7 +25,7 @@ def main(arguments: list[str] | None = None) -> int:
     for seed in range(options.seed, options.seed + options.seeds):
         run = Run(
             seed, options.nodes, options.replicas, options.minutes, options.faults, options.node_timeout,
-            options.voters, options.durability, options.min_sync_replicas,
+            options.voters, options.durability, options.min_sync_replicas, options.cores,
         )  # fmt: skip
         try:
             report = run.play(print if options.trace else None)
@@ -54,6 +54,7 @@ def _parser() -> ArgumentParser:
     parser.add_argument("--voters", choices=["all", "primaries"], default="all")
     parser.add_argument("--durability", choices=["async", "sync"], default="async")
     parser.add_argument("--min-sync-replicas", type=int, default=0)
+    parser.add_argument("--cores", type=int, default=0, help="CPU cores that the nodes share; 0 means unlimited speed")
     parser.add_argument("--trace", action="store_true", help="print each event")
     parser.add_argument("--shrink", type=int, default=ATTEMPTS_MAX, help="runs to spend on shrinking a failure")
     return parser

@@ -24,6 +24,7 @@ from pyredis_cluster.gossip.model.prng import Prng, mixed
 from .assembly import assemble
 from .audits import Audits
 from .choices import Choices
+from .cpu import Scheduler
 from .faults import Faults, ScheduledFault, draw_schedule
 from .history import History
 from .hosts import COMMAND_GAPS_MS, SimNode
@@ -72,7 +73,10 @@ class Report:
 
 
 class Simulation:
-    """A simulated cluster. Call `create` or `assemble` to start it, and `run` to advance time."""
+    """A simulated cluster. Call `create` or `assemble` to start it, and `run` to advance time.
+
+    The hosts share a number of CPU `cores`. With 0, processing takes no time, which suits scripted timings.
+    """
 
     def __init__(
         self,
@@ -82,6 +86,7 @@ class Simulation:
         config: ClusterConfig | None = None,
         faults: Faults | None = None,
         trace: Callable[[str], None] | None = None,
+        cores: int = 0,
     ) -> None:
         self.seed = seed
         self.rng = Prng(seed)
@@ -90,6 +95,7 @@ class Simulation:
         self.faults = faults or Faults()
         self.replicas = replicas
         self.network = Network(self)
+        self.cpu = Scheduler(self, cores)
         self.events: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self.sequence = 0
         self.lags_ms, self.full_sync_ms, self.move_step_ms = LAGS_MS, FULL_SYNC_MS, STEP_MS
@@ -151,7 +157,10 @@ class Simulation:
                 if in_flight[0][0] > until_ms:
                     break
                 self.now_ms, _, source, target, message = heappop(in_flight)
-                network.arrive(source, target, message)
+                if self.cpu.cores and target.running:
+                    self.cpu.submit_datagram(target, network.arrive, source, target, message)
+                else:
+                    network.arrive(source, target, message)
             elif event_ms <= until_ms:
                 self.now_ms, _, action, arguments = heappop(events)
                 action(*arguments)
@@ -230,6 +239,11 @@ class Simulation:
             return
         if node.due_ms > queued_ms:
             self.schedule_tick(node)
+            return
+        self.cpu.submit_task(node, self._run_tick, node, queued_ms)
+
+    def _run_tick(self, node: SimNode, queued_ms: float) -> None:
+        if node.core is None or node.stopped:
             return
         node.core.tick(node.clock())
         node.apply()

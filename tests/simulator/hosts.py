@@ -18,6 +18,7 @@ from pyredis_cluster.gossip.model.prng import Prng
 from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS, mask_of
 
 from .clients import Clients
+from .cpu import Process
 from .disk import DataFiles, NodesFile
 from .journal import KEY_SLOTS, MISSING, Entry, Value
 from .purge import Purge
@@ -74,6 +75,7 @@ class SimNode(LocalReplication):
         self.persisted_vote = 0
         self.backlog: list[tuple[Address, Message]] = []
         """The datagrams that have arrived while the process is paused."""
+        self.process = Process()
         self._is_applying = self._has_more_effects = False
         self._handlers = self._effect_handlers()
         self._shard = ""
@@ -315,6 +317,10 @@ class SimNode(LocalReplication):
             self._is_applying = False
         self.clients.release()
 
+    def apply_unless_batching(self) -> None:
+        if not self.process.is_batching or self.live_core().outbox.affects_data_plane:
+            self.apply()
+
     def _apply(self) -> None:
         core = self.core
         assert core is not None
@@ -383,6 +389,7 @@ class SimNode(LocalReplication):
 
     def _persist(self, effect: effects.Persist) -> None:
         assert self.core is not None
+        self.process.spend_on_full_state(len(self.core.nodes))
         if not self.diskless:
             self.nodes_file.save(effect)
         self.persisted_vote = self.core.view.last_vote_epoch

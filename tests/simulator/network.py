@@ -29,6 +29,7 @@ from pyredis_cluster.gossip.model.messages import (
 )
 from pyredis_cluster.gossip.model.prng import WORD_BITS, Prng
 
+from .cpu import RECEIVE_MS, RUMOR_MS, SEND_MS
 from .faults import DATAGRAM_FAULTS, Faults
 
 if TYPE_CHECKING:
@@ -133,6 +134,7 @@ class Network:
     def transmit(self, source: SimNode, send: Send) -> None:
         """Check a datagram and send it."""
         self.messages = count = self.messages + 1
+        source.process.spend(SEND_MS)
         message = send.message
         kind = message.kind
         if message.rumors or not count % SAMPLE_EVERY:
@@ -152,7 +154,7 @@ class Network:
         simulation = self._simulation
         rng = self._rng
         low, high = self.delays_ms
-        arrival_ms = simulation.now_ms + low + (high - low) * rng.random()
+        arrival_ms = simulation.now_ms + source.process.spent_ms + low + (high - low) * rng.random()
         roll = rng.draw()
         if roll < self._thresholds[3] and not (copy and roll < self._thresholds[1]):
             arrival_ms = self._apply_fault(source, target, message, roll, arrival_ms)
@@ -218,6 +220,7 @@ class Network:
         """Pass a datagram to the target's core."""
         core = target.core
         assert core is not None
+        target.process.spend(RECEIVE_MS + RUMOR_MS * len(message.rumors))
         self._simulation.trace_message(target, message)
         if message.kind == _AUTH_ACK:
             self._simulation.audits.on_vote(target, message.sender, message.body[0])
@@ -226,12 +229,16 @@ class Network:
         except Dropped as dropped:
             assert dropped.reason in ("unknown_sender", "replayed", "unproved", "own"), dropped.reason
             core.stats.dropped[dropped.reason] += 1
-        target.apply()
+        target.apply_unless_batching()
 
     def _refuse(self, source: SimNode, address: Address) -> None:
+        self._simulation.cpu.submit_datagram(source, self._read_refusal, source, address)
+
+    def _read_refusal(self, source: SimNode, address: Address) -> None:
         if source.running and source.core is not None:
+            source.process.spend(RECEIVE_MS)
             source.core.on_refused(address, source.clock())
-            source.apply()
+            source.apply_unless_batching()
 
     # Syncs
 
@@ -241,6 +248,7 @@ class Network:
             return
         initiator_side = source.core.start_exchange(self._keyring, initiator=True)
         data = initiator_side.start()
+        source.process.spend_on_full_state(len(source.core.nodes))
         self._simulation.at(
             self._simulation.now_ms + self._delay_ms(), self._accept, source, target, initiator_side, data
         )
@@ -248,7 +256,9 @@ class Network:
     def _accept(self, source: SimNode, target: SimNode, initiator_side: SyncExchange, data: bytes) -> None:
         if target.running and target.core is not None and self.reachable(source, target):
             responder_side = target.core.start_exchange(self._keyring, initiator=False)
-            self._deliver_frame(source, target, initiator_side, responder_side, data)
+            self._simulation.cpu.submit_task(
+                target, self._deliver_frame, source, target, initiator_side, responder_side, data
+            )
 
     def _deliver_frame(
         self, source: SimNode, target: SimNode, mine: SyncExchange, theirs: SyncExchange, data: bytes
@@ -258,6 +268,7 @@ class Network:
         alive = target.running and is_same_process and self.reachable(source, target)
         if not alive or not data:
             return
+        target.process.spend_on_full_state(len(theirs.view.nodes))
         try:
             answer = theirs.feed(data, target.clock())
         except Dropped:
@@ -265,4 +276,6 @@ class Network:
         self._simulation.trace_event(target, "syncs", str(source.index))
         target.apply()
         due_ms = self._simulation.now_ms + self._delay_ms()
-        self._simulation.at(due_ms, self._deliver_frame, target, source, theirs, mine, answer)
+        self._simulation.at(
+            due_ms, self._simulation.cpu.submit_task, source, self._deliver_frame, target, source, theirs, mine, answer
+        )

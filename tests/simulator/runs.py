@@ -31,20 +31,22 @@ class Run:
     voters: str = "all"
     durability: str = "async"
     min_sync_replicas: int = 0
+    cores: int = 0
 
     def command(self) -> str:
         """Return the command line that replays this run."""
         sync = f" --durability sync --min-sync-replicas {self.min_sync_replicas}" if self.durability == "sync" else ""
+        cores = f" --cores {self.cores}" if self.cores else ""
         return (
             f"{COMMAND} --seed {self.seed} --nodes {self.nodes} --replicas {self.replicas} "
             f"--minutes {self.minutes:g} --faults {self.faults} --node-timeout {self.node_timeout_ms} "
-            f"--voters {self.voters}{sync}"
+            f"--voters {self.voters}{sync}{cores}"
         )
 
     def simulation(self, trace: Callable[[str], None] | None = None) -> Simulation:
         config = ClusterConfig(self.node_timeout_ms, voters_primaries_only=self.voters == "primaries")
         config.sync_durability, config.min_sync_replicas = self.durability == "sync", self.min_sync_replicas
-        return Simulation(self.seed, self.nodes, self.replicas, config, self._fault_rates(), trace)
+        return Simulation(self.seed, self.nodes, self.replicas, config, self._fault_rates(), trace, self.cores)
 
     def _fault_rates(self) -> Faults:
         return parse(self.faults, is_sync=self.durability == "sync")
@@ -80,7 +82,16 @@ def random_run(seed: int, minutes: float, faults: str, durability: str = "async"
     nodes = low + rng.randrange(high - low + 1)
     if durability == "sync":
         replicas = min(1 + rng.randrange(REPLICAS_MAX), nodes - 1)
-        return Run(seed, nodes, replicas, minutes, faults, durability=durability, min_sync_replicas=rng.randrange(2))
+        return Run(
+            seed,
+            nodes,
+            replicas,
+            minutes,
+            faults,
+            durability=durability,
+            min_sync_replicas=rng.randrange(2),
+            cores=rng.randrange(3),
+        )
     replicas = min(rng.randrange(REPLICAS_MAX + 1), nodes - 1)
     voters = "primaries" if rng.randrange(4) == 0 and nodes // (replicas + 1) >= 3 else "all"
-    return Run(seed, nodes, replicas, minutes, faults, voters=voters)
+    return Run(seed, nodes, replicas, minutes, faults, voters=voters, cores=rng.randrange(3))

@@ -28,6 +28,7 @@ from ...errors import CommandError
 from ...files import write_snapshot_file
 from ...journal.backlog import Backlog
 from ...networking.reactor import Reactor
+from ...process.internal_errors import panic
 from ...process.latency import LatencyMonitor
 from ..fsync_thread import Disk
 from ..snapshots import Persistence
@@ -219,6 +220,8 @@ class AppendOnlyFile:
             self._write(writer, force)
         except OSError as error:
             self._on_write_error(error)
+        except Exception:
+            panic("after an internal error, the AOF may lack or repeat a part of the journal")
         else:
             if self.error is not None and writer.offset == self._journal.offset:
                 log.info("AOF write error looks solved, Redis can write again.")

@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from pyredis_cluster.gossip.detection import detector
-from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model import slot_set, view
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import StateChanged
 from pyredis_cluster.gossip.model.member import NEVER
@@ -96,20 +95,23 @@ def suspect(bench: Bench) -> None:
 @pytest.mark.parametrize("is_large", [False, True])
 def test_new_version_refutes_a_suspicion_in_a_large_cluster(is_large: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """A reply to each observer would take too long there."""
-    monkeypatch.setattr(detector, "REPORT_ALL_MAX", 3 if is_large else 4)
+    monkeypatch.setattr(view, "SMALL_CLUSTER_MAX", 3 if is_large else 4)
     bench = four()
     suspect(bench)
     bench.core.merge(replace(bench.core.nodes[B].record, version=2))
     assert bench.core.nodes[B].suspected is not is_large
     version = bench.core.myself.record.version
     accusation = (int(RumorKind.SUSPECT), bytes.fromhex(A), version, int(Evidence.SILENT))
+    bench.receive(3, Kind.GOSSIP, rumors=(accusation,))
+    assert bench.core.myself.record.version == version, "replies are enough unless the node has stalled"
+    bench.now_ms += 1500
     for _ in range(3):
         bench.receive(3, Kind.GOSSIP, rumors=(accusation,))
     assert bench.core.myself.record.version == version + is_large, "one answer to all who suspect that version"
 
 
 def test_a_new_version_does_not_undo_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(detector, "REPORT_ALL_MAX", 3)
+    monkeypatch.setattr(view, "SMALL_CLUSTER_MAX", 3)
     bench = four()
     refuse(bench)
     bench.core.merge(replace(bench.core.nodes[B].record, version=2))

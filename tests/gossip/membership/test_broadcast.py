@@ -7,9 +7,10 @@ from math import inf
 
 from pyredis_cluster.gossip.model.messages import RUMORS_MAX_BYTES, Evidence, Rumor, RumorKind, rumor_size
 from pyredis_cluster.gossip.state.broadcast import (
-    EAGER_BURST_MAX,
-    EAGER_RELAY_FANOUT,
-    EAGER_ROUND_MS,
+    ORIGIN_ROUND_MS,
+    RELAY_BURST,
+    RELAY_FANOUT,
+    RELAY_ROUND_MS,
     BroadcastQueue,
 )
 
@@ -31,22 +32,22 @@ def relay(mill: BroadcastQueue, number: int) -> None:
 
 
 def test_burst_is_sent_at_once_and_later_rumors_are_batched() -> None:
-    mill = BroadcastQueue(0.0)
-    for number in range(EAGER_BURST_MAX):
+    mill = BroadcastQueue()
+    for number in range(RELAY_BURST):
         relay(mill, number)
-        assert mill.take_eager(0.0) == [(EAGER_RELAY_FANOUT, (fail(number),))]
+        assert mill.take_eager(0.0) == [(RELAY_FANOUT, (fail(number),))]
     for number in range(500):
         relay(mill, number)
         assert mill.take_eager(0.0) == []
     due_ms = mill.deadline_ms()
-    assert 0 < due_ms <= EAGER_ROUND_MS
+    assert 0 < due_ms <= RELAY_ROUND_MS
     ((_, rumors),) = mill.take_eager(due_ms)
     assert rumors == tuple(fail(number) for number in range(len(rumors)))
     assert RUMORS_MAX_BYTES - rumor_size(fail(0)) < sum(map(rumor_size, rumors)) <= RUMORS_MAX_BYTES
 
 
 def test_all_delayed_rumors_are_eventually_sent() -> None:
-    mill = BroadcastQueue(0.0)
+    mill = BroadcastQueue()
     for number in range(2000):
         relay(mill, number)
     told: list[Rumor] = []
@@ -57,27 +58,27 @@ def test_all_delayed_rumors_are_eventually_sent() -> None:
         assert rounds
         told += [rumor for _, rumors in rounds for rumor in rumors]
     assert told == [fail(number) for number in range(2000)]
-    assert now_ms < 2000 / 30 * EAGER_ROUND_MS
+    assert now_ms < 2000 / 30 * ORIGIN_ROUND_MS
 
 
 def test_newer_rumor_replaces_a_queued_one_on_the_same_subject() -> None:
-    mill = BroadcastQueue(0.0)
+    mill = BroadcastQueue()
     for version in (1, 2):
         mill.enqueue(fail(7, version), subject(7), MEMBERS, origin=False)
-    assert mill.take_eager(0.0) == [(EAGER_RELAY_FANOUT, (fail(7, 2),))]
+    assert mill.take_eager(0.0) == [(RELAY_FANOUT, (fail(7, 2),))]
 
 
 def test_fail_rumor_cancels_the_suspect_rumor() -> None:
-    mill = BroadcastQueue(0.0)
+    mill = BroadcastQueue()
     suspect = (int(RumorKind.SUSPECT), subject(7), 1, int(Evidence.REFUSED))
     mill.enqueue(suspect, subject(7), MEMBERS, origin=False)
     relay(mill, 7)
-    assert mill.take_eager(0.0) == [(EAGER_RELAY_FANOUT, (fail(7),))]
+    assert mill.take_eager(0.0) == [(RELAY_FANOUT, (fail(7),))]
     assert mill.piggyback() == (fail(7),)
 
 
 def test_retransmissions_depend_only_on_the_cluster_size() -> None:
-    mill = BroadcastQueue(0.0)
+    mill = BroadcastQueue()
     relay(mill, 1)
     alone = [mill.piggyback() for _ in range(5)]
     relay(mill, 2)
@@ -89,7 +90,7 @@ def test_retransmissions_depend_only_on_the_cluster_size() -> None:
 
 
 def test_rumors_take_turns_when_a_datagram_is_full() -> None:
-    mill = BroadcastQueue(0.0)
+    mill = BroadcastQueue()
     told = Counter[Rumor]()
     for number in range(60):
         relay(mill, number)

@@ -26,6 +26,7 @@ from .experiments import (
     false_positives,
     inbound_loss,
     mass_failure,
+    overload,
     simultaneous_pauses,
 )
 from .figures import plot, tables
@@ -59,6 +60,7 @@ FULL = (
 SMALL = (Plan(6, 4, 3, 0.2, 2.0, 2, 0), Plan(30, 2, 1, 0.05, 1.0, 2, 7))
 ANOMALIES = ((32, 8192.0), (8, 8192.0), (4, 8192.0), (4, 1536.0), (4, 16384.0))
 """The Lifeguard paper's experiments, as (n, milliseconds): one in n members is paused for that long."""
+OVERLOAD_NODES, OVERLOAD_CORES = 100, 2
 ANOMALY_RUN_MS = 256.0
 INBOUND_LOSS_NODES = (6, 30)
 INBOUND_LOSS_SHARES = (0.5, 0.7, 0.9, 1.0)
@@ -149,6 +151,7 @@ def measure_all(plans: tuple[Plan, ...], lifeguard: LifeguardPlan | None, known:
     if lifeguard is not None:
         print("Lifeguard's setting ...", file=sys.stderr, flush=True)
         results["lifeguard"] = measure_lifeguard(lifeguard)
+        results["overload"] = overload(min(OVERLOAD_NODES, plans[-1].nodes), OVERLOAD_CORES)
     return {**results, "storms": [storms[nodes] for nodes in sorted(storms)]}
 
 

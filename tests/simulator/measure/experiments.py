@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.core import ClusterCore
@@ -38,6 +39,8 @@ SLOW_GAP_MS = (100.0, 3900.0)
 SAMPLE_INTERVAL_MS = 200.0
 SAMPLES_PER_CYCLE = 40
 """How often FAIL marks are sampled in each cycle of stopping and running."""
+DOWN_MS = 5000.0
+START_INTERVAL_MS = 25.0
 MOVE_EVERY_MS = 100.0
 """The interval between slot moves in the `cost` experiment."""
 
@@ -73,8 +76,8 @@ class Meter(Simulation):
 
 
 def cluster(seed: int, nodes: int, kind: type[Simulation] = Simulation) -> Simulation:
-    """Return a warmed-up cluster with one replica per primary."""
-    simulation = kind(seed, nodes, 1, ClusterConfig())
+    """Return a warmed-up cluster with one replica per primary, and a core for each node."""
+    simulation = kind(seed, nodes, 1, ClusterConfig(), cores=nodes)
     simulation.assemble(diskless=True)
     simulation.run(WARM_UP_MS)
     return simulation
@@ -99,7 +102,7 @@ class Failures:
 
 
 KILL_PRIMARY, KILL_REPLICA, FREEZE_PRIMARY = "kill", "kill_replica", "freeze"
-"""A killed node refuses datagrams, and its replicas lose their link at once. A frozen node is silent."""
+"""A killed node refuses datagrams, and its replication links close at once. A frozen node is silent."""
 
 
 def failures(nodes: int, samples: int, kind: str, *, seed: int = 1) -> Failures:
@@ -127,7 +130,11 @@ def _fail_one(simulation: Simulation, found: Failures, kind: str) -> None:
     if kind == FREEZE_PRIMARY:
         simulation.pause(victim, FOREVER_MS)
     else:
+        primary = simulation.find_node(victim.live_core().myself.primary_id)
         simulation.crash(victim)
+        if primary is not None:
+            primary.live_core().on_replica_lost(primary.clock())
+            primary.apply()
     unaware = [node.core for node in running if node is not victim and node.core is not None]
     living = len(unaware)
     outages_ms = simulation.report.outages_ms
@@ -269,6 +276,34 @@ def mass_failure(nodes: int, killed: int, *, seed: int = 1) -> dict[str, float]:
         "elections": outcomes.total(),
         "datagrams_per_node": round((simulation.report.messages - datagrams) / len(left), 1),
     }
+
+
+def overload(nodes: int, cores: int, *, is_sync: bool = False, seed: int = 1) -> list[dict[str, Any]]:
+    """Measure how a cluster whose nodes share a few cores forms, restarts, and recovers from the loss of half."""
+    simulation = Simulation(seed, nodes, 1, ClusterConfig(sync_durability=is_sync), cores=cores)
+    simulation.command_gaps_ms = (500.0, 2000.0)
+    results: list[dict[str, Any]] = []
+    for step, hosts in (("form", []), ("restart all", simulation.nodes), ("restart half", simulation.nodes[::2])):
+        for host in hosts:
+            simulation.crash(host)
+        simulation.run(DOWN_MS)
+        start_ms, datagrams, busy_ms = simulation.now_ms, simulation.report.messages, simulation.cpu.busy_ms
+        if not hosts:
+            simulation.create()
+        for host in hosts:
+            simulation.restart(host)
+            simulation.run(START_INTERVAL_MS)
+        simulation.run_until(simulation.is_stable, LIMIT_MS, "stable")
+        results.append({
+            "nodes": nodes,
+            "cores": cores,
+            "step": step,
+            "ms": round(simulation.now_ms - start_ms),
+            "datagrams_per_node": round((simulation.report.messages - datagrams) / nodes),
+            "cpu_ms_per_node": round((simulation.cpu.busy_ms - busy_ms) / nodes),
+        })  # fmt: skip
+        simulation.run(WARM_UP_MS)
+    return results
 
 
 def cost(nodes: int, seconds: float, *, moving: bool, seed: int = 1) -> dict[str, float]:

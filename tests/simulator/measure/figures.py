@@ -44,6 +44,7 @@ def tables(results: Results) -> str:
         "[Models of other systems](#other-systems), as p50 / p99 or as a range:\n\n" + _comparison(sizes),
         "### The Lifeguard paper's experiments\n\n" + _lifeguard(lifeguard) if lifeguard else "",
         "### Half of the primaries killed at once\n\n" + _mass_failures(storms) if storms else "",
+        "### Many nodes on few cores\n\n" + _overload(results["overload"]) if "overload" in results else "",
         "### False positives\n\n" + _false_positives(sizes),
         "### Traffic\n\nWhat each node sends, without UDP and IP headers.\n\n" + _costs(sizes),
         "### Dissemination\n\np50 / p99 in milliseconds until all members know. A failure counts from its first FAIL."
@@ -110,6 +111,17 @@ def _lifeguard(found: Results) -> str:
         ],
     )  # fmt: skip
     return "\n\n".join((detection, anomalies, inbound_loss))
+
+
+def _overload(steps: list[Results]) -> str:
+    return _table(
+        ["nodes", "cores", "step", "all ok after", "datagrams per node", "CPU per node"],
+        [
+            [step["nodes"], step["cores"], step["step"], f"{step['ms'] / 1000:.1f} s", step["datagrams_per_node"],
+             f"{step['cpu_ms_per_node']} ms"]
+            for step in steps
+        ],
+    )  # fmt: skip
 
 
 def _mass_failures(storms: list[Results]) -> str:

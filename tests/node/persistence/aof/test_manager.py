@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -464,15 +465,20 @@ def test_appendfsync_always_disconnects_the_writer_if_the_write_fails(
     assert start().ask("GET", "a") == b"1"
 
 
-def test_bug_in_the_commit_barrier_disconnects_the_writer(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_in_aof", [False, True])
+def test_bug_in_the_commit_barrier_stops_the_node(
+    start: Start, monkeypatch: pytest.MonkeyPatch, is_in_aof: bool
+) -> None:
     node = start(appendfsync="always")
     writer = node.connect()
     writer.connection = Peer(writer)
-    node.server.clients[writer.id] = writer
-    with monkeypatch.context() as patch:
-        patch.setattr(aof_writer.AofWriter, "write", lambda self: 1 / 0)
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):
+        patch.setattr(os, "_exit", sys.exit)
+        if is_in_aof:
+            patch.setattr(aof_writer.AofWriter, "write", lambda self: 1 / 0)
+        else:
+            patch.setattr(node.server.reactor, "commit_barrier", [lambda: 1 / 0])
         node.server.reactor.batch(lambda: node.server.dispatcher.run(writer, [[b"SET", b"a", b"1"]]))
-    assert writer.connection.closed == "internal error"
 
 
 def test_slow_fsync_postpones_writes_for_at_most_two_seconds(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,64 @@
+"""Large clusters converge when their nodes share too little CPU, and still detect failures."""
+
+from __future__ import annotations
+
+import pytest
+from pyredis_cluster.gossip.detection.detector import Detector
+from pyredis_cluster.gossip.state.clock import Clock
+from pyredis_cluster.gossip.state.rate_limit import RateLimit
+
+from tests.simulator.cluster import Simulation
+from tests.simulator.measure.experiments import cluster, overload
+from tests.simulator.runs import Run
+
+EXHAUSTIVE = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("nodes", "cores", "is_sync"),
+    [(40, 1, False), pytest.param(100, 2, False, marks=EXHAUSTIVE), pytest.param(50, 1, True, marks=EXHAUSTIVE)],
+)
+def test_cluster_forms_and_restarts_with_few_datagrams(nodes: int, cores: int, is_sync: bool) -> None:
+    for step in overload(nodes, cores, is_sync=is_sync):
+        assert step["datagrams_per_node"] < (20 if is_sync else 10) * nodes, step
+
+
+def measure_load_after_stalls() -> float:
+    """Stall the primaries of 100 nodes on one core, and return the share of it that the bus takes 4 s later."""
+    simulation = Simulation(1, 100, cores=1)
+    simulation.assemble(diskless=True)
+    simulation.run(1000)
+    for node in simulation.nodes[:50]:
+        simulation.pause(node, 900)
+    simulation.run(5000)
+    busy_ms = simulation.cpu.busy_ms
+    simulation.run(1000)
+    return (simulation.cpu.busy_ms - busy_ms) / 1000
+
+
+def test_overload_ends_with_its_cause() -> None:
+    assert measure_load_after_stalls() < 0.4
+
+
+@EXHAUSTIVE
+def test_overload_sustains_itself_without_congestion_control(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Clock, "record_round_trip", lambda *_: None)
+    monkeypatch.setattr(RateLimit, "acquire", lambda *_: True)
+    monkeypatch.setattr(Detector, "on_self_suspected", lambda self: self._records.change_self())
+    assert measure_load_after_stalls() > 0.9
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_isolated_primary_of_a_large_cluster_stops_before_it_is_replaced(seed: int) -> None:
+    simulation = cluster(seed, 40)
+    primary, *others = simulation.nodes
+    simulation.cut([primary], others, 10_000)
+    simulation.cut(others, [primary], 10_000)
+    simulation.run_until(lambda: simulation.report.promotions == 1, 3500, "failed over")
+    assert not primary.accepts_writes()
+
+
+@EXHAUSTIVE
+@pytest.mark.parametrize(("nodes", "durability"), [(28, "async"), (18, "sync")])
+def test_invariants_hold_on_shared_cores(nodes: int, durability: str) -> None:
+    Run(1, nodes, durability=durability, cores=2).play()
