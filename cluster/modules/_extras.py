@@ -67,6 +67,7 @@ def _start_import(name: str) -> threading.Thread:
     thread = threading.Thread(target=run, name="import")
     if name not in sys.modules:
         importlib.import_module("concurrent.futures.thread")  # Its fork hooks must not be added during a fork.
-        thread.start()
-        os.register_at_fork(before=thread.join)  # A child must not inherit its locks.
+        with suppress(RuntimeError):  # Without a thread, the caller's own import does the work.
+            thread.start()
+            os.register_at_fork(before=thread.join)  # A child must not inherit its locks.
     return thread

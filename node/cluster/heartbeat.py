@@ -57,7 +57,7 @@ class BusyHeartbeat:
     def set_deadline(self, due_ms: float) -> None:
         """Set the monotonic time by which the event loop will call this again, unless it is blocked."""
         self._shared[_DUE_MS] = due_ms
-        if self._shared[_SENT]:
+        if self._shared[_SENT] or (self._thread is None and self._schedule.targets):
             self._restart()
 
     def set_schedule(self, schedule: Schedule, *, sign_again: bool = False) -> None:
@@ -78,8 +78,10 @@ class BusyHeartbeat:
         if targets:
             send = _send_while_overdue if native is None else native.send_while_overdue
             args = self._shared, self._stop_reader, self._beats, targets, period_ms, limit_ms
-            self._thread = Thread(target=send, args=args, name="heartbeat", daemon=True)
-            self._thread.start()
+            thread = Thread(target=send, args=args, name="heartbeat", daemon=True)
+            with contextlib.suppress(RuntimeError):  # No thread is available. `set_deadline` tries again.
+                thread.start()
+                self._thread = thread
 
     def _stop(self) -> None:
         if self._thread is not None:
@@ -90,6 +92,7 @@ class BusyHeartbeat:
 
     def close(self) -> None:
         """Stop the thread for good."""
+        self._schedule = Schedule((), 1, 0)
         self._stop()
         os.close(self._stop_reader)
         os.close(self._stop_writer)

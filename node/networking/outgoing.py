@@ -78,13 +78,23 @@ class Owner(Faultable, Protocol):
 
 
 class _Lookup:
-    """A name lookup in a thread. `sock` becomes readable once `found` or `failure` is set."""
+    """A name lookup in a thread. `sock` becomes readable once `found` or `failure` is set.
+
+    Raises:
+        OSError: If there are no free descriptors.
+        RuntimeError: If no thread can be started.
+    """
 
     def __init__(self, address: Address) -> None:
         self.found: list[Any] = []
         self.failure = ""
-        self.sock, theirs = socket.socketpair()
-        threading.Thread(target=self._run, args=(address, theirs), name="lookup", daemon=True).start()
+        if not _lookups.acquire(blocking=False):
+            raise RuntimeError("too many concurrent name lookups")
+        with contextlib.ExitStack() as undo:
+            undo.callback(_lookups.release)
+            self.sock, theirs = (undo.enter_context(each) for each in socket.socketpair())
+            threading.Thread(target=self._run, args=(address, theirs), name="lookup", daemon=True).start()
+            undo.pop_all()
 
     def _run(self, address: Address, done: socket.socket) -> None:
         # Each side closes only its own end, because an abandoned descriptor number may have been reused.
@@ -93,7 +103,8 @@ class _Lookup:
                 self.found = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
             except (OSError, ValueError) as error:
                 self.failure = getattr(error, "strerror", None) or str(error)
-            _lookups.release()
+            finally:
+                _lookups.release()
 
 
 class Outgoing:
@@ -173,17 +184,18 @@ class Outgoing:
             self._candidates = socket.getaddrinfo(*self.address, type=socket.SOCK_STREAM, flags=_NUMERIC)
         except socket.gaierror:
             self._look_up()
-        except ValueError as error:
+        except (OSError, ValueError) as error:
             self._close_and_notify(DisconnectReason.UNREACHABLE, str(error))
         else:
             self._try_next("")
 
     def _look_up(self) -> None:
-        if not _lookups.acquire(blocking=False):
-            self._close_and_notify(DisconnectReason.UNREACHABLE, "too many concurrent name lookups")
-            return
-        self._lookup = _Lookup(self.address)
-        self._register_socket(self._lookup.sock, READABLE)
+        try:
+            self._lookup = _Lookup(self.address)
+        except (OSError, RuntimeError) as error:
+            self._close_and_notify(DisconnectReason.UNREACHABLE, str(error))
+        else:
+            self._register_socket(self._lookup.sock, READABLE)
 
     def _on_lookup_done(self, lookup: _Lookup) -> None:
         self._lookup = None
@@ -342,8 +354,9 @@ class Outgoing:
     def send_eof(self) -> None:
         """Half-close the connection. All output must have been sent."""
         assert not self.output
-        with contextlib.suppress(OSError), socket.socket(fileno=os.dup(self.fd)) as sock:
-            sock.shutdown(socket.SHUT_WR)
+        if self._sock is not None and self.fd >= 0:
+            with contextlib.suppress(OSError):
+                self._sock.shutdown(socket.SHUT_WR)
 
     def on_writable(self) -> None:
         sock = self._sock

@@ -48,11 +48,16 @@ class Disk:
         self._thread: Thread | None = None
 
     def begin(self, work: Callable[[], object]) -> DiskJob:
-        """Queue `work` and return its job."""
-        if self._thread is None:
-            self._thread = Thread(target=self._run, name="disk", daemon=True)
-            self._thread.start()
+        """Queue `work` and return its job. If the thread cannot be started, the job runs at once."""
         job = DiskJob(work)
+        if self._thread is None:
+            thread = Thread(target=self._run, name="disk", daemon=True)
+            try:
+                thread.start()
+            except RuntimeError:
+                job.run()
+                return job
+            self._thread = thread
         self._jobs.put(job)
         return job
 

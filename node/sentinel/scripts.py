@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 from dataclasses import dataclass
@@ -75,8 +76,9 @@ class Scripts:
         job.attempts += 1
         try:
             job.process = subprocess.Popen(job.argv, executable=os.path.abspath(job.argv[0]), stdin=subprocess.DEVNULL)
-        except (OSError, ValueError):
-            self._finish(job, EXIT_FAILED)
+        except (OSError, ValueError) as error:
+            is_temporary = getattr(error, "errno", 0) in (errno.EMFILE, errno.ENFILE, errno.EAGAIN, errno.ENOMEM)
+            self._finish(job, EXIT_RETRY if is_temporary else EXIT_FAILED)
 
     def _finish(self, job: Job, status: int) -> None:
         context, signal, code = self._context, max(0, -status), max(0, status)

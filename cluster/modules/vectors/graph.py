@@ -133,7 +133,11 @@ class Graph:
             return True
         if self._copies is None:
             executor = ThreadPoolExecutor(1, "vectors")
-            self._copies = executor.submit(self._copy_buffers)
+            try:
+                self._copies = executor.submit(self._copy_buffers)
+            except RuntimeError:  # No thread is available, so clients have to wait.
+                self._copies = Future()
+                self._copies.set_result(self._copy_buffers())
             executor.shutdown(wait=False)
         if wait([self._copies], timeout=0.001).not_done:
             return False
