@@ -44,7 +44,7 @@ from .effects import Batch, Effect, Exchange, Retain, Sleep
 from .multi import ScriptRequest
 from .ordering import select_ready, select_retries
 from .plans import Command, Converter, Plan, is_barrier, pin_dependent_reads
-from .ring import CHANNELS_KEY, RING_COMMAND_TABLE, find_sort_patterns
+from .ring import CHANNELS_KEY, RING_COMMAND_TABLE, find_sort_patterns, is_ambiguous
 from .routing import ASKING, Next, Nodes, Request, Router, Topology
 from .sentinel import SentinelRouter
 from .slot_map import Shard, as_text, parse_fields, parse_slots
@@ -207,6 +207,7 @@ class Operations:
             return Plan(command, [self._single_request(args, spec, 0 if self._is_for_replica(spec) else None)])
         if spec.target is Target.SLOT:
             if self.router.is_ring:
+                self._check_ring_command(spec, args)
                 key = yield from _find_ring_key(spec, args, self.ask)
             else:
                 key = first_key(spec, args)
@@ -218,6 +219,13 @@ class Operations:
         if spec.target is Target.SPLIT:
             return self._split(command, spec)
         return self._broadcast(command, spec)
+
+    def _check_ring_command(self, spec: CommandSpec, args: Sequence[bytes]) -> None:
+        if is_ambiguous(spec, args) and len(self.router.seeds) > 1:
+            raise NotRoutableError(
+                f"{as_text(args[0]).upper()} has no key, and one server of a ring cannot answer for the others: pass "
+                "target_nodes='all' or a node of get_nodes(), outside a transaction"
+            )
 
     def _is_for_replica(self, spec: CommandSpec) -> bool:
         """Return whether a command for a standalone server is a read of keys that its replicas may serve."""
@@ -280,11 +288,14 @@ class Operations:
         return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, ()), is_barrier(command))
 
     def find_key(self, args: Sequence[bytes], ask: Ask) -> Operation[bytes | None]:
-        """Return the key to route a transaction's command by, or None. In a ring, it raises as `plan` does."""
+        """Return the key to route a transaction's command by, or None. It raises as `plan` does."""
         spec = find_spec(args, self._table) or (yield from self._find_unlisted_spec(args, ask))
-        if self.router.is_ring:
-            if spec.target is Target.PRIMARIES and args[0].upper() not in (b"SCRIPT", b"WAIT"):
+        if spec.target in (Target.PRIMARIES, Target.NODES) and not _serves_transaction(args):
+            slots = self.router.slots
+            if len(slots.nodes() if spec.target is Target.NODES else slots.primaries()) > 1:
                 raise NotRoutableError(f"{as_text(args[0]).upper()} needs all servers, but a transaction runs on one")
+        if self.router.is_ring:
+            self._check_ring_command(spec, args)
             return (yield from _find_ring_key(spec, args, ask))
         return (yield from _ask_first_key(args, ask)) if spec.keys is Keys.ASK else first_key(spec, args)
 
@@ -497,6 +508,12 @@ class Operations:
                     if next_step is Next.LATER:
                         later.append(request)
         return retries, later
+
+
+def _serves_transaction(args: Sequence[bytes]) -> bool:
+    """Return whether a command for all nodes concerns only its own connection or scripts when it is in MULTI."""
+    name, *rest = map(bytes.upper, args[:2])
+    return name in (b"PING", b"WAIT", b"WAITAOF") or (name == b"SCRIPT" and rest in ([b"LOAD"], [b"EXISTS"]))
 
 
 def _ask_first_key(args: Sequence[bytes], ask: Ask) -> Operation[bytes | None]:

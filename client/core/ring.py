@@ -14,7 +14,7 @@ from typing import Final
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag
 
-from ..protocol.command_table import COMMAND_TABLE, Combine, CommandSpec, Keys, Target
+from ..protocol.command_table import COMMAND_TABLE, Combine, CommandSpec, Keys, Target, first_key
 from ..protocol.errors import CrossSlotError
 from ..transport.socket_stream import Address
 from .slot_map import Shard, SlotRange
@@ -23,6 +23,7 @@ CHANNELS_KEY: Final = b""
 """The servers do not forward messages, so all channels and patterns are on the server that has this key."""
 
 RING_COMMAND_TABLE: Final = COMMAND_TABLE | {
+    b"PING": CommandSpec(target=Target.PRIMARIES, repeatable=True),
     b"SWAPDB": CommandSpec(target=Target.PRIMARIES),
     b"PUBSUB": CommandSpec(target=Target.CONTAINER, repeatable=True),
     **dict.fromkeys(b"PUBSUB|CHANNELS PUBSUB|NUMPAT PUBSUB|NUMSUB".split(), CommandSpec(Keys.CHANNEL, repeatable=True)),
@@ -31,6 +32,7 @@ RING_COMMAND_TABLE: Final = COMMAND_TABLE | {
 }
 """In a cluster, these commands concern one node or are rejected."""
 
+_ANY_SERVER: Final = (b"COMMAND", b"ECHO", b"TIME")
 _HASHES: Final = struct.Struct(f">{SLOT_COUNT}I")
 
 
@@ -54,6 +56,16 @@ def assign_slots(servers: Sequence[RingServer]) -> list[SlotRange]:
 def _score_slots(server: RingServer) -> list[float]:
     hashes = _HASHES.unpack(shake_128(server.name.encode()).digest(_HASHES.size))
     return [math.log((each + 0.5) / 2**32) / server.weight for each in hashes]
+
+
+def is_ambiguous(spec: CommandSpec, args: Sequence[bytes]) -> bool:
+    """Return whether a command would go to one server, although nothing in it says which."""
+    name = args[0].upper()
+    if name.startswith(b"FT."):  # Some versions of Redis report the name of an index as a key.
+        return not name.startswith(b"FT.SUG")
+    if spec.runs_script:
+        return first_key(spec, args) is None
+    return spec.target is Target.SLOT and spec.keys is Keys.NONE and name not in _ANY_SERVER
 
 
 def find_sort_patterns(args: Sequence[bytes]) -> Iterator[bytes]:

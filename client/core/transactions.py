@@ -59,11 +59,12 @@ class TransactionState:
         self._slots |= slots
 
     def _claim_remaining_keys(self, commands: Sequence[Command]) -> Operation[None]:
-        """Claim the keys of commands that only the nodes know, such as those of modules. In a ring, check all."""
+        """Claim the keys of commands that only the nodes know, and reject those for all nodes. A ring checks all."""
         if self._operations.router.is_standalone:
             return
         for command in commands:
-            if self._operations.router.is_ring or find_spec(command.args, COMMAND_TABLE) is None:
+            spec = find_spec(command.args, COMMAND_TABLE)
+            if self._operations.router.is_ring or spec is None or spec.target in (Target.PRIMARIES, Target.NODES):
                 key = yield from self._operations.find_key(command.args, self._ask)
                 self._claim_keys(() if key is None else (key,))
 

@@ -44,7 +44,7 @@ class Combine(Enum):
     SUM = auto()
     SUM_BY_NAME = auto()  # arrays of the same names, each followed by a count
     MIN = auto()
-    AND = auto()  # element-wise
+    AND = auto()  # the element-wise minimum
     CHAIN = auto()  # concatenate arrays
     ORDER = auto()  # merge arrays in the order of the command's keys
     PICK = auto()  # any non-null reply
@@ -152,13 +152,14 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
     (_all(Target.PRIMARIES, Combine.AND), "SCRIPT|EXISTS"),
     # On a new connection, WAIT would confirm writes that it knows nothing about.
     (replace(_all(Target.PRIMARIES, Combine.MIN, repeatable=False), block=(2, _MILLISECONDS)), "WAIT"),
+    (replace(_all(Target.PRIMARIES, Combine.AND, repeatable=False), block=(-1, _MILLISECONDS)), "WAITAOF"),
     (
         _all(Target.NODES, Combine.FIRST, repeatable=False),
-        "ACL|DELUSER ACL|LOAD ACL|SAVE ACL|SETUSER "
+        "ACL|DELUSER ACL|LOAD ACL|SAVE ACL|SETUSER COMMANDLOG|RESET "
         "CONFIG|RESETSTAT CONFIG|REWRITE CONFIG|SET SCRIPT|FLUSH SCRIPT|LOAD SLOWLOG|RESET",
     ),
     (_all(Target.NODES, Combine.SUM, repeatable=False), "LATENCY|RESET"),
-    (_all(Target.NODES, Combine.SUM), "SLOWLOG|LEN"),
+    (_all(Target.NODES, Combine.SUM), "COMMANDLOG|LEN SLOWLOG|LEN"),
     (READ, "HEXPIRETIME HPEXPIRETIME HPTTL HTTL"),
     (WRITE, "HEXPIRE HEXPIREAT HGETDEL HGETEX HPERSIST HPEXPIRE HPEXPIREAT HSETEX"),
     (WRITE, "XACKDEL XCFGSET XDELEX XIDMPRECORD XNACK"),
@@ -175,7 +176,7 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
     # Unlisted subcommands are reads in the first group, and count as writes in the second.
     (
         CommandSpec(target=Target.CONTAINER, repeatable=True),
-        "CONFIG FUNCTION LATENCY MEMORY OBJECT SCRIPT SLOWLOG XINFO",
+        "COMMANDLOG CONFIG FUNCTION LATENCY MEMORY OBJECT SCRIPT SLOWLOG XINFO",
     ),
     (CommandSpec(target=Target.CONTAINER), "ACL CLIENT CLUSTER DEBUG MODULE XGROUP"),
     (

@@ -165,3 +165,21 @@ def test_async_clients_place_keys_in_the_same_way(servers: list[ServerProcess], 
     asyncio.run(increment(AsyncioRingClient))
     trio.run(increment, TrioRingClient)
     assert ring.mget(range(10)) == [b"2"] * 10
+
+
+def test_query_is_rejected_unless_it_names_its_servers(servers: list[ServerProcess], ring: RingClient) -> None:
+    async def search(kind: Any) -> None:
+        async with kind(urls(servers)) as client:
+            await client.ft("idx").search("*")
+
+    assert len(ring.info(target_nodes="all")) == len(servers)
+    for query in (
+        lambda: ring.ft("idx").search("*"),
+        lambda: ring.ts().mrange("-", "+", ["a=b"]),
+        lambda: ring.ts().pipeline().mget(["a=b"]).execute(),
+        ring.register_script("return redis.call('DBSIZE')"),
+        lambda: asyncio.run(search(AsyncioRingClient)),
+        lambda: trio.run(search, TrioRingClient),
+    ):
+        with pytest.raises(redis.RedisClusterException, match="has no key"):
+            query()
