@@ -104,7 +104,7 @@ class Session:
         reply = self._exchange(args)
         for _ in range(REDIRECTS_MAX):
             target = self._redirect(reply)
-            if target is None or self._is_script_output(args):
+            if target is None or self._is_script_output(args, reply):
                 break
             self._move(*target, asking=reply.data.startswith(b"ASK "))
             reply = self._exchange(args)
@@ -263,12 +263,12 @@ class Session:
         except ValueError:
             return None
 
-    def _is_script_output(self, args: Sequence[bytes]) -> bool:
-        """Return whether a redirect was the reply of a script that has run, because this node serves its keys."""
+    def _is_script_output(self, args: Sequence[bytes], redirect: Reply) -> bool:
+        """Return whether a redirect may come from a script, whose author must not choose where the password goes."""
         if args[0].upper() not in _SCRIPT_COMMANDS or self.queued is not None:
             return False
-        keys = args[3 : 3 + int(args[2])]
-        return not keys or not self._exchange([b"EXISTS", *keys]).is_error
+        # "(" is no valid script, digest or function name, so only the node itself can answer this.
+        return self._exchange([args[0], b"(", *args[2:]]).data != redirect.data
 
     def _move(self, slot: int, address: Address, *, asking: bool) -> None:
         in_transaction = self.queued is not None

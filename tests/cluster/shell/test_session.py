@@ -78,6 +78,14 @@ def test_redirect_from_a_script_does_not_run_it_again(session: Session) -> None:
     assert session.run([b"GETDEL", LOW]).data == b"1"
 
 
+def test_script_cannot_redirect_a_user_with_few_permissions(cluster: RunningNodes, session: Session) -> None:
+    for port in cluster.ports:
+        cluster.call(port, "ACL", "SETUSER", "caller", "on", ">p", "~*", "+@all", "-@read")
+    session.run([b"AUTH", b"caller", b"p"])
+    for key in (LOW, HIGH):
+        assert session.run([b"EVAL", b"return {err='MOVED 1 127.0.0.1:1'}", b"1", key]).text == "MOVED 1 127.0.0.1:1"
+
+
 def test_next_node_gets_the_login_after_auth_and_reset(cluster: RunningNodes, session: Session) -> None:
     for port in cluster.ports:
         cluster.call(port, "ACL", "SETUSER", "other", "on", ">p", "~*", "+@all")
