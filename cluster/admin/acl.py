@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from ..errors import NodeRefused, OperatorError
 from .connections import NodeLink
@@ -85,6 +86,10 @@ def apply_users(link: NodeLink, wanted: Mapping[str, list[bytes]]) -> None:
         link.call("ACL", "SAVE")
     except NodeRefused:  # It has no ACL file.
         link.call("CONFIG", "REWRITE")
+    else:
+        if b"nopass" in wanted.get(DEFAULT_USER, ()):
+            with suppress(NodeRefused):  # A `requirepass` that stayed in the file would keep the node from starting.
+                link.call("CONFIG", "REWRITE")
 
 
 def copy_users(sources: Sequence[NodeLink], new_node: NodeLink) -> bool:

@@ -9,13 +9,16 @@ from ..dispatch.command import command, keys
 from ..dispatch.docs import container_help
 from ..errors import CommandError, as_text, subcommand_error
 from ..pubsub.channels import PubSub, Topic
+from ..replication.restart_guard import HELLO_CHANNEL
 from ..resp.reply import ZERO, array, bulk, bulk_array, integer
+from ..security.users import Users
 
 SUBSCRIBER = "pubsub noscript loading stale"
 PUBLISHER = "pubsub loading stale fast may_replicate"
 QUERY = "pubsub loading stale"
 GROUP = "pubsub"
 CHANNELS = keys("not_key")
+_HELLO_CHANNEL = HELLO_CHANNEL.encode()
 
 
 def _subscribe(pubsub: PubSub, client: Client, args: list[bytes], topic: Topic) -> bytes:
@@ -101,12 +104,16 @@ def _forward(pubsub: PubSub, client: Client, args: list[bytes], *, in_shard: boo
 
 
 @command("publish", arity=3, flags=PUBLISHER, since="2.0.0", group=GROUP)
-def publish(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
+def publish(pubsub: PubSub, users: Users, client: Client, args: list[bytes]) -> bytes:
     """PUBLISH channel message -> number of clients on this node that received it
 
     Posts a message to a channel.
     Complexity: O(N+M) where N is the number of subscribers and M the number of patterns subscribed to by any client.
     """
+    if args[1] == _HELLO_CHANNEL:
+        if client.flags & CLIENT_PRIMARY:  # Redis does not check the sender. Sentinels greet each replica themselves.
+            return ZERO
+        users.check_sentinel(client, args[1], b"slaveof", b"replicaof")
     count = pubsub.publish(args[1], args[2])
     if client.dispatcher.journal.active or pubsub.peers is not None:
         _forward(pubsub, client, args, in_shard=False)

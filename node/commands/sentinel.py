@@ -20,6 +20,7 @@ from ..dispatch.docs import container_help
 from ..errors import CommandError, NotIntegerError, as_text
 from ..replication.restart_guard import HELLO_CHANNEL
 from ..resp.reply import OK, array, bulk, bulk_array, integer, simple
+from ..security.users import Users
 from ..sentinel.core.hosts import parse_ip
 from ..sentinel.core.instances import Instance, Node, Vote
 from ..sentinel.core.messages import EPOCH_MAX, Address
@@ -152,16 +153,19 @@ def role(client: Client, service: SentinelService, args: list[str]) -> bytes:
 # Between Sentinels
 
 
-@_command("publish", arity=3, flags="pubsub loading stale fast", since="2.0.0")
-def publish(client: Client, service: SentinelService, args: list[str]) -> bytes:
+@command("publish", arity=3, flags="pubsub loading stale fast", since="2.0.0", group=SENTINEL_GROUP)
+def publish(sentinel: SentinelService, users: Users, client: Client, args: list[bytes]) -> bytes:
     """PUBLISH channel message -> 1
 
     Delivers another Sentinel's hello.
     Complexity: O(1)
     """
-    if args[0] != HELLO_CHANNEL:
+    if as_text(args[1]) != HELLO_CHANNEL:
         raise CommandError("Only HELLO messages are accepted by Sentinel instances.")
-    service.core.on_hello(args[1])
+    users.check_sentinel(client, args[1], b"sentinel|is-master-down-by-addr", b"sentinel|is-primary-down-by-addr")
+    sentinel.advance()
+    sentinel.core.on_hello(as_text(args[2]))
+    sentinel.apply_effects()
     return integer(1)
 
 

@@ -43,6 +43,7 @@ class User:
         "name",
         "nopass",
         "passwords",
+        "permissions_id",
         "permits",
         "sanitizes",
         "selectors",
@@ -60,9 +61,13 @@ class User:
         self.is_unrestricted = False
         self.permits: dict[int, dict[bytes, Permit]] = {}
         """The commands that have been admitted under these rules. See `permits`."""
+        self.permissions_id = object()
+        """Replaced whenever the selectors change. No other user has the same one, even under the same name."""
 
     def adopt_rules(self, other: User) -> None:
         """Adopt the rules of `other`, which must not be used afterwards."""
+        if [*map(Selector.describe, self.selectors)] == [*map(Selector.describe, other.selectors)]:
+            other.permissions_id = self.permissions_id
         for name in self.__slots__:
             if name != "name":
                 setattr(self, name, getattr(other, name))
@@ -172,6 +177,10 @@ class User:
     def _find_selectors(self, command: Command, args: list[bytes], database: int) -> list[Selector]:
         """Return the selectors that allow the command, whatever its keys."""
         return [each for each in self.selectors if each.denial(command, args, (), database) is None]
+
+    def allows_any_command(self, *names: bytes) -> bool:
+        """Return whether a selector allows one of these commands, whatever its keys, channels and databases."""
+        return any(each.allows_command(self._table.original[name]) for each in self.selectors for name in names)
 
     def allows_channel(self, name: bytes, *, is_pattern: bool) -> bool:
         """Return whether any selector allows the channel or pattern."""

@@ -61,6 +61,11 @@ class Context:
         return self._caller.user.name
 
     @property
+    def permissions_id(self) -> object:
+        """Identifies the caller's user and its current permissions on this node. Store it with kept results."""
+        return self._caller.user.permissions_id
+
+    @property
     def now_ms(self) -> int:
         """The node's Unix time. An in-place command that writes it must use `replicate_as`."""
         return self._caller.clock.unix_ms

@@ -142,9 +142,10 @@ class Coordinator(Context):
         """The metadata that led to its writes. It can start again only if it would make the same ones."""
 
     async def run(self, start: Callable[[Coordinator], Coroutine[Any, Any, Any]]) -> Any:
-        """Return the result of the first attempt whose metadata proves to be current."""
+        """Return the result of the first attempt whose metadata and permissions prove to be current."""
         while True:
             self._begin_attempt()
+            permissions_id = self.permissions_id
             try:
                 try:
                     result = await start(self)
@@ -152,7 +153,9 @@ class Coordinator(Context):
                     await self._validate_metadata()  # "No such index" may be outdated too.
                     raise
                 await self._validate_metadata()
-                return result
+                if self._has_effects or permissions_id is self.permissions_id:
+                    return result
+                self._obstacle = "The user's permissions have changed"
             except _Restart:
                 if not self._may_restart:
                     raise _GiveUp from None

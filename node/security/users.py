@@ -15,7 +15,7 @@ from ..clock import Clock
 from ..config.config import Config, ConfigFileError
 from ..dispatch.acl_rules import UNKNOWN_COMMAND, Reason, RuleError, has_blanks, merge_selector_args
 from ..dispatch.categories import acl_categories
-from ..dispatch.client import CLIENT_AUTH, CLIENT_CLOSING, Client
+from ..dispatch.client import CLIENT_AUTH, CLIENT_CLOSING, CLIENT_MONITOR, CLIENT_REPLICA, CLIENT_TRACKING, Client
 from ..dispatch.command import Command, CommandTable
 from ..dispatch.user import User
 from ..errors import CommandError, as_text
@@ -34,6 +34,12 @@ _CONFLICTING_SOURCES = (
     " setup is very likely to lead to configuration errors and security holes, please define either an ACL file or"
     " declare users directly in your redis.conf, but not both."
 )
+_PASSWORD_OVERRIDDEN = (
+    "'requirepass' is set, but {}, so clients would need no password. Define 'user default' there with a password or"
+    " as 'off', or remove 'requirepass'."
+)
+_FEEDS = {CLIENT_MONITOR: (b"monitor",), CLIENT_REPLICA: (b"psync", b"sync"), CLIENT_TRACKING: (b"client|tracking",)}
+"""The flags of clients that keep receiving data, and the commands that start that."""
 _DENIED = {
     Reason.COMMAND: ("", "execute the command or subcommand"),
     Reason.KEY: ("a key", "touch the specified keys"),
@@ -101,13 +107,15 @@ class Users:
                 raise CommandError(f"Error in ACL SETUSER modifier '{_redact(rule)}': {error}") from None
         changed.update()
         self._store(changed)
+        if not self.default.needs_password:
+            self._config.requirepass = ""  # CONFIG REWRITE must not write a file that contradicts itself.
 
     def _store(self, changed: User) -> None:
         """Add a user, or give its rules to the existing one, whose clients stay logged in."""
         user = self._by_name.setdefault(changed.name, changed)
         if user is not changed:
             user.adopt_rules(changed)
-            self._close_forbidden_subscribers(user)
+            self._close_forbidden_feeds(user)
         if user is self.default:
             self._authenticate_all_if_nopass()
 
@@ -160,16 +168,19 @@ class Users:
                 set_authenticated(client, True)
 
     def _close_clients(self, removed: list[User]) -> None:
+        for user in removed:  # The rest of a running transaction has no permissions, not those of the default user.
+            user.adopt_rules(self._create_user(user.name))
         for client in [*self._clients.values()]:
             if client.user in removed:
-                client.switch_user(self.default)
                 set_authenticated(client, False)
                 _disconnect(client, "user deleted")
 
-    def _close_forbidden_subscribers(self, user: User) -> None:
-        """Disconnect the user's clients that have a forbidden subscription (Redis: ACLKillPubsubClientsIfNeeded)."""
-        for client in [*self._clients.values()]:
-            if client.user is user and not all(
+    def _close_forbidden_feeds(self, user: User) -> None:
+        """Disconnect the user's clients that receive what is now forbidden (Redis: ACLKillPubsubClientsIfNeeded)."""
+        for client in [each for each in self._clients.values() if each.user is user]:
+            if any(client.flags & flag and not user.allows_any_command(*names) for flag, names in _FEEDS.items()):
+                _disconnect(client, "command no longer allowed")
+            elif not all(
                 user.allows_channel(name, is_pattern=kind == b"p")
                 for kind, names in client.subscriptions.items()
                 for name in names
@@ -192,6 +203,8 @@ class Users:
                     " not a configuration error.",
                     user_data(as_text(name)),
                 )
+        if config.requirepass and not self.default.needs_password:
+            raise ConfigFileError(_PASSWORD_OVERRIDDEN.format("the configuration gives the default user 'nopass'"))
         if config.aclfile:
             try:
                 self.load()
@@ -231,8 +244,10 @@ class Users:
         if errors:
             end = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
             raise CommandError(errors + end)
-        if DEFAULT_USER not in found:
-            found[DEFAULT_USER] = self._create_unrestricted(DEFAULT_USER)
+        cause = "gives the default user 'nopass'" if DEFAULT_USER in found else "does not define the default user"
+        default = found.setdefault(DEFAULT_USER, self._create_unrestricted(DEFAULT_USER))
+        if self._config.requirepass and not default.needs_password:
+            raise CommandError(_PASSWORD_OVERRIDDEN.format(f"the aclfile {path} {cause}"))
         self.delete(self._by_name.keys() - found.keys())
         for user in found.values():
             self._store(user)
@@ -275,6 +290,13 @@ class Users:
             raise CommandError(text) from None
 
     # -- Permission checks
+
+    def check_sentinel(self, client: Client, channel: bytes, *commands: bytes) -> None:
+        """Log and raise a NOPERM error for a hello, unless the client may run one of a Sentinel's `commands`."""
+        if not client.user.allows_any_command(*commands):
+            self.log.add(client, self._table.original[b"publish"], Reason.CHANNEL, channel, client.user.name)
+            text = f"No permissions to access a channel: publishing to {as_text(channel)} needs +{as_text(commands[0])}"
+            raise CommandError(text, "NOPERM")
 
     def check_permissions(
         self, client: Client, command: Command, args: list[bytes], queued: bool

@@ -266,6 +266,21 @@ def test_incomplete_result_is_an_error(cluster: LocalCluster) -> None:
         first.call("TALLY.SUM", "all")
 
 
+def test_query_starts_again_if_permissions_change_while_it_waits(cluster: LocalCluster) -> None:
+    first, second = cluster.nodes[:2]
+    for node in cluster.nodes:
+        node.call("ACL", "SETUSER", "leaver", "on", "nopass", "+@all", "~t:*")
+    second.call("CONFIG", "SET", "tally.ready", "no")
+    with connect(first.url) as client:
+        client.auth("any", "leaver")
+        client.connection.send_command("TALLY.SUM", "all")
+        wait_until(lambda: b"blocked_clients:1" in first.call("INFO", "clients"), "the query to wait")
+        first.call("ACL", "SETUSER", "leaver", "resetkeys")
+        second.call("CONFIG", "SET", "tally.ready", "yes")
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            client.connection.read_response()
+
+
 def test_local_command_starts_again_if_slots_leave_while_it_waits() -> None:
     settings = {"cluster-allow-replica-migration": "no"}
     with LocalCluster(2, 0, modules=[TALLY], settings=settings) as cluster, connect(cluster.nodes[0].url) as client:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import socket
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -13,6 +15,8 @@ from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.dispatch.client import Client
 from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.security.failed_logins import FREE_FAILURES
+
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.usefixtures("plane")
 
@@ -188,7 +192,8 @@ def test_acl_load_logs_out_only_the_clients_of_removed_users(tmp_path: Path, mak
     (tmp_path / "users.acl").write_text("user alice on nopass ~* +get\n")
     node.server.dispatcher.run(alice, [[b"ACL", b"LOAD"], [b"SET", b"k", b"v"], [b"GET", b"k"]])
     assert [line.split()[0] for line in alice.out.splitlines()] == [b"+OK", b"-NOPERM", b"$-1"]
-    assert (alice.user.name, bob.user.name) == (b"alice", b"default")
+    assert (alice.user.name, alice.authenticated) == (b"alice", True)
+    assert said(node, bob, "GET", "k").startswith(("NOAUTH", "NOPERM"))
 
 
 def test_users_persist_in_the_acl_file_or_redis_conf(tmp_path: Path, make_node: Any) -> None:
@@ -219,3 +224,73 @@ def test_users_persist_in_the_acl_file_or_redis_conf(tmp_path: Path, make_node: 
         "port 7000",
         "user default on nopass sanitize-payload ~* resetchannels +@all",
     ]
+
+
+@pytest.mark.parametrize(
+    ("rules", "is_allowed"),
+    [("+@all -@admin", False), ("+@all -@dangerous (&* +publish)", False), ("+@all -@admin +slaveof", True)],
+)
+def test_only_a_user_that_may_reconfigure_replication_publishes_hellos(node: Any, rules: str, is_allowed: bool) -> None:
+    channel, body = "__sentinel__:hello", "return redis.call('PUBLISH', '__sentinel__:hello', 'forged')"
+    node.ask("FUNCTION", "LOAD", f"#!lua name=l\nredis.register_function('f', function() {body} end)")
+    client, publish = user(node, "&*", *rules.split()), ("PUBLISH", channel, "forged")
+    for args in [("PUBLISH", "a", "b"), publish, ("MULTI",), publish, ("EXEC",), ("EVAL", body, 0), ("FCALL", "f", 0)]:
+        node.ask(*args, client=client)
+    assert sum(b"forged" in args for args in node.propagated()) == 4 * is_allowed
+
+
+@pytest.mark.parametrize(
+    ("line", "is_open"),
+    [("alice on >a", True), ("default on nopass +@all", True), ("default on >b", False), ("default off nopass", False)],
+)
+def test_acl_file_cannot_cancel_requirepass(make_node: Any, line: str, is_open: bool) -> None:
+    Path("users.acl").write_text("user default on >secret +@all")
+    node = make_node(aclfile="users.acl", requirepass="secret")
+    node.ask("AUTH", "secret")
+    Path("users.acl").write_text(f"user {line}")
+    assert ("'requirepass' is set" in said(node, node.client, "ACL", "LOAD")) == is_open
+    assert node.server.users.default.needs_password
+    if is_open:
+        with pytest.raises(ConfigFileError, match="'requirepass' is set, but the aclfile"):
+            make_node(aclfile="users.acl", requirepass="secret")
+
+
+@pytest.mark.parametrize("mode", [[], ["--sentinel"]], ids=str)
+def test_user_line_cannot_cancel_requirepass(mode: list[str]) -> None:
+    Path("node.conf").write_text("user default on nopass +@all\nrequirepass secret")
+    config = Config()
+    config.load_args(["node.conf", *mode])
+    with pytest.raises(ConfigFileError, match="'requirepass' is set"):
+        create_server(config)
+
+
+def test_removing_the_default_password_clears_requirepass(make_node: Any) -> None:
+    node = make_node(requirepass="secret")
+    node.ask("AUTH", "secret")
+    node.ask("ACL", "SETUSER", "default", "nopass")
+    assert node.ask("CONFIG", "GET", "requirepass") == [b"requirepass", b""]
+
+
+def test_transaction_that_deletes_its_user_gains_no_permission(node: Any) -> None:
+    node.ask("SET", "secret", "hidden")
+    client = user(node, "+@transaction", "+eval", "+acl|deluser")
+    node.server.clients[client.id] = client
+    for command in ("MULTI", "ACL DELUSER alice", "EVAL return(redis.call('GET','secret')) 0"):
+        node.ask(*command.split(), client=client)
+    assert "NOPERM" in said(node, client, "EXEC")
+
+
+@pytest.mark.parametrize(
+    ("command", "rule"), [("MONITOR", "-monitor"), ("CLIENT TRACKING ON BCAST", "-client"), ("PSYNC ? -1", "-@admin")]
+)
+def test_feed_ends_with_its_permission(processes: Any, command: str, rule: str) -> None:
+    server = processes.node()
+    server.call("ACL", "SETUSER", "alice", "on", "nopass", "+@all")
+    with socket.create_connection(("127.0.0.1", server.port)) as sock:
+        sock.sendall(b"AUTH alice x\r\n")
+        sock.recv(5)
+        sock.sendall(f"{command}\r\n".encode())
+        wait_until(lambda: re.search(rb"flags=[OSt]", server.call("CLIENT", "LIST")), "the feed starts")
+        for change in ("-get", rule):
+            server.call("ACL", "SETUSER", "alice", change)
+            assert (b"user=alice" in server.call("CLIENT", "LIST")) == (change != rule)

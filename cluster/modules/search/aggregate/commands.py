@@ -50,10 +50,12 @@ def store_cursor(context: Context, request: list[Any]) -> int:
 @module.command("ft.cursor read")
 async def read_cursor(context: Context, index: bytes, cursor_id: int, *, count: int = 0) -> Any:
     """Returns the next rows of an aggregation."""
+    from .. import catalog
     from . import aggregation, cursors
 
     if count < 0:
         raise CommandError(f"Bad value for COUNT: `{count}`")
+    catalog.resolve(context, index)  # This node's rules apply too.
     slot = cursors.find_slot(cursor_id)
     [(rows, total, next_id)] = await context.fan_out(take_rows, (index, cursor_id, count), slot=slot)
     return aggregation.format_reply(rows, total, context.protocol), next_id

@@ -1,6 +1,7 @@
 """Cursors, which hold the rest of a finished aggregation.
 
-A cursor is stored on one primary. Its ID includes one of that node's slots, so that any node can find it.
+A cursor is stored on one primary. Its ID includes one of that node's slots, so that any node can find it. Its rows
+no longer show which keys they came from, so it ends when its user's permissions change.
 """
 
 import secrets
@@ -47,13 +48,16 @@ class CursorOptions(NamedTuple):
 
 @dataclass
 class _Cursor:
-    user: bytes
+    permissions_id: object
     schema: Schema
     rows: deque[bytes]
     total: int
     options: CursorOptions
     size_bytes: int
     used_ms: int
+
+    def belongs_to(self, context: Context, schema: Schema) -> bool:
+        return self.permissions_id is context.permissions_id and self.schema.name == schema.name
 
 
 def find_slot(cursor_id: int) -> int:
@@ -70,7 +74,7 @@ class Cursors(Observer):
     def add(self, context: Context, index: bytes, slot: int, rows: list[Any], total: int, options: Any) -> int:
         """Store rows, and return the cursor's ID. Raise CommandError if that exceeds a limit."""
         schema, others = catalog.resolve(context, index), self._open.values()
-        if sum((each.user, each.schema.name) == (context.user, schema.name) for each in others) >= CURSORS_MAX:
+        if sum(each.belongs_to(context, schema) for each in others) >= CURSORS_MAX:
             raise CommandError("Too many cursors allocated for index")
         packed = deque(map(msgpack.Packer().pack, rows))
         size_bytes = sum(map(len, packed)) + len(packed) * _ROW_OVERHEAD_BYTES
@@ -83,7 +87,7 @@ class Cursors(Observer):
             cursor_id = secrets.randbelow(_ID_LIMIT // _SLOT_COUNT) * _SLOT_COUNT + slot
         now_ms = self._database.monotonic_ms
         self._open[cursor_id] = _Cursor(
-            context.user, schema, packed, total, CursorOptions(*options), size_bytes, now_ms
+            context.permissions_id, schema, packed, total, CursorOptions(*options), size_bytes, now_ms
         )
         return cursor_id
 
@@ -114,7 +118,7 @@ class Cursors(Observer):
 
     def _find(self, context: Context, index: bytes, cursor_id: int) -> _Cursor | None:
         schema, cursor = catalog.resolve(context, index), self._open.get(cursor_id)
-        if cursor is None or (cursor.user, cursor.schema.name) != (context.user, schema.name):
+        if cursor is None or not cursor.belongs_to(context, schema):
             return None
         catalog.check_access(context, cursor.schema)  # The name may now be that of an index of other keys.
         return cursor if self._is_valid(cursor) else None

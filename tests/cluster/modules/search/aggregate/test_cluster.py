@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack
-from itertools import cycle
+from contextlib import ExitStack, nullcontext
+from itertools import cycle, product
 from random import Random
+from typing import Any
 
 import pytest
 import redis
@@ -97,3 +98,29 @@ def test_cursors_take_at_most_a_tenth_of_maxmemory() -> None:
         node.call(*command)
         with pytest.raises(NodeRefused, match="OOM"):
             node.call(*command)
+
+
+def test_cursor_ends_when_the_permissions_of_its_user_change() -> None:
+    create = "SETUSER u reset on >p +@all ~*"
+    changes = {"SETUSER u resetkeys %R~*": False, f"DELUSER u,{create}": False, f"{create} >q": True}
+    with LocalCluster(shards=2, replicas=0) as cluster:
+
+        def change_users(commands: str) -> None:
+            for node, command in product(cluster.nodes, commands.split(",")):
+                node.call("ACL", *command.split())
+
+        def ask(node: Any, command: str) -> Any:
+            with redis.Redis(port=node.port, username="u", password="p", protocol=2) as client:
+                return client.execute_command(*command.split())
+
+        cluster.nodes[0].call("FT.CREATE", "all", "SCHEMA", "n", "NUMERIC")
+        for number, key in enumerate(["a", ""]):
+            cluster.primary_for(key, 0).call("HSET", key, "n", number)
+        for opener, reader, change in product(cluster.nodes, cluster.nodes, changes):
+            change_users(create)
+            _, cursor = ask(opener, "FT.AGGREGATE all * SORTBY 1 @n WITHCURSOR COUNT 1")
+            change_users(change)
+            with (
+                nullcontext() if changes[change] else pytest.raises(redis.ResponseError, match=r"not found|permissions")
+            ):
+                ask(reader, f"FT.CURSOR READ all {cursor}")
