@@ -26,7 +26,7 @@ def read_secrets(secret: str, path: str) -> list[bytes]:
             raise ListenError(f"cluster-secret-file {path} must hold one or two secrets, one per line")
         return found
     log.warning(
-        "No cluster-secret is configured: any host that reaches the bus port can join or disrupt the cluster. "
-        "Set cluster-secret or cluster-secret-file to the same value on all nodes."
+        "No cluster-secret is configured: any host that reaches the bus port can join or disrupt the cluster, "
+        "and obtain masterauth. Set cluster-secret or cluster-secret-file to the same value on all nodes."
     )
     return []

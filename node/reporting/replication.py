@@ -34,6 +34,7 @@ def replication_fields(server: Server) -> Fields:
         fields[f"slave{shown}"] = f"ip={host},port={port},state={AHEAD},offset={offset},lag=0"
     backlog = primary.backlog
     return fields | {
+        "hello_channel_protected": 1,
         "master_failover_state": replication.failover.state.value,
         "master_replid": identity.replid,
         "master_replid2": identity.replid2,

@@ -42,6 +42,10 @@ class Context:
     def is_tilted(self) -> bool:
         return self.tilt_since_ms is not None
 
+    @property
+    def peer_credentials(self) -> tuple[str, str]:
+        return (self.settings.user, self.settings.password) if self.settings.password else ("", self.password)
+
     def emit(self, effect: Effect) -> None:
         self.effects.append(effect)
 

@@ -8,9 +8,10 @@ from typing import Final
 from ...replication.restart_guard import HELLO_CHANNEL
 from .context import Context
 from .effects import Event, RunScript
-from .instances import Instance, Node, Peer
-from .messages import Address, Hello, Report
+from .instances import MISSED_HELLOS_MAX, Instance, Node, Peer
+from .messages import Address, Hello, Report, parse_hello
 from .settings import GroupSettings
+from .signatures import sign, verify
 
 MEMBERS_MAX: Final = 1024
 """How many replicas, and how many peers, are discovered for one primary."""
@@ -108,8 +109,48 @@ class Group:
             if is_new and len(self.replicas) < MEMBERS_MAX:
                 self.notify("+slave", self.add_replica(address))
 
-    def on_hello(self, text: str) -> None:
-        self._on_hello(text)
+    def remove_aliases(self) -> None:
+        """Keep one address for each server: that of the primary, or else one that the primary lists."""
+        reporting = [node for node in self.nodes if node.is_fresh and node.report.run_id]
+        if len({node.report.run_id for node in reporting}) == len(reporting):
+            return
+        listed = {*map(self.find_node, self.primary.report.replicas)}
+        by_run_id: dict[str, Node] = {}
+        for node in sorted(reporting, key=lambda node: (node is not self.primary, node not in listed)):
+            if (kept := by_run_id.setdefault(node.report.run_id, node)) is not node:
+                self.notify("-slave-alias", node, f"#same server as {kept.address}")
+                self.replicas.remove(node)
+                node.disconnect()
+                self._context.is_saved = False
+
+    @property
+    def _passwords(self) -> tuple[str, str]:
+        return self.settings.password, self._context.peer_credentials[1]
+
+    def on_message(self, node: Node, text: str) -> None:
+        """Pass on a hello from a server's channel, if only a Sentinel can have published it.
+
+        The addresses in a hello are sent passwords. Redis's Sentinels do not sign, but they also greet this one
+        directly, after logging in.
+        """
+        is_protected = node.is_fresh and node.report.protects_hellos
+        verified = text if is_protected else verify(text, node.report.run_id, self._passwords)
+        hello = parse_hello(verified or text)
+        if hello is None or hello.name != self.name:  # A server's administrator has no say in other groups.
+            return
+        if verified:
+            self._on_hello(verified)
+        else:
+            self._postpone_corrections(hello)
+
+    def _postpone_corrections(self, unverified: Hello) -> None:
+        # 1. Redis's Sentinels are cut off from the primary and from this one. 2. They promote a replica, which takes
+        # writes. If this Sentinel ignored their hellos altogether, it would demote that replica again.
+        context, peer = self._context, self.peers.get(unverified.sender_id)
+        is_cut_off = peer and context.age_ms(peer.hello_ms) > MISSED_HELLOS_MAX * context.timing.publish_period_ms
+        if is_cut_off and unverified.config_epoch > self.config_epoch:
+            for node in self.replicas:
+                node.role_since_ms = context.now_ms
 
     def discover_peer(self, address: Address, peer_id: str) -> Peer | None:
         """Return the sender of a hello, or None if it cannot be added. No ID or address may have two votes."""
@@ -140,6 +181,8 @@ class Group:
         primary = self._hosts.announced(self.primary.address)
         hello = Hello(sender, context.my_id, context.current_epoch, self.name, primary, self.config_epoch)
         instance.send("PUBLISH", HELLO_CHANNEL, hello)
+        if isinstance(instance, Node) and instance.report.run_id and not instance.report.protects_hellos:
+            instance.send("PUBLISH", HELLO_CHANNEL, sign(str(hello), instance.report.run_id, self._passwords))
         instance.greeted_ms = context.now_ms
 
     # Events

@@ -30,7 +30,7 @@ class Owner(Protocol):
 
     def on_report(self, node: Node, previous: Report) -> None: ...
 
-    def on_hello(self, text: str) -> None: ...
+    def on_message(self, node: Node, text: str) -> None: ...
 
 
 class Vote(NamedTuple):
@@ -159,8 +159,7 @@ class Peer(Instance):
         """The last epoch in which it has answered a request for its vote."""
 
     def _credentials(self) -> tuple[str, str]:
-        settings = self._context.settings
-        return (settings.user, settings.password) if settings.password else ("", self._context.password)
+        return self._context.peer_credentials
 
 
 class Node(Instance):
@@ -185,6 +184,9 @@ class Node(Instance):
     @property
     def is_connected(self) -> bool:
         return self.link.is_connected and self._subscription.is_connected and not self._subscription.pending
+
+    def is_same_server(self, other: Node) -> bool:
+        return other is self or self.report.run_id == other.report.run_id != ""
 
     def follows(self, other: Node) -> bool:
         upstream = self.report.upstream
@@ -230,7 +232,7 @@ class Node(Instance):
 
     def reconfigure(self, primary: Node) -> None:
         """Make it follow `primary`, or be the primary. Its clients are disconnected, so that they ask again."""
-        host, port = ("NO", "ONE") if primary is self else self._context.hosts.announced(primary.address)
+        host, port = ("NO", "ONE") if self.is_same_server(primary) else self._context.hosts.announced(primary.address)
         kills = [("CLIENT", "KILL", "TYPE", kind) for kind in ("normal", "pubsub")]
         # ACL rules and `rename-command` lines that were written for Redis's Sentinel name SLAVEOF, not REPLICAOF.
         self.transact([("SLAVEOF", host, port), *kills], lambda _: self._subscribe())
@@ -280,8 +282,8 @@ class Node(Instance):
     def _on_push(self, reply: object) -> None:
         self._heard_ms = self._context.now_ms
         match reply:
-            case ["message", _, str(text)]:
-                self._owner.on_hello(text)
+            case ["message", channel, str(text)] if channel == HELLO_CHANNEL:
+                self._owner.on_message(self, text)
             case ResponseError():
                 self._report_error(reply)
                 self._subscription.close()

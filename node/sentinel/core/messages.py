@@ -15,7 +15,7 @@ EPOCH_MAX: Final = 1 << 62
 """The highest epoch accepted from the network. It leaves room to count on within 64 bits."""
 
 _HELLO: Final = re.compile(r"([^,\s]+),(\d{1,5}),(\w{40}),(\d{1,19}),([^,]+),([^,\s]+),(\d{1,5}),(\d{1,19})", re.ASCII)
-_INFO_FIELD: Final = re.compile(r"\n((?:run_id|role|master_|slave|second_|replica_)\w*):([^\r]*)")
+_INFO_FIELD: Final = re.compile(r"\n((?:run_id|role|master_|slave|second_|replica_|hello_)\w*):([^\r]*)")
 _INFO_REPLICA: Final = re.compile(r"ip=([^,\s]+),port=(\d+)")
 
 
@@ -67,6 +67,7 @@ class Report:
         upstream: The server that it replicates.
         fork_offset: Where its history left that of `previous_replid`.
         is_behind: Whether it has restarted with less data than a replica; see `RestartGuard`.
+        protects_hellos: Whether only users that may reconfigure it can publish a hello on it.
     """
 
     text: str = ""
@@ -84,6 +85,7 @@ class Report:
     is_read_only: bool = False
     priority: int = DEFAULT_PRIORITY
     is_announced: bool = True
+    protects_hellos: bool = False
 
     @property
     def is_primary(self) -> bool:
@@ -120,6 +122,7 @@ def parse_report(reply: object) -> Report | None:
             is_behind=any(f",state={AHEAD}," in value for value in info.values()),
             priority=int(info.get("slave_priority", DEFAULT_PRIORITY)),
             is_announced=info.get("replica_announced") != "0",
+            protects_hellos=info.get("hello_channel_protected") == "1",
         )
     except (KeyError, ValueError):
         return None

@@ -56,6 +56,8 @@ class Monitor:
 
     def decide(self) -> None:
         """Update SDOWN and ODOWN, and start or continue a failover."""
+        if self.failover is None:
+            self.group.remove_aliases()
         for instance in self.group.instances:
             if (is_down := self._seems_down(instance)) != instance.is_down:
                 instance.down_since_ms = self._context.now_ms if is_down else None

@@ -63,7 +63,7 @@ class Sentinel:
         return effects
 
     def on_hello(self, text: str) -> None:
-        """Handle a hello. Those that are malformed, this Sentinel's own or about other primaries are dropped."""
+        """Handle a trusted hello, unless it is malformed, this Sentinel's own or about another primary."""
         if self.context.my_id not in text and (hello := parse_hello(text)) and hello.name in self.monitors:
             self.monitors[hello.name].on_hello(hello)
 

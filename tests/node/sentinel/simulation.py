@@ -237,6 +237,7 @@ class SimSentinel(Host):
             SentinelLine("monitor", [NAME, world.servers[0].address.host, str(PORT), str(quorum)]),
             SentinelLine("down-after-milliseconds", [NAME, str(DOWN_AFTER_MS)]),
             SentinelLine("failover-timeout", [NAME, str(FAILOVER_TIMEOUT_MS)]),
+            SentinelLine("auth-pass", [NAME, "secret"]),
         ]
         self.is_disk_full = False
         self.candidacy = 0
@@ -286,7 +287,9 @@ class SimSentinel(Host):
                     self._audit(Vote(args[5], int(args[4])))
                 self.connections[link].request(args)
             case Connect(link, address):
-                self.connections[link] = Connection(self, self.world.hosts[address], link)
+                self.connections[link] = Connection(
+                    self, self.world.aliases.get(address) or self.world.hosts[address], link
+                )
             case Close(link):
                 connection = self.connections.pop(link)
                 connection.requests.send(connection.close)
@@ -326,6 +329,7 @@ class World:
         self.latency_max_ms = self.rng.choice([1, 10, 100])
         self.do_pauses_work = True
         self.hosts: dict[Address, Host] = {}
+        self.aliases: dict[Address, Host] = {}
         self.events: list[tuple[int, str, str, str]] = []
         self.triggers: dict[str, Callable[[SimSentinel], object]] = {}
         self.votes: dict[tuple[SimSentinel, int], Vote] = {}

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import socket
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
 import pytest
 from pyredis_cluster.client.core.slot_map import parse_fields
 from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.rewrite import rewrite
 from pyredis_cluster.node.sentinel.core import conf
@@ -152,3 +155,45 @@ def test_replies_match_those_of_redis(processes: Processes) -> None:
         return replies
 
     assert converse(None) == converse("redis-8")
+
+
+@pytest.mark.parametrize(
+    ("server", "peer"),
+    [
+        ("node", None),
+        pytest.param("node", "redis-8", marks=pytest.mark.requires("redis-8")),
+        pytest.param("redis_8", None, marks=pytest.mark.requires("redis-8")),
+    ],
+)
+def test_application_cannot_forge_a_hello(processes: Processes, server: str, peer: str | None) -> None:
+    primary, app = getattr(processes, server)(), "app on >app ~app:* &* +@read +@write +@pubsub"
+    for rules in (app, "watcher on >one &* +@all"):
+        primary.call("ACL", "SETUSER", *rules.split())
+    options = [f"monitor m 127.0.0.1 {primary.port} 2", "auth-user m watcher", "auth-pass m one"]
+    text = "".join(f"sentinel {each}\n" for each in options) + f"user {app}\n"
+    ours = processes.sentinel(text)
+
+    def describe() -> dict[str, str]:
+        return parse_fields(ours.call("SENTINEL", "MASTER", "m"))
+
+    wait_until(lambda: describe()["runid"] and describe()["flags"] == "master", "the subscription")
+    with socket.create_server(("127.0.0.1", 0)) as trap:
+        address = f"127.0.0.1,{trap.getsockname()[1]}"
+        for target in (primary, ours):
+            with Connection("127.0.0.1", target.port) as link, suppress(ResponseError):
+                link.call("AUTH", "app", "app")
+                link.call("PUBLISH", "__sentinel__:hello", f"{address},{A.decode()},9,m,{address},9")
+        peer_id = processes.sentinel(text, peer).call("SENTINEL", "MYID")
+        wait_until(lambda: any(peer_id in each for each in ours.call("SENTINEL", "SENTINELS", "m")), "discovery")
+        trap.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            trap.accept()
+    assert (describe()["port"], describe()["num-other-sentinels"]) == (str(primary.port), "1")
+
+
+def test_primary_that_is_also_listed_by_ip_stays_the_primary(processes: Processes) -> None:
+    primary = processes.node()
+    lines = ["resolve-hostnames yes", "monitor m localhost {0} 1", "known-replica m 127.0.0.1 {0}"]
+    sentinel = processes.sentinel("".join(f"sentinel {each}\n" for each in lines).format(primary.port))
+    wait_until(lambda: not sentinel.call("SENTINEL", "REPLICAS", "m"), "the alias is removed", 90)
+    assert primary.info("replication")["role"] == "master"

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, product
 from random import Random
 
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.node.config.config import SentinelLine
 from pyredis_cluster.node.errors import CommandError
+from pyredis_cluster.node.replication.restart_guard import HELLO_CHANNEL
+from pyredis_cluster.node.sentinel.core.messages import Address, Hello
+from pyredis_cluster.node.sentinel.core.signatures import sign
 
-from tests.node.sentinel.simulation import DOWN_AFTER_MS, Host, SimSentinel, SimServer, World
+from tests.node.sentinel.simulation import DOWN_AFTER_MS, NAME, PORT, Host, SimSentinel, SimServer, World
 
 STAGES = ("+vote-for-leader", "+elected-leader", "+selected-slave", "+promoted-slave", "+slave-reconf-sent")
 
@@ -281,3 +285,57 @@ def test_higher_offset_in_an_abandoned_history_does_not_win(is_demoted: bool) ->
     world.run(2000)
     restart_with(primary, 0)
     assert world.run_until_stable() not in (former, primary)
+
+
+def publish(server: SimServer, text: str) -> None:
+    for client in filter(lambda each: each.is_subscribed, server.clients):
+        client.reply(["message", HELLO_CHANNEL, text])
+
+
+def test_forged_hello_changes_nothing() -> None:
+    world = World(0)
+    trap, peer = Address("10.6.6.6", 1), world.sentinels[0]
+    before = [each.disk for each in world.sentinels]
+    senders = product([trap, peer.address], ["f" * 40, peer.core.context.my_id])
+    for server, sender, primary in product(world.servers, senders, [trap, world.servers[1].address]):
+        hello = str(Hello(*sender, 9, NAME, primary, 9))
+        signed = [
+            sign(hello, server.run_id, ["", "guess"]),
+            sign(hello, server.run_id, []),
+            sign(hello, "x", ["secret"]),
+        ]
+        for text in (hello, f"{hello},", f"{hello},\udcff", *signed):
+            publish(server, text)
+    assert world.run_until_stable() is world.servers[0]
+    assert [each.disk for each in world.sentinels] == before
+
+
+def test_failover_by_an_unreachable_peer_that_does_not_sign_is_not_undone() -> None:
+    world = World(0, sentinels=2)
+    peer, promoted = world.sentinels[1], world.servers[1]
+    peer.kill()
+    promoted._set_upstream(None)
+    for _ in range(20):
+        publish(promoted, str(Hello(peer.address, peer.core.context.my_id, 1, NAME, promoted.address, 1)))
+        world.run(2000)
+    assert promoted.is_writable
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["primary", "replica"])
+@pytest.mark.parametrize("fault", ["none", "failover", "crash"])
+def test_server_with_two_addresses_counts_once(index: int, fault: str) -> None:
+    world = World(0, sentinels=1, replicas=1, quorum=1)
+    (sentinel,), alias = world.sentinels, Address("10.1.0.1", PORT + 1)
+    world.aliases[alias] = world.servers[index]
+    sentinel.kill()
+    sentinel.disk.append(SentinelLine("known-replica", [NAME, *map(str, alias)]))
+    sentinel.start()
+    world.run(1000)
+    if fault == "failover":
+        request_failover(sentinel)
+    elif fault == "crash":
+        world.servers[0].kill()
+    world.run(30_000)
+    world.heal()
+    assert world.run_until_stable() is world.servers[fault != "none"]
+    assert world.count("-slave-alias") == 1
