@@ -197,7 +197,7 @@ def test_commands_succeed_and_print_documented_output(folder: Folder, page: list
 
 @pytest.mark.parametrize("block", blocks_for(Runner.CONFIG), ids=str)
 def test_node_starts_with_configuration(processes: Processes, tmp_path: Path, block: Block) -> None:
-    if block.page == "docs/sentinel.md":
+    if "sentinel monitor" in block.code:
         assert processes.sentinel(block.code.replace("6379", str(free_port())) + 'requirepass ""').is_responding()
         return
     path = tmp_path / "example.conf"
