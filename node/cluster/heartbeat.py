@@ -79,7 +79,7 @@ class BusyHeartbeat:
             send = _send_while_overdue if native is None else native.send_while_overdue
             args = self._shared, self._stop_reader, self._beats, targets, period_ms, limit_ms
             thread = Thread(target=send, args=args, name="heartbeat", daemon=True)
-            with contextlib.suppress(RuntimeError):  # Out of threads. `set_deadline` tries again.
+            with contextlib.suppress(RuntimeError):  # No thread is available. `set_deadline` tries again.
                 thread.start()
                 self._thread = thread
 
@@ -92,6 +92,7 @@ class BusyHeartbeat:
 
     def close(self) -> None:
         """Stop the thread for good."""
+        self._schedule = Schedule((), 1, 0)
         self._stop()
         os.close(self._stop_reader)
         os.close(self._stop_writer)
