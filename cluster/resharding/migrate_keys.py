@@ -18,6 +18,7 @@ from .slot_keys import each_database
 KEYS_PER_MIGRATE = 100
 MIGRATE_TIMEOUT_MS = 10_000
 CALL_TIMEOUT_MS = MIGRATE_TIMEOUT_MS + 5_000.0
+SAVE_TIMEOUT_MS = 600_000.0
 
 KeysMovedCallback = Callable[[int], None]
 
@@ -46,8 +47,14 @@ def finish_slot(
     """Migrate the remaining keys of an open slot and transfer its ownership."""
     move_keys(slot, source, target, replace, on_keys_moved)
     # The target goes first. If it died after the others had been updated, the slot would have no owner.
-    target.link.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
+    _take_slot(slot, target)
     announce_owner([slot], target.node_id, [source, *others])
+
+
+def _take_slot(slot: int, owner: Member) -> None:
+    """Assign a slot on its owner. One of our nodes first saves the slot's keys."""
+    timeout_ms = SAVE_TIMEOUT_MS if owner.is_pyredis else None
+    owner.link.call("CLUSTER", "SETSLOT", slot, "NODE", owner.node_id, timeout_ms=timeout_ms)
 
 
 def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Member]) -> None:
@@ -70,6 +77,7 @@ def collect_keys(slot: int, source: Member, owner: Member, replace: bool, on_key
     """Move a slot's stray keys to its owner. `source` must be importing the slot, or it would redirect MIGRATE."""
     announce_owner([slot], owner.node_id, [source])
     move_keys(slot, source, owner, replace, on_keys_moved, is_stray=True)
+    _take_slot(slot, owner)
     source.link.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
 

@@ -215,9 +215,10 @@ class Resharder:
 
     def _choose_batch(self, topology: Topology, source: Member, target: Member, goal: Goal) -> Batch:
         slots = [slot for slot in goal.slots if topology.owners.get(slot) == source.node_id][:BATCH_SLOTS_MAX]
+        keys_max = max(BATCH_KEYS_MAX, target.key_count)  # The target may save all of its keys for each batch.
         taken = key_count = 0
         for count in count_keys(source.link, slots):
-            if taken and key_count + count > BATCH_KEYS_MAX:
+            if taken and key_count + count > keys_max:
                 break
             taken += 1
             key_count += count

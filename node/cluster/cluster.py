@@ -16,6 +16,7 @@ from pyredis_cluster.gossip.model.member import unpack_record
 from ..dispatch.client import Client
 from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
+from ..persistence.checkpoints import CHECKPOINT_TIMEOUT_MS, NOT_SAVED, Checkpoint
 from ..resp.reply import OK
 from .bus import Bus
 
@@ -155,25 +156,34 @@ class Cluster:
         is_running = primary is not None and not (primary.failed or primary.is_stopped or primary.suspected)
         return is_running and self.core.durability.is_intact() and not self.core.health.is_isolated
 
-    def run_when_answered(self, client: Client, args: list[bytes], operation: Callable[[], None]) -> bytes:
-        """Run an operation on the core and return the reply. The client is blocked while it raises AnswerPending."""
+    def run_when_answered(self, client: Client, args: list[bytes], operation: Callable[[], None], after: Checkpoint | None = None) -> bytes:
+        """Run an operation on the core and return the reply. The client is blocked while it raises AnswerPending.
+
+        It does not run before the checkpoint `after` has succeeded.
+        """
         command = client.command
         assert command is not None
+        clock, deadline_ms = self._dispatcher.clock, 0
 
         def attempt(*, may_wait: bool = True) -> bytes | None:
+            nonlocal deadline_ms
+            if after is not None and not after.is_saved:
+                return None if may_wait and after.is_saved is None else self._dispatcher.fail(command, NOT_SAVED)
+            deadline_ms = deadline_ms or clock.monotonic_ms + ANSWER_WAIT_MS
             if may_wait and self.bus.scripting.running is not None:
                 return None
             try:
                 operation()
             except ClusterError as error:
-                is_waiting = may_wait and isinstance(error, AnswerPending)
+                is_waiting = may_wait and isinstance(error, AnswerPending) and clock.monotonic_ms < deadline_ms
                 return None if is_waiting else self._dispatcher.fail(command, CommandError(str(error)))
             finally:
                 self.bus.apply_effects()
             return OK
 
+        timeout_ms = ANSWER_WAIT_MS if after is None else CHECKPOINT_TIMEOUT_MS
         return attempt(may_wait=client.may_block) or self._dispatcher.blocking.block_until(
-            client, args, ANSWER_WAIT_MS, attempt, lambda _: attempt(may_wait=False) or OK
+            client, args, timeout_ms, attempt, lambda _: attempt(may_wait=False) or OK
         )
 
     def reserve_epoch(self, node_id: str) -> int:

@@ -27,6 +27,8 @@ from .command import Command
 TRANSACTION_MAX_BYTES = 1 << 32
 """The size limit of a transaction, which is buffered until its EXEC arrives."""
 
+SAVE: Final = b"SAVE"
+"""`REPLCONF GETACK * SAVE` follows keys that have come from another shard."""
 RECORD = b"RECORD"
 """`REPLCONF GETACK * RECORD value` carries a cluster member's record (address, role, slots), encoded as on the bus."""
 
@@ -70,6 +72,7 @@ class Replayer:
         """The commands since MULTI."""
         self.held_bytes = 0
         """The size of the open transaction, including its MULTI."""
+        self.save_wanted = False
         self.ack_wanted = False
         self.records: list[bytes] = []
         """The member records that have arrived, for the caller to take."""
@@ -204,9 +207,11 @@ class Replayer:
             self._on_error_reply(reply, command.name)
 
     def _on_getack(self, args: list[bytes]) -> None:
-        """Handle REPLCONF GETACK, whose extra arguments carry an epoch or a member record."""
+        """Handle REPLCONF GETACK, whose extra arguments carry an epoch, a member record or a request to save."""
         self.ack_wanted = True
         match args:
+            case [_, kind] if kind == SAVE:
+                self.save_wanted = True
             case [_, kind, value] if kind == EPOCH:
                 self._dispatcher.journal.epoch.apply(value)
             case [_, kind, value] if kind == RECORD and not self._dispatcher.state.is_loading:

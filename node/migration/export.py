@@ -3,13 +3,18 @@
 The source releases the slots only after the target has claimed them, under an epoch that the voters have reserved.
 Writes are paused from the request for that claim until the reply. Without a reply, the source obtains a later epoch
 before it serves the slots again, so that a late claim loses.
+
+If the source has data files, the target saves the keys before it may claim them. Otherwise: 1. The source has saved a
+key. 2. The target claims it. 3. Both crash. The target returns without the key, and the source purges its own copy.
 """
 
 from __future__ import annotations
 
 import logging
+import secrets
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import hiredis
@@ -20,6 +25,7 @@ from ..dispatch.pausing import PausePurpose
 from ..errors import CommandError
 from ..keyspace.metadata import offer_command
 from ..networking.outgoing import Address, DisconnectReason
+from ..persistence.checkpoints import CHECKPOINT_TIMEOUT_MS
 from ..process.allocated import buffer_bytes
 from ..process.logging import user_data
 from .job import Job, JobState
@@ -55,7 +61,24 @@ HANDOFF_TIMEOUT_MS = 3_000
 VOTES_TIMEOUT_MS = 10_000
 """How long a job that is ready for the handoff waits for a reserved epoch."""
 
+SAVE_REPEAT_MS = 1_000
+"""How often SAVE is repeated while the target is saving, so that a silent target is noticed."""
+
+PAUSED_SAVE_WAIT_MS = 1_000
+"""How long writes stay paused for the target's second snapshot. A longer one ends after the handoff."""
+
 _INCOMPLETE = object()
+
+
+@dataclass
+class _SaveRequest:
+    """A SAVE for the target, with the size of the tail and the number of this node's own saves at that time."""
+
+    sent_ms: int
+    tail_bytes: int
+    own_saves: int
+    token: bytes = field(default_factory=lambda: secrets.token_hex(16).encode())
+    is_done: bool = False
 
 
 class SlotExport:
@@ -89,6 +112,7 @@ class SlotExport:
         )
         self._rate_limit = RateLimit(job.max_bytes_per_s)
         self._throttle = WriteThrottle()
+        self._save: _SaveRequest | None = None
         self._paused_since_ms = 0
         self._epoch = 0
         """The epoch reserved for the target's claim, or 0 if there is none or the target has rejected it as stale."""
@@ -151,6 +175,9 @@ class SlotExport:
             connection.close()
             self.on_lost(DisconnectReason.CLOSED, "its reply is not valid RESP")
             return
+        if self._save is not None and self._save.token in replies:
+            replies.remove(self._save.token)
+            self._save.is_done = True
         if self.job.state is JobState.HANDOFF or hiredis.ReplyError in {*map(type, replies)}:
             for reply in replies:
                 if connection.connected:
@@ -267,7 +294,7 @@ class SlotExport:
     def _advance_handoff(self) -> None:
         job, now_ms = self.job, self._clock.monotonic_ms
         is_streaming = job.state is JobState.STREAMING and not self._is_rate_limited
-        is_near = is_streaming and self._behind_bytes < HANDOFF_BACKLOG_BYTES
+        is_near = is_streaming and self._behind_bytes < HANDOFF_BACKLOG_BYTES and self._save_on_target()
         self._ready_since_ms = (self._ready_since_ms or now_ms) if is_near else 0
         if is_near and self._reserve_epoch():
             job.transition(JobState.PAUSED, self._clock.unix_ms)
@@ -278,7 +305,8 @@ class SlotExport:
                     is_home = self._cluster.owns_all([database.home_slot])
                     self._send_command(*offer_command(database, is_home=is_home))
         # Losing slots under an epoch that is not confirmed yet would disconnect the clients with held replies.
-        if job.state is JobState.PAUSED and not self._behind_bytes and self._cluster.is_claim_confirmed():
+        is_drained = job.state is JobState.PAUSED and not self._behind_bytes and self._save_tail_on_target()
+        if is_drained and self._cluster.is_claim_confirmed():
             if not self._cluster.owns_all(job.slots):
                 self.fail("this node does not own the slots any more")
             elif self._cluster.has_open_slots(job.slots):
@@ -290,6 +318,32 @@ class SlotExport:
                 self._request_claim()
         elif job.state is JobState.HANDOFF and not self._epoch and not self._take_back_reason and self._reserve_epoch():
             self._request_claim()
+
+    def _save_on_target(self) -> bool:
+        """Ask the target to save the keys if they may be on this node's disk. Return whether the job may go on."""
+        has_keys = self.job.keys_moved or self._tail.written_bytes
+        if self._save is None and has_keys and self._migrations.replication.append_only.is_node_persistent:
+            self._request_save()
+        return self._save is None or self._save.is_done
+
+    def _save_tail_on_target(self) -> bool:
+        """Like `_save_on_target`, for the writes that have reached this node's disk since that request."""
+        replication, save = self._migrations.replication, self._save
+        if save is None:
+            return self._save_on_target()
+        has_saved = replication.append_only.is_on or replication.persistence.saves != save.own_saves
+        if save.is_done and has_saved and self._tail.written_bytes > save.tail_bytes:
+            self._request_save()
+            return False
+        return save.is_done or self._clock.monotonic_ms - self._paused_since_ms >= PAUSED_SAVE_WAIT_MS
+
+    def _request_save(self) -> None:
+        own_saves = self._migrations.replication.persistence.saves
+        self._save = _SaveRequest(self._clock.monotonic_ms, self._tail.written_bytes, own_saves)
+        self._send_save(self._save)
+
+    def _send_save(self, save: _SaveRequest) -> None:
+        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"SAVE", self.job.name.encode(), save.token)
 
     def _reserve_epoch(self) -> bool:
         """Ask for an epoch for the target's claim, and return whether one is reserved."""
@@ -324,6 +378,7 @@ class SlotExport:
         job = self.job
         now_ms = self._clock.monotonic_ms
         idle_ms = now_ms - max(self._last_sent_ms, self._rate_limit.due_ms)
+        save = self._save if job.state is JobState.STREAMING and self._save and not self._save.is_done else None
         if job.state is JobState.HANDOFF and self._cluster.is_owned_by(job.slots, job.target_id):
             self._complete_handoff()
         elif self._take_back_reason:
@@ -336,6 +391,10 @@ class SlotExport:
             self.fail("no majority of the cluster approved the handoff; check that most nodes are reachable")
         elif self.is_forked and not self._unanswered and idle_ms >= SNAPSHOT_TIMEOUT_MS:
             self.fail("the snapshot's child process makes no progress")
+        elif save and now_ms - save.sent_ms >= CHECKPOINT_TIMEOUT_MS:
+            self.fail("the target did not save the keys in time")
+        elif save and not self._unanswered and idle_ms >= SAVE_REPEAT_MS:
+            self._send_save(save)
         else:
             if self._unanswered or not self.connection.connected:
                 self.connection.expire(SILENCE_TIMEOUT_MS)

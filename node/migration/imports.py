@@ -18,9 +18,10 @@ from ..dispatch.client import CLIENT_BLOCKED, CLIENT_IMPORT, Client
 from ..dispatch.connection import Connection
 from ..errors import CommandError
 from ..keyspace.slots import key_slot, slot_flags
+from ..persistence.checkpoints import NOT_SAVED, Checkpoint
 from ..process.logging import user_data
 from ..resp.parser import RequestParser
-from ..resp.reply import NO_REPLY
+from ..resp.reply import NO_REPLY, bulk
 from .job import Job, JobState
 
 if TYPE_CHECKING:
@@ -70,6 +71,8 @@ class SlotImport:
         """Withheld replies, each with the journal offset that the replicas must reach first."""
         self._replicas = [link for link in self._primary.links.values() if link.in_sync]
         """The links of the replicas that were in sync at the start."""
+        self._checkpoint: Checkpoint | None = None
+        self._save_token = b""
         self._dispatcher.keyspace.importing_slots |= self.slots
         self._listen(self)
         job.transition(JobState.SNAPSHOT, self._dispatcher.clock.unix_ms)
@@ -137,6 +140,7 @@ class SlotImport:
             self._replies.append((self._dispatcher.journal.offset, out[start:]))
             del out[start:]
             self._primary.request_acks()
+        if not self.job.state.is_final:
             self.release_replies()
 
     def _run_trusted(self, commands: list[list[bytes]]) -> None:
@@ -153,8 +157,24 @@ class SlotImport:
     def _count_keys(self) -> int:
         return sum(map(len, self._dispatcher.keyspace.databases))
 
+    def save(self, token: bytes) -> None:
+        """Handle SAVE: put the keys on disk, and then send `token` between two replies. A repeated token is ignored."""
+        if token != self._save_token:
+            self._save_token, self._checkpoint = token, self._migrations.checkpoints.request()
+
+    def _report_checkpoint(self) -> None:
+        if self._checkpoint is None or self._checkpoint.is_saved is None:
+            return
+        is_saved, self._checkpoint = self._checkpoint.is_saved, None
+        if is_saved:
+            self.client.out += bulk(self._save_token)
+            self._migrations.reactor.schedule(self._connection)
+        else:
+            self.reject(NOT_SAVED)
+
     def release_replies(self) -> None:
         """Send the replies to the commands that all responsive replicas have acknowledged."""
+        self._report_checkpoint()
         replies = self._replies
         if not replies:
             return
@@ -185,7 +205,8 @@ class SlotImport:
         if command is None:
             return False
         if command.name in CONTROL_COMMANDS:
-            return is_last or command.name != "cluster|syncslots"  # FINISH ends the import, and with it the trust.
+            # FINISH ends the import, and with it the trust.
+            return is_last or command.name != "cluster|syncslots" or args[2:3] == [b"SAVE"]
         positions = command.key_positions(args)
         for position in positions:
             if self._database.slot_of(args[position]) not in self.slots:

@@ -18,6 +18,7 @@ from ..cluster.cluster import Cluster
 from ..dispatch.client import Client
 from ..dispatch.dispatcher import Dispatcher
 from ..dispatch.pausing import FOREVER_MS, PausePurpose
+from ..dispatch.replay import SAVE
 from ..dispatch.user import User
 from ..errors import CommandError
 from ..lifecycle.shutdown import Shutdown
@@ -25,6 +26,7 @@ from ..modules.services import Shards
 from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
+from ..persistence.checkpoints import Checkpoint, Checkpoints
 from ..replication.replication import Replication
 from ..resp.reply import NO_REPLY, OK
 from ..scripting.scripting import Scripting
@@ -75,6 +77,7 @@ class Migrations:
         self._promotion_check: ConvergenceCheck | None = None
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
         self.purge = SlotPurge(self.dispatcher, self.reactor, self.cluster, self.on_purge_progress)
+        self.checkpoints = Checkpoints(self.replication.persistence, self.replication.append_only, self._on_checkpoint)
         self._keyspace.is_leftover = self._is_leftover
         self._keyspace.hidden_slots = self.hidden_slots
         self._keyspace.on_flush.append(lambda: self._abort_imports("the database was flushed"))
@@ -310,12 +313,29 @@ class Migrations:
             raise CommandError("I can't take over slots now")
         self._require_not_migrating(job.slots)
 
-    def finish(self, client: Client, args: list[bytes], name: str, epoch: int) -> bytes:
-        """Handle FINISH: claim the imported slots under `epoch` and return the reply."""
+    def find_import(self, client: Client, name: bytes) -> SlotImport:
+        """Return the import that `client` is sending, or raise CommandError."""
         found = self._imports.get(client)
-        if found is None or found.job.name != name:
+        if found is None or found.job.name.encode() != name:
             raise CommandError("No such slot migration")
-        return found.finish(args, epoch)
+        return found
+
+    def save_slot(self, slot: int) -> Checkpoint | None:
+        """Start saving the keys that MIGRATE has put in a slot. Return None if there is nothing to wait for."""
+        if not self._keyspace.count_in_slot(slot):
+            return None
+        self.ask_replicas_to_save()
+        return self.checkpoints.request() if self.replication.append_only.is_node_persistent else None
+
+    def ask_replicas_to_save(self) -> None:
+        """Make the replicas that keep snapshots take one, because the source's replicas drop the imported keys."""
+        if self.replication.primary.links:
+            self.dispatcher.journal.append_control([b"REPLCONF", b"GETACK", b"*", SAVE])
+            self.replication.primary.request_acks()
+
+    def _on_checkpoint(self) -> None:
+        self.release_replies()
+        self._blocking.check_conditions()
 
     def slots_imported_by(self, client: Client) -> frozenset[int]:
         """Return the slots that `client` is filling. There are none unless it is the source of a migration."""
@@ -330,6 +350,8 @@ class Migrations:
         self._ended.append(ended.job)
         if ended.job.state is not JobState.SUCCESS:
             self.purge.add(ended.job.slots)
+        elif ended.job.keys_moved:
+            self.ask_replicas_to_save()
 
     def forget(self, client: Client) -> None:
         """Abort the import of a client that has disconnected."""
@@ -373,6 +395,7 @@ class Migrations:
         for found in [*self._imports.values()]:
             if not self.cluster.is_owned_by(found.job.slots, found.job.source_id):
                 found.abort("the source does not own the slots any more")
+        self.checkpoints.start_waiting()
         self.release_replies()
         self._import_tasks.cron()
         if self._promotion_check is not None and self._promotion_check.is_reached():

@@ -117,6 +117,11 @@ class Persistence:
         return Path(self._config.dbfilename)
 
     @property
+    def has_file(self) -> bool:
+        """Whether the RDB file exists."""
+        return bool(self._config.dbfilename) and self.rdb_path.exists()
+
+    @property
     def child_active(self) -> bool:
         """Whether a child is running for a save, an AOF rewrite or a full sync."""
         return self.child is not None
@@ -399,7 +404,7 @@ class Persistence:
             child.wait()
 
     def cron(self) -> None:
-        """Start a background save if one is scheduled or a save point is reached."""
+        """Start a background save if one is scheduled, a save point is reached or the last one has failed."""
         if self.child is not None:
             return
         now_ms = self._clock.monotonic_ms
@@ -411,7 +416,7 @@ class Persistence:
                 log.info("%d changes in %d seconds. Saving...", changes, seconds)
                 self.scheduled = True
                 break
-        if self.scheduled:
+        if self.scheduled or self.rejects_writes:  # Without writes, a save point might never be reached.
             with contextlib.suppress(OSError):  # `bgsave` logs the failure, and a later call retries.
                 self.bgsave()
                 self.scheduled = False

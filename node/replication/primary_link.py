@@ -400,6 +400,9 @@ class PrimaryLink:
         if stream.ack_wanted or (applied and self._dispatcher.state.is_synchronous):
             stream.ack_wanted = False
             self.acknowledge()
+        if stream.save_wanted:
+            stream.save_wanted, append_only = False, self._replication.append_only
+            self._replication.persistence.scheduled |= append_only.is_node_persistent and not append_only.is_on
         if self._shard and self._journal.epoch.numbers != epoch:
             self._shard.announce_copy()
         while stream.records and self._shard:

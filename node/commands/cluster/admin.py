@@ -275,7 +275,7 @@ def set_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SETSLOT slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> -> OK
 
     Binds a hash slot to a node. A node does not take the slot while its owner has keys in it, or inside MULTI, where it
-    cannot wait for the owner's answer.
+    cannot wait for the owner's answer. A node with data files first saves the slot's keys.
 
     Complexity: O(1)
     """
@@ -298,7 +298,8 @@ def set_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
         # Without a live owner, the leftover keys are the only copy, and adopting them is what the operator wants.
         if node_id == core.myself.id and cluster.is_foreign(slot):
             server.migrations.require_no_leftovers(slot)
-        return cluster.run_when_answered(client, args, lambda: _assign_slot(server, client, slot, node_id))
+        checkpoint = server.migrations.save_slot(slot) if node_id == core.myself.id and client.may_block else None
+        return cluster.run_when_answered(client, args, lambda: _assign_slot(server, client, slot, node_id), checkpoint)
     else:
         raise CommandError("Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP")
     return OK

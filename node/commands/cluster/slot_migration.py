@@ -194,14 +194,18 @@ def sync_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
 
     An internal command that the source of a slot migration sends to the target. The reply to FINISH is the target's
     node record. For an import task, the target first sends `REQUEST id name retries start end [start end ...]`, and
-    the source then sends DELIVER in place of ESTABLISH.
+    the source then sends DELIVER in place of ESTABLISH. After `SAVE name token`, the target sends the token once the
+    keys are on its disk.
     Complexity: O(N) where N is the number of slots
     """
     cluster = server.cluster
     migrations = server.migrations
     verb = args[2].upper()
     if verb == b"FINISH" and len(args) == 5:
-        return migrations.finish(client, args, args[3].decode("ascii", "replace"), parse_integer(args[4]))
+        return migrations.find_import(client, args[3]).finish(args, parse_integer(args[4]))
+    if verb == b"SAVE" and len(args) == 5:
+        migrations.find_import(client, args[3]).save(args[4])
+        return OK
     if verb == b"CEDED" and len(args) == 4:
         cluster.apply_release(args[3])
         return OK

@@ -165,6 +165,12 @@ class AppendOnlyFile:
         return self.state is State.ON
 
     @property
+    def is_node_persistent(self) -> bool:
+        """Whether this node writes data files of either kind, or has one that a restart would load."""
+        config = self._config
+        return bool(config.appendonly or config.save or self.files.manifest.files) or self.persistence.has_file
+
+    @property
     def is_waiting(self) -> bool:
         """Whether the AOF is enabled but its first rewrite has not finished."""
         return self.state is State.FIRST_REWRITE

@@ -1,0 +1,60 @@
+"""Put the current data on disk on request, in the file that a restart would load."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from ..errors import CommandError
+from .aof.manager import AppendOnlyFile
+from .snapshots import Persistence
+
+CHECKPOINT_TIMEOUT_MS: Final = 1_800_000
+"""The longest wait for a checkpoint, which may take another child's snapshot and then its own."""
+
+NOT_SAVED: Final = CommandError("The target cannot save the imported keys. Check its disk and its log", "MISCONF")
+
+
+@dataclass(eq=False)
+class Checkpoint:
+    """A request to save all earlier writes. `is_saved` is None until it has succeeded or failed."""
+
+    is_saved: bool | None = None
+
+
+class Checkpoints:
+    """Syncs the AOF, or else saves an RDB file in the background, and then calls `on_end`."""
+
+    def __init__(self, persistence: Persistence, append_only: AppendOnlyFile, on_end: Callable[[], None]) -> None:
+        self._persistence = persistence
+        self._append_only = append_only
+        self._dispatcher = persistence.dispatcher
+        self._on_end = on_end
+        self._waiting: Checkpoint | None = None
+
+    def request(self) -> Checkpoint:
+        """Return a checkpoint, which may have ended already. In that case `on_end` is not called."""
+        checkpoint = self._waiting = self._waiting or Checkpoint()
+        self.start_waiting()
+        return checkpoint
+
+    def start_waiting(self) -> None:
+        """Start the requested checkpoint, unless a child or a transaction is in the way."""
+        checkpoint = self._waiting
+        if checkpoint is None or self._append_only.is_waiting or self._dispatcher.journal.held is not None:
+            return
+        if self._append_only.is_on:
+            self._waiting = None
+            checkpoint.is_saved = self._append_only.sync()
+        elif not self._persistence.child_active:
+            self._waiting = None
+            try:
+                self._persistence.bgsave(partial(self._on_child_exit, checkpoint))
+            except OSError:
+                checkpoint.is_saved = False
+
+    def _on_child_exit(self, checkpoint: Checkpoint, is_saved: bool) -> None:
+        checkpoint.is_saved = is_saved
+        self._on_end()
