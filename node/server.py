@@ -256,6 +256,7 @@ class Server:
         self.dispatcher.on_replica_reply = self.replication.primary.on_unexpected_reply
         self.output_limits.replica_unsent_bytes = self.replication.primary.unsent_bytes
         self.persistence.replication = self.replication
+        self.persistence.aof_aux = self.append_only.position_aux
         self.append_only.source = self.replication.primary
         self.append_only.on_unsynced_writes = self.replication.on_unsynced_writes
         self._connection_hooks = ConnectionHooks(
@@ -295,6 +296,7 @@ class Server:
             self.handshakes.close,
             self.append_only.close,
             self.persistence.close,
+            self.persistence.lock.release,
             self.migrate_links.close,
         ]
         """Called in order after the last command."""

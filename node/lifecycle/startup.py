@@ -22,6 +22,8 @@ from ..keyspace import metadata
 from ..networking.reactor import Reactor
 from ..persistence.aof.load import AofLoad
 from ..persistence.aof.manager import AppendOnlyFile
+from ..persistence.latest import Latest, are_related, find_latest
+from ..persistence.lock import FileInUseError
 from ..persistence.rdb.load import FileLoad, log_metadata
 from ..persistence.snapshots import Persistence
 from ..scripting.functions import Functions
@@ -50,11 +52,55 @@ class Loader:
         self.keys_expired = 0
 
     def prepare(self) -> None:
-        """Choose what to load and, if there is anything, reject commands that need data until `load` ends."""
-        if self._config.appendonly:
+        """Lock the files and choose what to load. If there is anything, reject data commands until `load` ends.
+
+        Raises:
+            LoadError: If another node owns the files, or the AOF's manifest is unreadable.
+        """
+        try:
+            if self._config.appendonly:
+                self.append_only.files.claim()
+            self.persistence.claim()
+        except OSError as error:
+            raise LoadError(f"Can't open the data files: {error}") from None
+        latest = self._compare_files()
+        if latest is Latest.AOF or (latest is Latest.EITHER and self._config.appendonly):
             self._set_loading(self._aof_load())
-        elif self._has_rdb_file():
+        elif self.persistence.has_file:
             self._set_loading(self._file_load())
+
+    def _compare_files(self) -> Latest:
+        files, rdb_path = self.append_only.files, self.persistence.rdb_path
+        files.read(upgrade=self._config.appendonly)
+        if not files.manifest.files:
+            return Latest.RDB if self.persistence.has_file else Latest.EITHER
+        files.has_own_data = self._config.appendonly
+        if not are_related(files, rdb_path):
+            return Latest.EITHER
+        try:
+            files.lock.acquire(files.manifest_path)
+        except FileInUseError:
+            return Latest.EITHER
+        files.has_own_data = True
+        return find_latest(files, rdb_path)
+
+    def _replace_older_file(self, load: FileLoad | AofLoad) -> None:
+        """Handle a load of the other file than `appendonly` selects. Raises LoadError."""
+        files = self.append_only.files
+        if isinstance(load, AofLoad) == self._config.appendonly:
+            return
+        if isinstance(load, AofLoad):
+            log.warning("Loaded the AOF despite `appendonly no`, because no RDB file is as recent. "
+                        "To start without it, remove %s.", files.directory.absolute())  # fmt: skip
+            self.persistence.data_replaced()
+        elif not files.manifest.files:
+            log.warning("No append-only file exists yet. Loaded the dataset from the RDB file.")
+        else:
+            try:
+                aside = files.set_aside()
+            except OSError as error:
+                raise LoadError(f"The AOF is older than the RDB file, and cannot be set aside: {error}") from None
+            log.warning("Loaded the RDB file, because the AOF was older. That AOF is now in %s.", aside.absolute())
 
     def _set_loading(self, load: FileLoad | AofLoad | None) -> None:
         """Record the load in progress. While there is one, commands that need data get LOADING."""
@@ -63,9 +109,6 @@ class Loader:
             self.dispatcher.remove_admission_check(Admission.LOADING)
         else:
             self.dispatcher.add_admission_check(Admission.LOADING, CHECK_NOT_LOADING, _reject)
-
-    def _has_rdb_file(self) -> bool:
-        return bool(self._config.dbfilename) and self.persistence.rdb_path.exists()
 
     async def load(self) -> None:
         """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.
@@ -80,16 +123,13 @@ class Loader:
         started_ns = time.monotonic_ns()
         try:
             await self._run(load)
-            if isinstance(load, AofLoad) and not load.found and self._has_rdb_file():
-                log.warning("No append-only file exists yet. Loading the dataset from the RDB file.")
-                load = self.loading = self._file_load()
-                await self._run(load)
         except (OSError, RdbFormatError) as error:
             log.warning("%s: %s. Terminating server after rdb file reading failure.", self.persistence.rdb_path, error)
             raise LoadError("Fatal error loading the DB, check server logs. Exiting.") from error
         if isinstance(load, FileLoad):
             self.dispatcher.journal.load_aux(load.aux)
             self._finish_rdb_load(load)
+        self._replace_older_file(load)
         self._set_loading(None)
         self.persistence.reset_changes(0)
         source = "append only file" if isinstance(load, AofLoad) else "disk"

@@ -12,10 +12,12 @@ import os
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Final, Protocol
 
+from ..config.kinds import ConfigError
 from ..dispatch.admission import Admission
 from ..dispatch.client import CLIENT_PRIMARY, Client
 from ..dispatch.command import CHECK_ANY, Command
@@ -35,6 +37,7 @@ from ..process.oom_score import OomScore
 from ..process.title import ProcessTitle
 from ..scripting.functions import Functions
 from .fork import Child, Report, fork
+from .lock import FileInUseError, FileLock
 from .rdb.writer import Progress, aux_fields, write_snapshot
 
 log = logging.getLogger("pyredis")
@@ -85,6 +88,8 @@ class Persistence:
         self._keyspace = self.dispatcher.keyspace
         self.replication: ReplicationHistory
         self.cluster_aux: Callable[[], dict[bytes, bytes]] = dict
+        self.aof_aux: Callable[[], dict[bytes, bytes]] = dict
+        self.lock = FileLock("dbfilename")
         self.child: Child | None = None
         self._child_count = 0
         self.saves = 0
@@ -105,8 +110,21 @@ class Persistence:
         self._last_try_ms = 0
         for name in ("save", "stop-writes-on-bgsave-error"):
             self._config.on_change(name, self._update_admission_check)
+        for name in ("save", "dir", "dbfilename"):
+            self._config.on_change(name, self._on_file_change)
         self._config.on_change("rdbcompression", self._configure_compression)
         self._configure_compression()
+
+    def claim(self) -> None:
+        """Lock the RDB file if there are save points, or raise FileInUseError. Otherwise the first save locks it."""
+        if self._config.save and self._config.dbfilename:
+            self.lock.acquire(self.rdb_path)
+
+    def _on_file_change(self) -> None:
+        try:
+            self.claim()
+        except FileInUseError as error:
+            raise ConfigError(error.strerror) from None
 
     def _configure_compression(self) -> None:
         lzf.enable(self._config.rdbcompression)
@@ -168,7 +186,9 @@ class Persistence:
         self.saves += 1
         try:
             fsync = self._config.rdb_save_incremental_fsync
-            write_snapshot_file(self.rdb_path, self.snapshot(self._new_progress()), incremental_fsync=fsync)
+            self.lock.acquire(self.rdb_path)
+            chunks = self.snapshot(self._new_progress(), more_aux=self.aof_aux())
+            write_snapshot_file(self.rdb_path, chunks, incremental_fsync=fsync)
         except OSError as error:
             log.warning("Failed saving the DB: %s", error)
             return False
@@ -187,12 +207,13 @@ class Persistence:
         """Start writing the RDB file in a child.
 
         Raises:
-            OSError: If the fork fails or a child is already running.
+            OSError: If the fork fails, a child is already running, or another node owns the file.
         """
         path, fsync = self.rdb_path, self._config.rdb_save_incremental_fsync
+        snapshot = partial(self.snapshot, more_aux=self.aof_aux())  # The AOF grows while the child runs.
 
         def work(report: Report) -> None:
-            write_snapshot_file(path, self.with_progress(self.snapshot, report), incremental_fsync=fsync)
+            write_snapshot_file(path, self.with_progress(snapshot, report), incremental_fsync=fsync)
 
         def on_exit(child: Child) -> None:
             self._on_save_exit(child)
@@ -202,11 +223,12 @@ class Persistence:
             self._last_try_ms = self._clock.monotonic_ms
             self._dirty_at_fork = self._keyspace.dirty
         try:
+            self.lock.acquire(path)
             self._fork_snapshot("pyredis-rdb-bgsave", work, on_exit)
         except ChildActiveError:
             raise
         except OSError as error:
-            log.warning("Can't save in background: fork: %s", error.strerror)
+            log.warning("Can't save in background: %s", error.strerror)
             self._record_failure()
             raise
         assert self.child is not None
@@ -351,7 +373,7 @@ class Persistence:
     # -- Dataset replacement
 
     def data_replaced(self) -> None:
-        """Reset the change counter, and replace the RDB file of the old dataset after a full sync."""
+        """Reset the change counter, and replace the RDB file of the old dataset after a full sync or an AOF load."""
         config = self._config
         # This node may be promoted and then restart before it reaches a save point.
         self.scheduled |= config.cluster_enabled and bool(config.save) and not config.appendonly

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import shutil
 from pathlib import Path
 
 from ...config.config import Config
 from ...encodings.errors import LoadError
 from ...files import sync_directory, write_atomically
+from ..lock import FileLock
 from .manifest import BASE, FileEntry, Manifest, ManifestError
 
 log = logging.getLogger("pyredis")
@@ -20,6 +22,9 @@ class AofFiles:
     def __init__(self, config: Config) -> None:
         self._config = config
         self.manifest = Manifest()
+        self.has_own_data = False
+        """Whether the files exist and are this node's, rather than those of another that shares the directory."""
+        self.lock = FileLock("appenddirname")
 
     @property
     def directory(self) -> Path:
@@ -32,6 +37,10 @@ class AofFiles:
         return str(self._config.appendfilename)
 
     @property
+    def manifest_path(self) -> Path:
+        return self.directory / f"{self.name}.manifest"
+
+    @property
     def temporary_increment(self) -> Path:
         """The file that receives writes while the first base file is being created."""
         return self.directory / f"temp-{self.name}.incr"
@@ -41,7 +50,7 @@ class AofFiles:
 
     def read(self, *, upgrade: bool = True) -> None:
         """Read the manifest, if any, and upgrade a single-file AOF if `upgrade` is set. Raises LoadError."""
-        path = self.directory / f"{self.name}.manifest"
+        path = self.manifest_path
         try:
             self.manifest = Manifest.parse(path.read_bytes())
         except FileNotFoundError:
@@ -68,7 +77,7 @@ class AofFiles:
         if not old.is_file() or (files and not was_interrupted):
             return
         try:
-            self.make_directory()
+            self.claim()
             self.put(Manifest(base=FileEntry(self.name, 1, BASE), base_number=1))
             old.rename(new)
         except OSError as error:
@@ -77,15 +86,29 @@ class AofFiles:
             ) from None
         log.info("Successfully migrated an old-style AOF file (%s) into the AOF directory (%s).", old, self.directory)
 
-    def make_directory(self) -> None:
-        """Create the directory if needed and fsync its parent, so that it survives a crash. Raises OSError."""
+    def claim(self) -> None:
+        """Create the directory durably if needed, and lock the files. Raises OSError."""
         self.directory.mkdir(0o755, exist_ok=True)
         sync_directory(self.directory.parent)
+        self.lock.acquire(self.manifest_path)
+
+    def set_aside(self) -> Path:
+        """Move the files to a subdirectory, in place of any earlier ones, and return it. Raises OSError."""
+        aside, old = self.directory / f"set-aside-{self.name}", self.manifest
+        shutil.rmtree(aside, ignore_errors=True)
+        aside.mkdir()
+        # The manifest goes first. Without it, a restart loads the RDB file.
+        self.manifest_path.rename(aside / self.manifest_path.name)
+        sync_directory(self.directory)
+        for entry in old.files:
+            self.path(entry).rename(aside / entry.name)
+        self.manifest = Manifest(base_number=old.base_number, increment_number=old.increment_number)
+        return aside
 
     def put(self, manifest: Manifest) -> None:
         """Replace the manifest atomically and durably. On OSError, the previous manifest stays in effect."""
-        write_atomically(self.directory / f"{self.name}.manifest", [manifest.text()])
-        self.manifest = manifest
+        write_atomically(self.manifest_path, [manifest.text()])
+        self.manifest, self.has_own_data = manifest, True
 
     def delete_history(self) -> None:
         """Delete the files that a rewrite has made obsolete. Raises OSError."""

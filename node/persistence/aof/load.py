@@ -34,7 +34,7 @@ BULK_MAX_BYTES: Final = 1 << 40
 
 
 class AofLoad:
-    """An AOF load, driven by iterating over `steps()`. `found` is whether the manifest lists any files."""
+    """An AOF load, driven by iterating over `steps()`."""
 
     def __init__(
         self,
@@ -46,7 +46,6 @@ class AofLoad:
         self._create_client = create_client
         self._load_functions = load_functions
         self._dispatcher = dispatcher
-        self.found = False
         self.keys_loaded = 0
         self.bytes_total = 0
         self.bytes_loaded = 0
@@ -61,7 +60,6 @@ class AofLoad:
         """Load the files, yielding the number of keys or commands after each step. Raises LoadError."""
         self._files.read()
         files = self._files.manifest.files
-        self.found = bool(files)
         for entry in files:
             try:
                 self.bytes_total += self._files.path(entry).stat().st_size

@@ -30,6 +30,7 @@ from ...journal.backlog import Backlog
 from ...networking.reactor import Reactor
 from ...process.latency import LatencyMonitor
 from ..fsync_thread import Disk
+from ..latest import position_aux
 from ..snapshots import Persistence
 from .directory import AofFiles
 from .rewrite import AofRewriter
@@ -100,13 +101,12 @@ class AppendOnlyFile:
     def open(self) -> None:
         """Start appending after the dataset has been loaded, if `appendonly` is set. Raises LoadError."""
         if not self._config.appendonly:
-            self.files.read(upgrade=False)
             return
         files = self.files
         manifest = files.manifest
         verb = "Opening" if manifest.increments else "Creating"
         try:
-            files.make_directory()
+            files.claim()
             if not manifest.files:
                 manifest = manifest.with_base(files.name, is_rdb=self._config.aof_use_rdb_preamble, kept=0)
                 assert manifest.base is not None
@@ -168,7 +168,7 @@ class AppendOnlyFile:
     def is_node_persistent(self) -> bool:
         """Whether this node writes data files of either kind, or has one that a restart would load."""
         config = self._config
-        return bool(config.appendonly or config.save or self.files.manifest.files) or self.persistence.has_file
+        return bool(config.appendonly or config.save or self.files.has_own_data) or self.persistence.has_file
 
     @property
     def is_waiting(self) -> bool:
@@ -211,6 +211,10 @@ class AppendOnlyFile:
     def synced_offset(self) -> int:
         """The journal offset up to which data is on disk, or -1 if the AOF is off or incomplete."""
         return -1 if self._writer is None or self.state is not State.ON else self._writer.synced_offset
+
+    def position_aux(self) -> dict[bytes, bytes]:
+        """Return the AUX field by which a restart compares an RDB file that is taken now with the AOF."""
+        return position_aux(self.files, self.unwritten_bytes if self.is_on else None)
 
     # -- Writing
 
@@ -378,3 +382,4 @@ class AppendOnlyFile:
             log.info("Calling fsync() on the AOF file.")
             self.stop()
         self._disk.close()
+        self.files.lock.release()

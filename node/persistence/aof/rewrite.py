@@ -17,6 +17,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from ...datatypes.rewrite import rewrite_key
 from ...files import temporary_rdb_path, write_snapshot_file
 from ..fork import Child, Report
+from ..latest import RDB_NAME_AUX
 from ..rdb.writer import Progress
 
 if TYPE_CHECKING:
@@ -68,7 +69,8 @@ class AofRewriter:
         has_marks = journal.has_partial_transaction or journal.has_local_writes
         has_metadata = any(database.metadata.version for database in self._dispatcher.keyspace.databases)
         if self._config.aof_use_rdb_preamble or has_marks or has_metadata:
-            return self._file.persistence.snapshot(progress, more_aux={b"aof-base": b"1"})
+            aux = {b"aof-base": b"1", RDB_NAME_AUX: bytes(self._file.persistence.rdb_path)}
+            return self._file.persistence.snapshot(progress, more_aux=aux)
         return self._commands(progress or Progress())
 
     def _commands(self, progress: Progress) -> Iterator[bytes]:
@@ -98,7 +100,7 @@ class AofRewriter:
         """Switch to a new incremental file and fork the child. Raises OSError."""
         fsync = self._config.aof_rewrite_incremental_fsync
         try:
-            self._file.files.make_directory()
+            self._file.files.claim()
             self._older_size += self._file.size
             self._file.next_file()
 

@@ -61,7 +61,7 @@ def test_save_writes_a_loadable_file(node: Any, directory: Path) -> None:
     node.ask("SET", "a", "1")
     node.ask("PEXPIREAT", "a", node.server.clock.unix_ms + HOUR_MS)
     assert node.ask("SAVE") == b"OK"
-    assert os.listdir(directory) == ["dump.rdb"]
+    assert sorted(os.listdir(directory)) == ["dump.rdb", "dump.rdb.lock"]
     reloaded(node)
     assert node.ask("GET", "a") == b"1"
     assert node.server.loader.keys_loaded == 1
@@ -133,7 +133,7 @@ def test_cancelled_bgsave_keeps_the_old_file_and_is_not_a_failure(node: Any, dir
     node.server.persistence.kill_child()
     wait(node)
     assert node.server.persistence.consecutive_failures == 0
-    assert os.listdir(directory) == ["dump.rdb"]
+    assert sorted(os.listdir(directory)) == ["dump.rdb", "dump.rdb.lock"]
     reloaded(node)
     assert node.ask("GET", "a") == b"1"
 
@@ -169,7 +169,7 @@ def test_a_full_disk_fails_the_save_and_keeps_the_old_file(
     with monkeypatch.context() as context:
         fail_writes(context)
         assert node.error("SAVE").startswith("ERR")
-    assert os.listdir(directory) == ["dump.rdb"]
+    assert sorted(os.listdir(directory)) == ["dump.rdb", "dump.rdb.lock"]
     reloaded(node)
     assert node.ask("GET", "a") == b"1"
 

@@ -323,6 +323,7 @@ def test_rewrite_replaces_the_earlier_files(start: Start, preamble: str) -> None
         f"appendonly.aof.2.base.{suffix}",
         "appendonly.aof.2.incr.aof",
         "appendonly.aof.manifest",
+        "appendonly.aof.manifest.lock",
     ]
     again = start()
     assert (again.ask("GET", "n"), again.ask("FCALL", "f", 0)) == (b"101", 7)

@@ -1,0 +1,102 @@
+"""Decide whether a node's RDB file or its AOF has the later data.
+
+Replication offsets cannot show that, because they stand still while a node has neither an AOF nor replicas. So an RDB
+file records how far the AOF had got, and an AOF's base records the name of the RDB file that it belongs with.
+"""
+
+from __future__ import annotations
+
+import enum
+import os
+import re
+import zlib
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from ..encodings import rdb
+from ..encodings.errors import RdbFormatError
+from .aof.directory import AofFiles
+from .rdb.reader import HEADER_BYTES
+
+RDB_NAME_AUX: Final = b"pyredis-rdb-name"
+_POSITION_AUX: Final = b"pyredis-aof-position"
+_POSITION: Final = re.compile(rb"(\d{1,19}) (\d{1,19}) (\d{1,19}) (on|\d+) (.*)", re.DOTALL)
+_HEAD_BYTES: Final = 4 << 20
+_TAIL_BYTES: Final = 4096
+
+
+class Latest(enum.Enum):
+    """The file with the later data."""
+
+    RDB = enum.auto()
+    AOF = enum.auto()
+    EITHER = enum.auto()
+    """They are equal or cannot be compared, so `appendonly` decides."""
+
+
+def position_aux(files: AofFiles, unwritten_bytes: int | None) -> dict[bytes, bytes]:
+    """Return the AUX field for an RDB file. `unwritten_bytes` is None unless the AOF is on."""
+    if not files.has_own_data and os.path.exists(files.manifest_path):
+        return {_POSITION_AUX: b"unrelated"}
+    state = _checksum(files) if unwritten_bytes is None else b"on"
+    position = _position(files, unwritten_bytes or 0)
+    return {_POSITION_AUX: b"%d %d %d %b %b" % (*position, state, bytes(files.manifest_path))}
+
+
+def are_related(files: AofFiles, rdb_path: Path) -> bool:
+    """Return False if either file shows that the other is of another node that shares the directory."""
+    if _read_aux(files.path(files.manifest.files[0])).get(RDB_NAME_AUX, bytes(rdb_path)) != bytes(rdb_path):
+        return False
+    mark = _read_aux(rdb_path).get(_POSITION_AUX)
+    return mark is None or mark.endswith(b" " + bytes(files.manifest_path))
+
+
+def find_latest(files: AofFiles, rdb_path: Path) -> Latest:
+    """Compare an existing AOF with a related RDB file, which may be missing."""
+    try:
+        aof_written_s = max(files.path(entry).stat().st_mtime for entry in files.manifest.files)
+        if not rdb_path.is_file():
+            return Latest.AOF
+        rdb_written_s = rdb_path.stat().st_mtime
+    except OSError:
+        return Latest.EITHER
+    aux = _read_aux(rdb_path)
+    taken_s = int(aux[b"ctime"][:19]) if aux.get(b"ctime", b"").isdigit() else 0
+    if not (mark := _POSITION.fullmatch(aux.get(_POSITION_AUX, b""))):  # Redis and version 0.2.0 record only times.
+        if aof_written_s > rdb_written_s:
+            return Latest.AOF
+        return Latest.RDB if taken_s > aof_written_s else Latest.EITHER
+    recorded, current = tuple(map(int, mark.group(1, 2, 3))), _position(files)
+    if recorded < current:
+        return Latest.AOF
+    if recorded == current:
+        return Latest.RDB if mark[4] == _checksum(files) else Latest.EITHER
+    # The AOF lacks writes. If it was changed after the snapshot, an operator has truncated or replaced it.
+    return Latest.RDB if aof_written_s < min(rdb_written_s, taken_s + 1) else Latest.EITHER
+
+
+def _position(files: AofFiles, unwritten_bytes: int = 0) -> tuple[int, int, int]:
+    manifest = files.manifest
+    return manifest.base_number, manifest.increment_number, sum(map(files.size, manifest.files)) + unwritten_bytes
+
+
+def _checksum(files: AofFiles) -> bytes:
+    """Return a checksum of the end of each file, which tells an AOF from a new one of the same size."""
+    crc = 0
+    for entry in files.manifest.files:
+        with suppress(OSError), open(files.path(entry), "rb") as file:
+            file.seek(max(0, files.size(entry) - _TAIL_BYTES))
+            crc = zlib.crc32(file.read(_TAIL_BYTES), crc)
+    return b"%d" % crc
+
+
+def _read_aux(path: Path) -> dict[bytes, bytes]:
+    """Return the AUX fields at the start of a snapshot, as far as they can be read."""
+    aux: dict[bytes, bytes] = {}
+    with suppress(OSError, RdbFormatError, rdb.NeedMoreData), open(path, "rb") as file:
+        head, position = file.read(_HEAD_BYTES), HEADER_BYTES
+        while position < len(head) and head[position] == rdb.OPCODE_AUX:
+            name, position = rdb.read_string(head, position + 1)
+            aux[name], position = rdb.read_string(head, position)
+    return aux

@@ -1,0 +1,119 @@
+"""Which of its files a node loads, and that only one process owns them."""
+
+from __future__ import annotations
+
+import os
+import signal
+from random import Random
+
+import psutil
+import pytest
+from pyredis_cluster.client.protocol.errors import ResponseError
+
+from tests.support.processes import Processes, ServerProcess, wait_until
+
+INCREMENT = "appendonlydir/appendonly.aof.1.incr.aof"
+
+
+def start(node: ServerProcess, appendonly: str) -> None:
+    node.arguments += ["--appendonly", appendonly]
+    node.start()
+
+
+@pytest.mark.parametrize(("seed", "preamble", "cluster"), [(1, "yes", "no"), (2, "no", "no"), (3, "yes", "yes")])
+def test_restart_loads_the_last_write_that_reached_any_file(
+    processes: Processes, seed: int, preamble: str, cluster: str
+) -> None:
+    rng = Random(seed)
+    node = processes.node(appendfsync="always", aof_use_rdb_preamble=preamble, cluster_enabled=cluster)
+    if cluster == "yes":
+        node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    appendonly, on_disk = "no", 0
+    for _ in range(10):
+        wait_until(lambda: cluster == "no" or b"state:ok" in node.call("CLUSTER", "INFO"), "it serves")
+        assert int(node.call("GET", "n") or 0) == on_disk
+        for action in rng.choices(["SAVE", "SAVE", "BGREWRITEAOF", "switch", "PING"], k=rng.randrange(3)):
+            count = node.call("INCR", "n")
+            if action != "PING" or appendonly == "yes":
+                on_disk = count
+            if action == "switch":
+                appendonly = "no" if appendonly == "yes" else "yes"
+                node.call("CONFIG", "SET", "appendonly", appendonly)
+            else:
+                node.call(action)
+            wait_until(node.has_complete_aof, "the rewrite ends")
+        node.kill()
+        for path in node.directory.rglob("*"):  # A copy or a clock step can give the files any times.
+            os.utime(path, (0, rng.randrange(1 << 31)))
+        start(node, appendonly := rng.choice(["yes", "no"]))
+
+
+@pytest.mark.parametrize("has_position", [True, False])
+def test_older_aof_is_set_aside(processes: Processes, has_position: bool) -> None:
+    node = processes.node(appendonly="yes", save="3600 1", rdbchecksum="no")
+    node.stop()
+    start(node, "no")
+    node.call("SET", "k", "v")
+    node.stop()
+    if not has_position:
+        dump = node.directory / "dump.rdb"
+        dump.write_bytes(dump.read_bytes().replace(b"aof-position", b"aof-whatever"))
+        for path in node.directory.glob("appendonlydir/*"):
+            os.utime(path, (0, 1))
+    for _ in range(2):
+        start(node, "yes")
+        assert node.call("GET", "k") == b"v"
+        node.kill()
+    assert (node.directory / "appendonlydir/set-aside-appendonly.aof/appendonly.aof.manifest").exists()
+
+
+@pytest.mark.parametrize("is_deliberate", [True, False])
+def test_aof_that_lacks_saved_writes_wins_only_if_an_operator_cut_it(processes: Processes, is_deliberate: bool) -> None:
+    node = processes.node(appendonly="yes")
+    node.call("SET", "k", "v")
+    node.call("SAVE")
+    node.kill()
+    os.truncate(node.directory / INCREMENT, 0)
+    for path in [] if is_deliberate else node.directory.glob("appendonlydir/*"):
+        os.utime(path, (0, 1))
+    node.start()
+    assert node.call("GET", "k") == (None if is_deliberate else b"v")
+
+
+@pytest.mark.parametrize("settings", [{"appendonly": "yes"}, {"save": "3600 1"}])
+def test_second_node_cannot_take_the_same_files(processes: Processes, settings: dict[str, str]) -> None:
+    shared = str(processes.node(**settings).directory)
+    with pytest.raises(pytest.fail.Exception, match="in use by another node"):
+        processes.node(dir=shared, **settings)
+    cache = processes.node(dir=shared)
+    for command in [("CONFIG", "SET", *next(iter(settings.items()))), ("SAVE" if "save" in settings else "BGREWRITEAOF",)]:
+        with pytest.raises(ResponseError):
+            cache.call(*command)
+
+
+@pytest.mark.parametrize("own", [{}, {"dbfilename": "b.rdb"}, {"appendonly": "yes", "appendfilename": "b.aof"}])
+def test_nodes_that_share_a_directory_keep_their_own_data(processes: Processes, own: dict[str, str]) -> None:
+    first = processes.node(appendonly="yes")
+    second = processes.node(dir=str(first.directory), save="3600 1", **own)
+    for node in first, second:
+        node.call("SET", "port", node.port)
+        node.stop()
+    for node in second, first, second:
+        node.start()
+        assert int(node.call("GET", "port")) == node.port
+        node.stop()
+
+
+def test_child_of_a_killed_node_holds_no_lock(processes: Processes) -> None:
+    node = processes.node(appendonly="yes", save="3600 1", rdb_key_save_delay="100000000")
+    node.call("SET", "k", "v")
+    node.call("BGSAVE")
+    (child,) = psutil.Process(int(node.info("server")["process_id"])).children()
+    try:
+        child.send_signal(signal.SIGSTOP)
+        node.kill()
+        node.start()
+        assert node.call("GET", "k") == b"v"
+    finally:
+        child.kill()
+        node.kill()
