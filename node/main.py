@@ -21,6 +21,7 @@ from .process.memory import disable_huge_pages, warn_of_container_limit, warn_of
 from .process.open_files import OpenFilesError, watch_open_files
 from .process.supervision import Supervision
 from .reporting.metrics.server import MetricsServer
+from .reporting.sections import memory_aux
 from .server import Server
 from .version import REDIS_VERSION
 
@@ -41,6 +42,7 @@ def create_server(config: Config) -> Server:
     """Build a node with the layers above the server: its commands and its metrics endpoint."""
     has_debug = config.enable_debug_command != "no"
     server = Server(config, discover_for_sentinel(with_debug=has_debug) if config.is_sentinel else discover())
+    server.persistence.memory_aux = lambda: memory_aux(server)
     metrics = MetricsServer(server)
     server.before_serving.append(metrics.listen)
     server.tasks.append(metrics.run)

@@ -77,6 +77,19 @@ def describe_replica_shortage(primary: Member) -> str | None:
     )
 
 
+def describe_write_error(member: Member) -> str | None:
+    """Return a message with a remedy if a node rejects the writes to its slots, otherwise None."""
+    if (code := member.write_error) is None:
+        return describe_replica_shortage(member) if member.myself.slot_count else None
+    causes = {
+        "MISCONF": f"it cannot write to its disk. Free some space, or replace it with `failover {member.address}`",
+        "OOM": "it has reached its maxmemory and cannot evict. Raise the limit, delete keys or add shards",
+        "NOREPLICAS": "too few replicas follow it. Start or add one, or lower min-replicas-to-write",
+    }
+    cause = causes.get(code, "it cannot lead its shard. See its log")
+    return describe_replica_shortage(member) or f"{member.address} rejects writes with {code}, because {cause}."
+
+
 def override_needed(reason: str) -> OperatorError:
     """Return the error for an operation that could lose acknowledged writes in sync mode."""
     return OperatorError(

@@ -12,7 +12,7 @@ from pyredis_cluster.client.core.slot_map import parse_fields
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .connections import Access, NodeLink, in_parallel
 from .plan import Address
-from .topology import parse_info
+from .topology import find_write_error, parse_info
 from .waiting import READY_TIMEOUT_S, wait_for
 
 SERVICE_NAME = "mymaster"
@@ -90,7 +90,8 @@ def _read_process(address: Address, access: Access, expected: Sequence[Address])
             return ProcessStatus(address, "unknown", problem=f"is unavailable: {error}")
     offset = int(info["master_repl_offset"])
     if info["role"] == "master":
-        return ProcessStatus(address, "primary", address, offset=offset)
+        code = find_write_error(info)
+        return ProcessStatus(address, "primary", address, offset=offset, problem=code and f"rejects writes with {code}")
     upstream = Address(info["master_host"], int(info["master_port"]))
     problem = None if info["master_link_status"] == "up" else "is not in sync"
     return ProcessStatus(address, "replica", upstream, offset=offset, problem=problem)

@@ -119,6 +119,13 @@ def parse_info(text: str) -> dict[str, str]:
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line and not line.startswith("#"))
 
 
+def find_write_error(info: Mapping[str, str]) -> str | None:
+    """Return the error code with which a primary rejects writes, if any. Redis shows only that its disk has failed."""
+    has_disk_error = "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status"))
+    code = info.get("write_error", "MISCONF" if has_disk_error else "none")
+    return None if code == "none" else code
+
+
 @dataclass(frozen=True, slots=True)
 class MemoryUse:
     """A node's memory use against a `limit`: its data against "maxmemory", or its RSS against the "container limit"."""
@@ -213,6 +220,10 @@ class Member:
     def sync_state(self) -> str:
         """One of leader, starting, halted, in_sync, out_of_sync and witness, or "" in async mode."""
         return self.info.get("cluster_sync_state", "")
+
+    @property
+    def write_error(self) -> str | None:
+        return find_write_error(self.info) if self.myself.slot_count else None
 
     @property
     def lacks_leadership(self) -> bool:
@@ -415,10 +426,14 @@ class ClusterIdentity:
     """Recognizes a cluster by its node IDs, because another server may take over the address of a stopped node.
 
     Without `node_ids`, the cluster is that of the first node verified.
+
+    Attributes:
+        addresses: The nodes that `read_topology` found last, the reachable ones first. They outlive its seeds.
     """
 
     def __init__(self, node_ids: Iterable[str] = ()) -> None:
         self._node_ids = set(node_ids)
+        self.addresses: list[Address] = []
 
     def verify(self, address: Address, node_ids: Collection[str]) -> None:
         """Learn the IDs in a server's CLUSTER NODES, or raise NodeUnreachable if none of them is of this cluster."""
@@ -450,16 +465,20 @@ def read_member(link: NodeLink) -> Member:
 def read_topology(seeds: Sequence[Address], access: Access, identity: ClusterIdentity | None = None) -> Topology:
     """Discover and read every node, starting from the first seed that responds. The caller closes the result.
 
-    A caller that reads repeatedly passes the same `identity`, so that seeds in another cluster are skipped.
+    A caller that reads repeatedly passes the same `identity`, so that any node of the last result can be the seed,
+    and nodes that are not in the cluster any more are skipped.
 
     Raises:
         NodeUnreachable: If no seed responds.
     """
-    first = _first_member(seeds, access, identity or ClusterIdentity())
+    identity = identity or ClusterIdentity()
+    first = _first_member([*dict.fromkeys([*identity.addresses, *seeds])], access, identity)
     topology = Topology({first.node_id: first})
     frontier = [first]
     while frontier := _read_unknown(topology, frontier, access):
         topology.members.update((member.node_id, member) for member in frontier)
+    identity.addresses = [member.address for member in topology.members.values()]
+    identity.addresses += filter(None, (node.view.address for node in topology.unreachable.values()))
     return topology
 
 
@@ -470,9 +489,13 @@ def _first_member(seeds: Sequence[Address], access: Access, identity: ClusterIde
         try:
             member = read_member(link)
             identity.verify(seed, member.views)
+            if len(member.views) == 1 < len(identity.addresses) and not member.myself.slot_count:
+                raise NodeUnreachable(f"{seed} has left the cluster")
             return member
-        except NodeUnreachable as error:
+        except (NodeUnreachable, NodeRefused) as error:
             link.close()
+            if isinstance(error, NodeRefused) and not identity.addresses:
+                raise
             failures.append(str(error))
         except BaseException:
             link.close()

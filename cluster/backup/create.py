@@ -7,6 +7,7 @@ comes from a replica if it has one, after the replica has caught up.
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -20,7 +21,7 @@ from pyredis_cluster.node.platform import sync_file
 
 from ..admin.connections import Access, NodeLink, in_parallel
 from ..admin.plan import Address
-from ..admin.topology import Member, Topology, parse_info, read_member, read_topology
+from ..admin.topology import ClusterIdentity, Member, Topology, parse_info, read_member, read_topology
 from ..errors import OperatorError
 from ..resharding.slot_keys import describe_stray_keys, unsharded_databases
 from .fetch_rdb import SnapshotLink
@@ -55,6 +56,8 @@ class Manifest:
     shards: tuple[ShardFile, ...]
     unsharded_databases: tuple[int, ...] = ()
     """The databases whose keys all shared one slot."""
+    sequence: int = 0
+    """Higher than that of the earlier backups in the same directory, whatever the clock has said."""
 
     def render(self) -> str:
         """Return the text of manifest.json."""
@@ -75,11 +78,24 @@ def read_manifest(directory: Path) -> Manifest:
             ShardFile(**{**shard, "slots": tuple((first, last) for first, last in shard["slots"])})
             for shard in fields["shards"]
         )
-        return Manifest(float(fields["created_at"]), shards, tuple(fields.get(_UNSHARDED_FIELD, ())))
+        unsharded = tuple(fields.get(_UNSHARDED_FIELD, ()))
+        return Manifest(float(fields["created_at"]), shards, unsharded, int(fields.get("sequence", 0)))
     except FileNotFoundError:
         raise OperatorError(f"{directory} is not a backup: it has no {MANIFEST}") from None
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise OperatorError(f"cannot read {directory / MANIFEST}: {error}") from error
+
+
+def list_backups(directory: Path) -> list[Path]:
+    """Return the complete backups in a directory, in the order in which they were taken."""
+    found = (path for path in directory.glob("[!.]*") if os.path.exists(path / MANIFEST))
+    return sorted(found, key=lambda path: (_read_sequence(path), path.name))
+
+
+def _read_sequence(backup: Path) -> int:
+    with suppress(OperatorError):
+        return read_manifest(backup).sequence
+    return 0
 
 
 ProgressCallback = Callable[[int, int], None]
@@ -87,11 +103,18 @@ ProgressCallback = Callable[[int, int], None]
 
 
 def take_backup(
-    seeds: Sequence[Address], access: Access, directory: Path, on_progress: ProgressCallback, *, diskless: bool = False
+    seeds: Sequence[Address],
+    access: Access,
+    directory: Path,
+    on_progress: ProgressCallback,
+    *,
+    diskless: bool = False,
+    identity: ClusterIdentity | None = None,
 ) -> Manifest:
     """Write a backup. The directory appears atomically once the backup is complete.
 
-    With `diskless`, the nodes send their snapshots without writing them to disk first.
+    With `diskless`, the nodes send their snapshots without writing them to disk first. A caller that takes several
+    backups passes the same `identity`, as for `read_topology`.
 
     Raises:
         OperatorError: If the directory is not empty, a shard is unreachable, a primary holds keys of a slot that it
@@ -104,10 +127,11 @@ def take_backup(
     try:
         unfinished.mkdir(parents=True)
         with ExitStack() as links:
-            started = _start_snapshots(seeds, access, links, diskless=diskless)
+            started = _start_snapshots(seeds, access, identity or ClusterIdentity(), links, diskless=diskless)
             with closing(NodeLink(started[0][0].address, access)) as link:
                 unsharded = tuple(sorted(unsharded_databases(link)))
-            manifest = Manifest(time.time(), _save(started, unfinished, on_progress), unsharded)
+            sequence = 1 + max(map(_read_sequence, list_backups(directory.parent)), default=0)
+            manifest = Manifest(time.time(), _save(started, unfinished, on_progress), unsharded, sequence)
         with open(unfinished / MANIFEST, "x") as file:
             file.write(manifest.render())
             file.flush()
@@ -127,14 +151,14 @@ ShardSnapshot = tuple[Member, SnapshotLink]
 
 
 def _start_snapshots(
-    seeds: Sequence[Address], access: Access, links: ExitStack, *, diskless: bool
+    seeds: Sequence[Address], access: Access, identity: ClusterIdentity, links: ExitStack, *, diskless: bool
 ) -> list[ShardSnapshot]:
     """Start a snapshot of every shard at the same time. Retry while a migration or another fork prevents it."""
     reason = ""
     for attempt in range(ATTEMPTS_MAX):
         if attempt:
             time.sleep(RETRY_S)
-        with ExitStack() as attempt_links, read_topology(seeds, access) as topology:
+        with ExitStack() as attempt_links, read_topology(seeds, access, identity) as topology:
             reject_unfinished_import(topology.primaries)
             previous_reason, reason = reason, _find_obstacle(topology)
             if reason:

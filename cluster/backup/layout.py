@@ -96,7 +96,6 @@ class Servers:
             if (standalone := self._read_standalone()) is None:
                 raise
             return Layout(Topology({standalone.node_id: standalone}), frozenset())
-        self._seeds = [*dict.fromkeys([*(member.address for member in topology.members.values()), *self._seeds])]
         with ExitStack() as on_failure:
             on_failure.enter_context(topology)
             # Redis has no unsharded databases, and hosted services often forbid CONFIG.

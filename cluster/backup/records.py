@@ -173,6 +173,11 @@ class Snapshot:
                 "If it is an append-only file, start a server on it and import that server."
             )
 
+    def read_number(self, name: bytes) -> int:
+        """Return a numeric AUX field, or 0, once the file has been read."""
+        value = self.aux.get(name, b"")
+        return int(value) if value.isdigit() and len(value) < 20 else 0
+
     def read_metadata(self) -> dict[int, metadata.Metadata]:
         """Return the metadata of modules by target database, once the file has been read."""
         try:

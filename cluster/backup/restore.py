@@ -19,14 +19,16 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.keyspace.metadata import Metadata
 from pyredis_cluster.node.keyspace.slots import key_slot
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
+from pyredis_cluster.node.persistence.rdb.writer import DATASET_BYTES_AUX, LIBRARY_BYTES_AUX
 from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, parse_shebang
 
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, NodeLink, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage
+from ..admin.evictions import require_no_evictions
 from ..admin.plan import Address
-from ..admin.topology import Member, parse_info
+from ..admin.topology import Member
 from ..errors import NodeRefused, OperatorError
-from .create import MANIFEST, ShardFile, read_manifest
+from .create import MANIFEST, ShardFile, list_backups, read_manifest
 from .layout import Layout, Servers, reject_unfinished_import
 from .records import KeyGroup, Snapshot
 from .values import AnyValue, estimate_bytes, linked_keys_of, to_payload
@@ -41,9 +43,10 @@ def newest_backup(directory: Path) -> Path:
     """Return `directory` if it is a backup, or else the newest backup in it."""
     if (directory / MANIFEST).exists():
         return directory
-    inside = sorted(path.parent for path in directory.glob(f"*/{MANIFEST}") if not path.parent.name.startswith("."))
+    inside = list_backups(directory)
     if not inside:
         raise OperatorError(f"{directory} contains no backup")
+    read_manifest(max(inside))  # If that is damaged, it may have been the newest.
     return inside[-1]
 
 
@@ -99,11 +102,11 @@ def load_snapshots(
         if not replace and any(primary.key_count for primary in layout.primaries):
             raise OperatorError("the cluster has keys. Use --replace to overwrite existing keys. Other keys are kept.")
         check_replicas(layout)
-        check_memory(layout, sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter()))
+        needed = sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter[str]())
+        check_memory(layout, needed, max((each.read_number(LIBRARY_BYTES_AUX) for each in snapshots), default=0))
         warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
-        if not replace:
-            _check_evictions(layout)
+        require_no_evictions(layout.primaries)
     return warnings + [
         f"{snapshot.name} has module data outside of keys, which was skipped. Create any search indexes again."
         for snapshot in snapshots
@@ -144,13 +147,20 @@ def estimate_memory(group: KeyGroup) -> int:
     return sum([estimate_bytes(key, value) for _, key, value, _ in group.entries])
 
 
-def check_memory(layout: Layout, needed: Counter[str]) -> None:
-    """Raise OperatorError if the bytes that a primary needs, by its ID, exceed its limit."""
+def add_derived_memory(snapshot: Snapshot, needed: Counter[str]) -> Counter[str]:
+    """Scale the sizes of a file's keys up to the memory that they took with their indexes, if the file records it."""
+    factor = max(1, snapshot.read_number(DATASET_BYTES_AUX) / max(1, needed.total()))
+    return Counter({node_id: int(size_bytes * factor) for node_id, size_bytes in needed.items()})
+
+
+def check_memory(layout: Layout, needed: Counter[str], library_bytes: int = 0) -> None:
+    """Raise OperatorError if the bytes that a primary needs, by its ID, and the libraries exceed its limit."""
     for primary in layout.primaries:
         if (use := primary.memory_use) is None:
             continue
         # Existing keys may be replaced, so only an empty node's memory is sure to stay in use.
         free_bytes = use.limit_bytes - (0 if primary.key_count else use.used_bytes)
+        free_bytes -= max(0, library_bytes - int(primary.info.get("mem_module_libraries", 0)))
         if needed[primary.node_id] > free_bytes:
             raise OperatorError(
                 f"{primary.address} needs about {needed[primary.node_id]:,} bytes for its keys, but its {use.limit} "
@@ -187,13 +197,6 @@ class LinkChecker:
                     self._separated.add((group.database, key, name))
 
 
-def _check_evictions(layout: Layout) -> None:
-    for primary in layout.primaries:
-        evicted = parse_info(primary.link.text("INFO", "stats")).get("evicted_keys")
-        if evicted != primary.info.get("evicted_keys"):
-            raise OperatorError(f"{primary.address} evicted keys while loading. Raise its maxmemory or add shards.")
-
-
 def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
     """Try one value of each format on every primary and database that will receive it, and estimate the memory."""
     tried: set[tuple[str, int, object]] = set()
@@ -212,7 +215,7 @@ def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
                         if (case := (owner, group.database, value_format)) not in tried:
                             tried.add(case)
                             try_restore(links[owner], layout, group.database, key, value)
-    return needed
+    return add_derived_memory(snapshot, needed)
 
 
 def try_restore(link: NodeLink, layout: Layout, database: int, key: bytes, value: AnyValue) -> None:

@@ -155,7 +155,7 @@ def connect(topology: Topology, access: Access) -> Iterator[Topology]:
 def _poll(link: NodeLink, previous: Reading | None) -> tuple[Reading, list[Event]]:
     member = read_member(link)
     started_s = time.monotonic()
-    link.call("PING")
+    link.pipeline([("PING",)])  # MISCONF is an answer too.
     ping_ms = (time.monotonic() - started_s) * 1000
     if previous is None or previous.member.info["run_id"] != member.info["run_id"]:
         previous = Reading(member, ping_ms, 0, [])

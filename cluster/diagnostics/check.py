@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
 from ..admin.connections import in_parallel
-from ..admin.durability import ALLOW_DATA_LOSS, MIN_REPLICAS, describe_replica_shortage
+from ..admin.durability import ALLOW_DATA_LOSS, MIN_REPLICAS, describe_write_error
 from ..admin.placement import find_placement_warnings
 from ..admin.recovery import describe_outages
 from ..admin.topology import Member, Topology
@@ -53,8 +53,13 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
             )
         elif not member.link_up:
             findings.problems.append(f"replica {member.address} is not in sync with its primary")
-        if not member.copy.is_healthy:
-            findings.problems.append(_describe_unhealthy(member))
+        if problem := describe_write_error(member):
+            findings.problems.append(problem)
+        elif not member.copy.is_healthy:
+            findings.problems.append(
+                f"{member.myself.role} {member.address} cannot write to its disk, or has failed to apply a command. "
+                "See its log."
+            )
         if paths := member.info.get("cluster_set_aside_files"):
             findings.warnings.append(
                 f"{member.address} may have had writes that no other node had when it was overwritten. "
@@ -79,8 +84,6 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
     findings.warnings += _find_module_differences(members)
     findings.problems += describe_outages(topology)
     if topology.is_sync:
-        owners = (primary for primary in topology.primaries if primary.myself.slot_count)
-        findings.problems += filter(None, map(describe_replica_shortage, owners))
         findings.warnings += _find_sync_warnings(members)
     findings.repairs = plan_repairs(topology) if with_repairs else []
     findings.problems += _describe_repairs(findings.repairs)
@@ -104,15 +107,6 @@ def _find_module_differences(members: Sequence[Member]) -> Iterator[str]:
                 f"the nodes differ in the module {name}: {states}. "
                 "Load the same version on all nodes, or its data may fail to replicate or migrate."
             )
-
-
-def _describe_unhealthy(member: Member) -> str:
-    if member.is_primary:
-        return (
-            f"{member.address} rejects writes with MISCONF, because it cannot write to its disk. "
-            f"Free some space, or replace it with `failover {member.address}`."
-        )
-    return f"replica {member.address} cannot write to its disk, or has failed to apply a command. See its log."
 
 
 def _find_sync_warnings(members: Sequence[Member]) -> Iterator[str]:

@@ -19,7 +19,7 @@ from ..errors import NodeRefused, PlanError
 from .big_keys import find_biggest_key
 from .hot_keys import find_hot_keys
 from .render import format_bytes
-from .slot_memory import SLOTS_PER_CALL, read_slot_stats
+from .slot_memory import SLOTS_PER_CALL, add_derived_memory, read_slot_stats
 
 CPU_SAMPLE_S = 5.0
 CPU_INTERVALS = 4
@@ -82,6 +82,7 @@ def measure_slots(topology: Topology, metric: Metric, sample_s: float = CPU_SAMP
     for owner, *readings in zip(owners, *rounds, strict=True):
         key_bytes = int(owner.info.get("used_memory_dataset", 0)) // max(1, owner.key_count)
         rates = estimate_cpu_rates(readings) if metric is CPU else {}
+        add_derived_memory(owner, readings[-1].stats)
         for slot, stats in readings[-1].stats.items():
             load = rates[slot] if metric is CPU else stats[metric.field]
             usage[slot] = SlotUsage(load, stats.get(MEMORY.field, stats[KEYS.field] * key_bytes))

@@ -39,9 +39,20 @@ def read_slot_stats(
                 yield slot, dict(zip(fields[::2], fields[1::2], strict=True))
 
 
+def add_derived_memory(owner: Member, stats: Mapping[int, dict[bytes, int]]) -> None:
+    """Spread the memory of a node's indexes over the `memory-bytes` of all of its slots, in proportion to them."""
+    keys_bytes = sum(each.get(b"memory-bytes", 0) for each in stats.values())
+    if keys_bytes and "module_observers" in owner.info:
+        factor = max(1, int(owner.info["used_memory_dataset"]) / keys_bytes)
+        for each in stats.values():
+            each[b"memory-bytes"] = int(each[b"memory-bytes"] * factor)
+
+
 def _read_slot_stats_bytes(owner: Member, slots: set[int]) -> int | None:
     try:
-        return sum(stats[b"memory-bytes"] for _, stats in read_slot_stats(owner, slots))
+        stats = dict(read_slot_stats(owner, set(owner.myself.slots) if "module_observers" in owner.info else slots))
+        add_derived_memory(owner, stats)
+        return sum(stats[slot][b"memory-bytes"] for slot in slots)
     except (NodeRefused, KeyError):
         return None
 

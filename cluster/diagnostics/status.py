@@ -9,7 +9,7 @@ from typing import Any
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from .._util.terminal import counted
-from ..admin.durability import Durability, describe_replica_shortage
+from ..admin.durability import Durability, describe_replica_shortage, describe_write_error
 from ..admin.topology import Member, MemoryUse, Topology, UnreachableNode
 from .bus_status import BusStatus, gather_bus
 from .hot_keys import HotKey
@@ -83,7 +83,7 @@ class ClusterStatus:
 
     Attributes:
         state: "ok", "degraded" (all slots are served, but a node is unhealthy) or "fail".
-        reasons: Why slots are not served.
+        reasons: Why slots are not served, or reject writes.
         slow_commands: The number of the applications' commands in each node's slow log, by address.
     """
 
@@ -128,6 +128,7 @@ def gather_status(
     epochs = [int(member.cluster_info.get("cluster_current_epoch", 0)) for member in topology.members.values()]
     bus = gather_bus(topology.members.values())
     reasons = tuple(_reasons(topology, shards)) if state == "fail" else ()
+    reasons += tuple(filter(None, map(describe_write_error, topology.primaries)))
     return ClusterStatus(
         state,
         covered,
@@ -217,6 +218,12 @@ def _member_status(member: Member, primary_offset: int | None) -> NodeStatus:
         state = member.sync_state or "recovering"
     elif member.myself.slot_count and describe_replica_shortage(member):
         state = "read-only"
+    elif member.write_error:
+        state = member.write_error
+    elif not member.copy.is_healthy:
+        state = "unhealthy"
+    elif member.myself.slot_count and info.get("paused_reason") == "client_pause":
+        state = "paused"
     else:
         state = "ok"
     return NodeStatus(

@@ -22,7 +22,7 @@ from ..admin.topology import Member
 from ..backup.fetch_rdb import SnapshotLink
 from ..backup.layout import Layout, Servers
 from ..backup.records import DatabaseMap, Snapshot
-from ..backup.restore import LinkChecker, estimate_memory
+from ..backup.restore import LinkChecker, add_derived_memory, estimate_memory
 from ..backup.values import AnyValue, is_module_value
 from ..errors import ClusterUnready, NodeRefused, OperatorError
 from .destination import Destination, Position, reject_reserved_keys
@@ -227,6 +227,7 @@ class ShardImport:
                         if is_module_value(value):
                             samples[owner, value_format] = group.database, key, value
             self.keys_total += chunk.key_count
+        self.needed_bytes = add_derived_memory(snapshot, self.needed_bytes)
         check_value_types(self._job.target, samples.values())
         if snapshot.unowned:
             self._report(f"leaving out {counted(snapshot.unowned, 'key')} of slots that the shard does not own")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..admin.connections import Access
 from ..admin.plan import Address
 from ..admin.sentinel import GroupStatus, ProcessStatus, read_group
-from ..admin.topology import Topology, read_topology
+from ..admin.topology import ClusterIdentity, Topology, read_topology
 from ..errors import LaunchError
 from .launcher import LaunchedCluster, directory_arguments
 
@@ -23,6 +23,7 @@ class Target:
     directory: Path
     local: LaunchedCluster | None
     database: int = 0
+    identity: ClusterIdentity = field(default_factory=ClusterIdentity, init=False)
 
     def lock(self) -> AbstractContextManager[None]:
         """Hold `LaunchedCluster.lock`, if the cluster is local."""
@@ -34,10 +35,14 @@ class Target:
         return self.local is not None and bool(self.local.sentinel_addresses)
 
     def running_seeds(self) -> list[Address]:
-        """Return the seeds without stopped local nodes, or under Sentinel the primary. Raise OperatorError if none."""
+        """Return the known nodes but stopped local ones, or under Sentinel the primary. Raise OperatorError if none."""
         if self.has_sentinels:
             return [self.read_group().require_primary()]
-        return self.seeds if self.local is None else self.local.running_addresses()
+        return (
+            [*dict.fromkeys([*self.identity.addresses, *self.seeds])]
+            if self.local is None
+            else self.local.running_addresses()
+        )
 
     def read_group(self) -> GroupStatus:
         """Read the status of local servers and their Sentinels, or raise LaunchError if all are stopped."""
@@ -49,7 +54,7 @@ class Target:
         """Read the topology. The caller closes it."""
         if self.local is not None:
             self.local.require_cluster_mode()
-        return read_topology(self.running_seeds(), self.access)
+        return read_topology(self.running_seeds(), self.access, self.identity)
 
     @property
     def where(self) -> tuple[object, ...]:

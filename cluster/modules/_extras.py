@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from pyredis_cluster.modules import MissingDependencyError
+from pyredis_cluster.node.process.allocated import LibraryMemory
 
 # The libraries read these as they load. Thread pools do not survive a fork, and would compete with the other nodes of
 # the machine. Huge pages make each write during a snapshot copy 2 MB.
@@ -32,7 +33,7 @@ def require(*libraries: str, extra: str = "search") -> None:
     Raises:
         MissingDependencyError: If one is missing. The message says what to install.
     """
-    with _environment_lock:
+    with _environment_lock, LibraryMemory.measure():
         _import_libraries(libraries, extra)
 
 

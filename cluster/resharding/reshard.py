@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access
+from ..admin.evictions import require_no_evictions
 from ..admin.plan import Address, Move
 from ..admin.topology import ClusterIdentity, Member, Topology, read_topology
 from ..admin.waiting import describe_disagreement, wait_for
@@ -95,7 +96,12 @@ class Resharder:
         goals: Sequence[Goal],
         on_progress: Callable[[Progress], None],
         max_bytes_per_s: int = 0,
+        *,
+        allows_eviction: bool = False,
     ) -> None:
+        self._allows_eviction = allows_eviction
+        self._guarded_targets: dict[str, Member] = {}
+        """The targets that must not evict, as they were before their first batch."""
         self._max_bytes_per_s = max_bytes_per_s
         self._seeds = list(seeds)
         self._access = access
@@ -112,12 +118,14 @@ class Resharder:
 
         Raises:
             MigrationFailed: After too many failures or too long without progress, or if stray keys would be lost.
+            OperatorError: If a target evicts keys or runs out of memory, unless that is allowed.
         """
         with self._read() as topology:
             self.progress.slots_done_before = self.progress.slots_total - len(self._remaining(topology))
         while not self._advance():
             pass
         self._wait_for_agreement()
+        require_no_evictions(self._guarded_targets.values())
         return self.progress
 
     def _advance(self) -> bool:
@@ -143,14 +151,9 @@ class Resharder:
         """Read the topology, waiting until a node responds."""
         while True:
             try:
-                topology = read_topology(self._seeds, self._access, self._identity)
+                return read_topology(self._seeds, self._access, self._identity)
             except NodeUnreachable as error:
                 self._wait_for(str(error))
-                continue
-            # Remember all members, in case the original seed dies.
-            known = [member.address for member in topology.members.values()]
-            self._seeds += [address for address in known if address not in self._seeds]
-            return topology
 
     def _remaining(self, topology: Topology) -> dict[int, Goal]:
         """Return the slots that have not reached their target."""
@@ -182,6 +185,8 @@ class Resharder:
             problem = "the target has no reachable primary" if target is None else f"slot {slot} has no reachable owner"
             self._wait_for(problem)
             return
+        if not self._allows_eviction:
+            require_no_evictions([self._guarded_targets.setdefault(target.node_id, target)], waits_for_indexes=False)
         try:
             self._check_target(topology, target, goal)
             batch = self._choose_batch(topology, source, target, goal)

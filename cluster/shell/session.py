@@ -61,6 +61,7 @@ class Session:
         self._resp = resp
         self._follow = follow
         self._reply_max_bytes = reply_max_bytes
+        self._learns_nodes = identity is None
         self._identity = identity or ClusterIdentity()
         self._on_redirect = on_redirect
         self._on_push = on_push
@@ -213,6 +214,8 @@ class Session:
         except OperatorError:
             self.close()
             raise
+        if self._learns_nodes:
+            self._known += [view.address for view in views if view.address and view.address not in self._known]
         self._node_id = next((view.node_id for view in views if "myself" in view.flags), None)
 
     def _is_closed(self) -> bool:

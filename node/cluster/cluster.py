@@ -156,7 +156,9 @@ class Cluster:
         is_running = primary is not None and not (primary.failed or primary.is_stopped or primary.suspected)
         return is_running and self.core.durability.is_intact() and not self.core.health.is_isolated
 
-    def run_when_answered(self, client: Client, args: list[bytes], operation: Callable[[], None], after: Checkpoint | None = None) -> bytes:
+    def run_when_answered(
+        self, client: Client, args: list[bytes], operation: Callable[[], None], after: Checkpoint | None = None
+    ) -> bytes:
         """Run an operation on the core and return the reply. The client is blocked while it raises AnswerPending.
 
         It does not run before the checkpoint `after` has succeeded.

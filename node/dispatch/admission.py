@@ -32,3 +32,15 @@ class Admission(IntEnum):
     FENCE = auto()  # CLUSTERDOWN
     BUSY_SCRIPT = auto()  # BUSY
     PAUSE = auto()  # Postpones the command, for a pause or an injected delay.
+
+
+WRITE_ERRORS = {
+    Admission.INJECTED_OOM: "OOM",
+    Admission.SNAPSHOT_ERROR: "MISCONF",
+    Admission.AOF_ERROR: "MISCONF",
+    Admission.MIN_REPLICAS: "NOREPLICAS",
+    Admission.MIN_SYNC_REPLICAS: "NOREPLICAS",
+    Admission.RESTART_GUARD: "MASTERDOWN",
+    Admission.SYNC_HALTED: "CLUSTERDOWN",
+}
+"""The checks that reject a primary's writes until something is repaired, with their error codes."""

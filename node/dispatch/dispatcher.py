@@ -210,6 +210,9 @@ class Dispatcher:
         if self._checks.pop(step, None) is not None:
             self._update_check_mask()
 
+    def has_admission_check(self, step: Admission) -> bool:
+        return step in self._checks
+
     def _update_check_mask(self) -> None:
         self._checks = dict(sorted(self._checks.items()))
         self.check_mask = 0

@@ -27,7 +27,7 @@ from .command import Command
 TRANSACTION_MAX_BYTES = 1 << 32
 """The size limit of a transaction, which is buffered until its EXEC arrives."""
 
-SAVE: Final = b"SAVE"
+SAVE = b"SAVE"
 """`REPLCONF GETACK * SAVE` follows keys that have come from another shard."""
 RECORD = b"RECORD"
 """`REPLCONF GETACK * RECORD value` carries a cluster member's record (address, role, slots), encoded as on the bus."""

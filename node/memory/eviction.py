@@ -288,6 +288,11 @@ class Eviction:
         """Whether eviction has fallen behind the writes."""
         return self._candidates is not None and self._excess_bytes > URGENT_BYTES
 
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether memory is over the limit and no key can be evicted, so that writes get OOM."""
+        return self._is_checking and self._excess_bytes > 0 and not self._has_candidates()
+
     def _free_memory(self, duration_ns: int) -> bool:
         """Free memory for up to `duration_ns`. Return whether enough was freed."""
         ends_ns = perf_counter_ns() + duration_ns

@@ -135,6 +135,11 @@ class Observers:
         self._open: dict[stored.Database, Mapping[ObserverType[Any], Any]] = dict.fromkeys(keyspace.databases, {})  # noqa: RUF024
         """The inner mappings are replaced instead of changed, because an observer may be closed during a loop."""
 
+    def info_fields(self) -> dict[str, object]:
+        """Return the number of observers and of their running tasks, if there are any observers."""
+        counts = [self._tasks.count((database, kind)) for database, kinds in self._open.items() for kind in kinds]
+        return {"module_observers": len(counts), "module_indexing_tasks": sum(counts)} if counts else {}
+
     def get(self, database: stored.Database, kind: ObserverType[S]) -> S:
         if kind not in self._open[database]:
             owner = database, kind

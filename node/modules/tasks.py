@@ -30,6 +30,9 @@ class Tasks:
         self._running[task] = owner, on_failure
         self._reactor.continue_later(self)
 
+    def count(self, owner: object) -> int:
+        return sum(each == owner for each, _ in self._running.values())
+
     def cancel(self, owner: object) -> None:
         """Drop the tasks of an owner."""
         self._running = {task: each for task, each in self._running.items() if each[0] != owner}

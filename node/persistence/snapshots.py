@@ -88,6 +88,7 @@ class Persistence:
         self._keyspace = self.dispatcher.keyspace
         self.replication: ReplicationHistory
         self.cluster_aux: Callable[[], dict[bytes, bytes]] = dict
+        self.memory_aux: Callable[[], dict[bytes, bytes]] = dict
         self.aof_aux: Callable[[], dict[bytes, bytes]] = dict
         self.lock = FileLock("dbfilename")
         self.child: Child | None = None
@@ -174,7 +175,7 @@ class Persistence:
             stream_database=max(0, self.dispatcher.journal.database) if database is None else database,
         )
         aux |= {**self.dispatcher.journal.to_aux(), **self.cluster_aux(), **more_aux}
-        aux |= metadata.to_aux(self._keyspace) if slots is None else {}
+        aux |= metadata.to_aux(self._keyspace) | self.memory_aux() if slots is None else {}
         checksum = self._config.rdbchecksum
         functions = self.functions.codes if with_functions else ()
         return write_snapshot(

@@ -13,8 +13,8 @@ import ctypes
 import os
 import re
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import cache
 from typing import NamedTuple
 
@@ -104,6 +104,26 @@ class NativeMemory:
 
     def __del__(self) -> None:
         self.resize(0)
+
+
+class LibraryMemory:
+    """The part of `used_memory` that is the code of lazily imported libraries, such as NumPy."""
+
+    size_bytes = 0
+
+    @classmethod
+    @contextmanager
+    def measure(cls) -> Iterator[None]:
+        """Count what the block allocates."""
+
+        def read() -> int:
+            with suppress(AttributeError):
+                return (native.allocated() if native is not None else 0) or _allocated_bytes()
+            return used_bytes()
+
+        before_bytes = read()
+        yield
+        cls.size_bytes += max(0, read() - before_bytes)
 
 
 def _has_debug_allocator() -> bool:

@@ -133,7 +133,7 @@ _SECTIONS: dict[str, Callable[[Server], Fields]] = {
     "replication": replication_fields,
     "cpu": lambda server: cpu_fields(),
     "hotkeys": lambda server: server.observation.hot_keys_fields(),
-    "modules": lambda server: server.modules.info_fields(),
+    "modules": lambda server: server.modules.info_fields() | server.module_services.observers.info_fields(),
     "commandstats": _commandstats,
     "errorstats": _errorstats,
     "latencystats": _latencystats,

@@ -10,10 +10,12 @@ import platform
 import resource
 import sys
 
+from ..dispatch.admission import WRITE_ERRORS
 from ..dispatch.client_info import client_type, memory_bytes, query_bytes
 from ..native.binding import disabled_reason, extension_status
+from ..persistence.rdb.writer import DATASET_BYTES_AUX, LIBRARY_BYTES_AUX
 from ..platform import POLLER_NAME, read_thread_usage
-from ..process.allocated import allocator_stats
+from ..process.allocated import LibraryMemory, allocator_stats
 from ..process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
 from ..server import Server
 from ..version import REDIS_VERSION, VERSION
@@ -95,8 +97,15 @@ def clients_fields(server: Server) -> Fields:
         "paused_reason": pauses.reason,
         "paused_actions": ("write" if pauses.writes_only else "all") if pauses.active else "none",
         "paused_timeout_milliseconds": max(0, pauses.until_ms - server.clock.monotonic_ms) if pauses.active else 0,
+        "write_error": _find_write_error(server),
         **server.tracking.clients_fields(),
     }
+
+
+def _find_write_error(server: Server) -> str:
+    """Return the error code with which the node's state rejects writes, or "none"."""
+    codes = (code for step, code in WRITE_ERRORS.items() if server.dispatcher.has_admission_check(step))
+    return "OOM" if server.eviction.is_exhausted else next(codes, "none")
 
 
 def memory_overhead(server: Server) -> dict[str, int]:
@@ -118,7 +127,15 @@ def memory_overhead(server: Server) -> dict[str, int]:
         "lua.caches": server.scripting.scripts.memory_bytes,
         "functions.caches": sum(map(len, server.scripting.functions.codes)),
     }
-    return {**sizes, "overhead.total": sum(sizes.values())}
+    return {**sizes, "overhead.total": sum(sizes.values()) + LibraryMemory.size_bytes}
+
+
+def memory_aux(server: Server) -> dict[bytes, bytes]:
+    """Return the AUX fields that tell `restore` how much memory the keys need together with their indexes."""
+    if not server.module_services.observers.info_fields():
+        return {}
+    dataset_bytes = max(0, server.allocated.measure() - memory_overhead(server)["overhead.total"])
+    return {DATASET_BYTES_AUX: b"%d" % dataset_bytes, LIBRARY_BYTES_AUX: b"%d" % LibraryMemory.size_bytes}
 
 
 def _script_fields(server: Server) -> Fields:
@@ -193,6 +210,7 @@ def memory_fields(server: Server) -> Fields:
         "mem_clients_slaves": overhead["clients.slaves"],
         "mem_clients_normal": overhead["clients.normal"],
         "mem_cluster_links": 0,
+        "mem_module_libraries": LibraryMemory.size_bytes,
         "mem_aof_buffer": overhead["aof.buffer"],
         "mem_overhead_db_hashtable_rehashing": 0,
         "mem_allocator": "pyredis" if server.allocated.is_current else "python",

@@ -15,7 +15,7 @@ import click
 from rich.progress import BarColumn, DownloadColumn, Progress, TaskID, TextColumn, TransferSpeedColumn
 
 from ..._util.terminal import counted
-from ...backup.create import MANIFEST, read_manifest, take_backup
+from ...backup.create import list_backups, read_manifest, take_backup
 from ...backup.restore import ProgressCallback, newest_backup
 from ...backup.restore import restore as restore_backup
 from ...errors import OperatorError
@@ -62,6 +62,8 @@ def backup(
     due = time.monotonic()
     while True:
         try:
+            if target.local is not None:
+                target.local.reload()  # Its nodes may have been restarted.
             _back_up(operator, target, path / datetime.now(UTC).strftime(_TIME_FORMAT), diskless=diskless)
             if keep is not None:
                 delete_old(path, keep)
@@ -79,6 +81,7 @@ def _back_up(operator: Operator, target: Target, directory: Path, *, diskless: b
             directory,
             lambda done, total: bar.update(task, completed=done, total=total or None),
             diskless=diskless,
+            identity=target.identity,
         )
     size = sum(shard.bytes for shard in manifest.shards)
     operator.console.print(f"{directory}: {counted(len(manifest.shards), 'shard')}, {size:,} bytes", soft_wrap=True)
@@ -86,7 +89,7 @@ def _back_up(operator: Operator, target: Target, directory: Path, *, diskless: b
 
 def delete_old(directory: Path, keep: int) -> None:
     """Delete all but the newest `keep` backups. Only complete backups with timestamp names are considered."""
-    found = sorted(path.parent for path in directory.glob(f"[0-9]*Z/{MANIFEST}"))
+    found = [path for path in list_backups(directory) if path.match("[0-9]*Z")]
     for old in found[:-keep]:
         shutil.rmtree(old, ignore_errors=True)
 

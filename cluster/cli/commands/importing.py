@@ -18,6 +18,7 @@ from rich.live import Live
 
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
+from ...admin.evictions import require_no_evictions
 from ...backup.layout import Servers
 from ...backup.records import DatabaseMap, Snapshot
 from ...backup.restore import load_snapshots
@@ -135,6 +136,8 @@ def import_command(
         with ExitStack() as stack:
             _load(operator, [_open_snapshot(source, databases, stack)], cluster, replace=replace)
     else:
+        with cluster.read() as layout:
+            primaries = layout.primaries
         servers = _servers_at(source, source_password)
         try:
             _replicate(operator, target, servers, cluster, databases, follow or cutover, pause_s if cutover else None)
@@ -153,6 +156,7 @@ def import_command(
             with ExitStack() as stack:
                 _load(operator, scan_snapshots(servers, databases, stack), cluster, replace=False)
             IndexCopier(servers, cluster, databases, partial(operator.console.print, markup=False)).copy()
+        require_no_evictions(primaries)
 
 
 def _load(operator: Operator, snapshots: Sequence[Snapshot], cluster: Servers, *, replace: bool) -> None:

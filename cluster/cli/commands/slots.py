@@ -79,6 +79,7 @@ max_rate_option = click.option(
 @click.option("--dry-run", is_flag=True, help="Show the moves without making them.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--start-over", "--afresh", is_flag=True, help="Discard an unfinished reshard to this target.")
+@click.option("--allow-eviction", is_flag=True, help="Proceed even if the keys may not fit on the target.")
 @max_rate_option
 @with_named_target
 def reshard(
@@ -90,6 +91,7 @@ def reshard(
     dry_run: bool,
     yes: bool,
     start_over: bool,
+    allow_eviction: bool,
     max_rate: int | None,
 ) -> None:
     """Move slots between primaries without downtime.
@@ -120,12 +122,13 @@ def reshard(
         _show_goals(operator, topology, request.goals)
         if unfinished is None:
             _require_writable_targets(topology, moves)
-            _show_memory(operator, topology, moves)
+            if _show_memory(operator, topology, moves) and not (dry_run or allow_eviction):
+                raise PlanError("the keys do not fit. Raise the limit, move fewer slots, or use --allow-eviction.")
     if dry_run:
         return
     confirm(f"Move {slot_count} slots?", yes or unfinished is not None)
     _try_save_request(operator, path, request)
-    run_goals(operator, target, request.goals, max_rate)
+    run_goals(operator, target, request.goals, max_rate, allows_eviction=allow_eviction)
     delete_request(path)
 
 
@@ -166,12 +169,15 @@ def _show_goals(operator: Operator, topology: Topology, goals: Iterable[Goal]) -
             operator.console.print(f"  {len(slots):>6} slots {where}: {format_slots(slots)}")
 
 
-def _show_memory(operator: Operator, topology: Topology, moves: Sequence[Move]) -> None:
+def _show_memory(operator: Operator, topology: Topology, moves: Sequence[Move]) -> list[str]:
+    """Print how much memory the moves take, and print and return the warnings about limits."""
     moved = [(move, slots_bytes(topology.members[move.source], move.slots)) for move in moves]
     if total_bytes := sum(size_bytes for _, size_bytes in moved):
         operator.console.print(f"  their keys take about {format_bytes(total_bytes)}")
-    for warning in find_memory_warnings(topology, moved):
+    warnings = [*find_memory_warnings(topology, moved)]
+    for warning in warnings:
         operator.console.print(f"  {warning}", style="yellow")
+    return warnings
 
 
 def _try_save_request(operator: Operator, path: Path, request: ReshardRequest) -> None:
@@ -197,7 +203,9 @@ def _bar(operator: Operator, total: int, what: str) -> Iterator[tuple[Bar, TaskI
         yield bar, bar.add_task(what, total=total, detail="")
 
 
-def run_goals(operator: Operator, target: Target, goals: Sequence[Goal], max_rate: int | None) -> None:
+def run_goals(
+    operator: Operator, target: Target, goals: Sequence[Goal], max_rate: int | None, *, allows_eviction: bool = False
+) -> None:
     """Migrate the slots with a progress bar, then print a summary."""
     with _bar(operator, sum(len(goal.slots) for goal in goals), "moving") as (bar, task):
         printed = 0
@@ -213,7 +221,9 @@ def run_goals(operator: Operator, target: Target, goals: Sequence[Goal], max_rat
                 detail=f"{progress.keys_moved} keys, {progress.keys_per_s:,.0f} keys/s",
             )
 
-        progress = Resharder(target.running_seeds(), target.access, goals, tick, max_rate or 0).run()
+        progress = Resharder(
+            target.running_seeds(), target.access, goals, tick, max_rate or 0, allows_eviction=allows_eviction
+        ).run()
     before = f" ({progress.slots_done_before} were already there)" if progress.slots_done_before else ""
     retries = f", {progress.retries} retries" if progress.retries else ""
     operator.console.print(

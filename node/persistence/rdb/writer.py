@@ -19,6 +19,8 @@ from ...values.table import Mapping
 from ...version import REDIS_VERSION
 
 CHUNK_BYTES: Final = 1 << 16
+DATASET_BYTES_AUX: Final = b"pyredis-dataset-bytes"
+LIBRARY_BYTES_AUX: Final = b"pyredis-library-bytes"
 
 
 class Progress:

@@ -86,7 +86,10 @@ def test_second_node_cannot_take_the_same_files(processes: Processes, settings: 
     with pytest.raises(pytest.fail.Exception, match="in use by another node"):
         processes.node(dir=shared, **settings)
     cache = processes.node(dir=shared)
-    for command in [("CONFIG", "SET", *next(iter(settings.items()))), ("SAVE" if "save" in settings else "BGREWRITEAOF",)]:
+    for command in [
+        ("CONFIG", "SET", *next(iter(settings.items()))),
+        ("SAVE" if "save" in settings else "BGREWRITEAOF",),
+    ]:
         with pytest.raises(ResponseError):
             cache.call(*command)
 

@@ -1,0 +1,112 @@
+"""A key that was on a disk is still served after it has moved and all nodes have been killed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.gossip.model.slots import key_slot
+
+from tests.support.processes import Processes, ServerProcess, in_sync, wait_until
+
+SLOT = key_slot(b"k")
+MODES = {"manual": {}, "rdb": {"save": "3600 1"}, "aof": {"appendonly": "yes", "appendfsync": "no"}}
+
+
+def wait_until_up(*nodes: ServerProcess) -> None:
+    def is_up(node: ServerProcess) -> bool:
+        is_voter = b"learner" not in node.call("CLUSTER", "NODES")
+        is_leader = node.info("cluster")["cluster_is_leader"] == "1"
+        return is_voter and is_leader and b"state:ok" in node.call("CLUSTER", "INFO")
+
+    wait_until(lambda: all(map(is_up, nodes)), "the cluster is up")
+
+
+def start_pair(processes: Processes, *modes: str) -> tuple[ServerProcess, ServerProcess]:
+    source, target = (processes.node(cluster_enabled="yes", **MODES[mode]) for mode in modes)
+    source.call("CLUSTER", "ADDSLOTSRANGE", 1, 16383)
+    target.call("CLUSTER", "ADDSLOTS", 0)
+    source.call("CLUSTER", "MEET", "127.0.0.1", target.port)
+    wait_until_up(source, target)
+    source.call("SET", "k", "v")
+    return source, target
+
+
+def start_move(source: ServerProcess, target: ServerProcess) -> None:
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.call("CLUSTER", "MYID"))
+
+
+def wait_for_state(source: ServerProcess, state: bytes) -> None:
+    wait_until(lambda: state in source.call("CLUSTER", "GETSLOTMIGRATIONS")[0], f"the job is {state!r}")
+
+
+def move_by_key(source: ServerProcess, target: ServerProcess) -> None:
+    target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.call("CLUSTER", "MYID"))
+    source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.call("CLUSTER", "MYID"))
+    source.call("MIGRATE", "127.0.0.1", target.port, "k", 0, 60_000)
+    target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
+
+
+def crash(*nodes: ServerProcess) -> None:
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        node.start()
+    wait_until_up(*nodes)
+
+
+@pytest.mark.parametrize("modes", ["rdb rdb", "manual manual", "aof rdb", "rdb aof"])
+def test_saved_key_survives_a_crash_after_the_handoff(processes: Processes, modes: str) -> None:
+    source, target = start_pair(processes, *modes.split())
+    source.call("SAVE")
+    start_move(source, target)
+    wait_for_state(source, b"success")
+    crash(source, target)
+    assert target.call("GET", "k") == b"v"
+
+
+def test_saved_key_survives_a_crash_after_a_move_by_key(processes: Processes) -> None:
+    source, target = start_pair(processes, "rdb", "rdb")
+    source.call("SAVE")
+    move_by_key(source, target)
+    crash(source, target)
+    assert target.call("GET", "k") == b"v"
+
+
+def test_write_that_the_source_saves_during_the_move_is_saved_too(processes: Processes) -> None:
+    source, target = start_pair(processes, "aof", "rdb")
+    target.call("CONFIG", "SET", "rdb-key-save-delay", 3_000_000)
+    start_move(source, target)
+    wait_until(lambda: target.info("persistence")["rdb_saves"] == "1", "the target saves")
+    target.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+    source.call("SET", "k", "later")
+    wait_for_state(source, b"success")
+    wait_until(lambda: target.info("persistence")["rdb_bgsave_in_progress"] == "0", "the target has saved")
+    crash(source, target)
+    assert target.call("GET", "k") == b"later"
+
+
+def test_target_that_cannot_save_does_not_get_the_slot(processes: Processes) -> None:
+    source, target = start_pair(processes, "rdb", "manual")
+    Path(target.directory, "dump.rdb").mkdir()
+    start_move(source, target)
+    wait_for_state(source, b"failed")
+    assert source.call("GET", "k") == b"v"
+    wait_until(lambda: not target.call("CLUSTER", "COUNTKEYSINSLOT", SLOT), "the target has purged its copy")
+    with pytest.raises(ResponseError, match="cannot save"):
+        move_by_key(source, target)
+
+
+def test_only_nodes_with_persistence_save(processes: Processes) -> None:
+    source, target = start_pair(processes, "manual", "manual")
+    replica = processes.node(cluster_enabled="yes", save="3600 1", rdbcompression="no")
+    replica.call("CLUSTER", "MEET", "127.0.0.1", target.port)
+    wait_until(lambda: b"state:ok" in replica.call("CLUSTER", "INFO"), "the replica has joined")
+    replica.call("CLUSTER", "REPLICATE", target.call("CLUSTER", "MYID"))
+    dump = replica.directory / "dump.rdb"
+    wait_until(lambda: in_sync(target, replica) and dump.exists(), "the replica is in sync")
+    source.call("SET", "k", "the moved value")
+    start_move(source, target)
+    wait_until(lambda: b"the moved value" in dump.read_bytes(), "the replica has saved the key")
+    assert not [*source.directory.glob("dump*"), *target.directory.glob("dump*")]
