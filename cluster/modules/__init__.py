@@ -27,7 +27,7 @@ from pyredis_cluster.node.modules.replies import OK, EncodedReply, Status, encod
 from pyredis_cluster.node.modules.shard_functions import NotReadyError, ShardFunction
 from pyredis_cluster.node.modules.signature import Counted
 from pyredis_cluster.node.modules.values import Key, Value, WritableKey
-from pyredis_cluster.node.process.allocated import NativeMemory
+from pyredis_cluster.node.process.allocated import LibraryMemory, NativeMemory
 from pyredis_cluster.node.resp.doubles import format_double
 from pyredis_cluster.node.values.geohash import EARTH_RADIUS_M, LATITUDE_MAX, METERS_PER_UNIT
 
@@ -44,6 +44,7 @@ __all__ = [
     "Directive",
     "EncodedReply",
     "Key",
+    "LibraryMemory",
     "MissingDependencyError",
     "Module",
     "NativeMemory",

@@ -10,8 +10,7 @@ import threading
 from contextlib import suppress
 from typing import Final
 
-from pyredis_cluster.modules import MissingDependencyError
-from pyredis_cluster.node.process.allocated import LibraryMemory
+from pyredis_cluster.modules import LibraryMemory, MissingDependencyError
 
 # The libraries read these as they load. Thread pools do not survive a fork, and would compete with the other nodes of
 # the machine. Huge pages make each write during a snapshot copy 2 MB.

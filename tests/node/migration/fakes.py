@@ -155,7 +155,8 @@ class FakeCluster:
 
 
 def with_cluster(node: Any) -> FakeCluster:
-    """Attach a fake cluster to an in-process node and return it."""
+    """Attach a fake cluster to an in-process node, turn its snapshots off, and return the cluster."""
+    node.server.config.save = ()
     cluster = FakeCluster()
     node.server._cluster = cluster
     node.server._enable_migrations(cluster)

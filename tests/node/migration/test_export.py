@@ -63,6 +63,29 @@ def test_finish_is_sent_after_all_keys_are_acknowledged(node: Node, begin: Any) 
     assert target.received() == [[b"CLUSTER", b"SYNCSLOTS", b"FINISH", target.job.name.encode(), b"11"]]
 
 
+@pytest.mark.parametrize("outcome", ["saves", "falls silent", "never ends"])
+def test_persistent_source_serves_writes_until_the_target_has_saved(node: Node, begin: Any, outcome: str) -> None:
+    node.ask("CONFIG", "SET", "save", "3600 1")
+    node.ask("SET", "{a}k", 1)
+    target = begin()
+    target.answer_all()
+    *_, save = target.answer_all()
+    node.advance(60_000)
+    target.export.cron()
+    assert target.answer_all() == [save]
+    assert not writes_are_held(node)
+    if outcome == "saves":
+        target.answer(b"+" + save[-1])
+        assert target.until_finish()
+        return
+    for _ in range(2 if outcome == "falls silent" else 30):
+        node.advance(60_000)
+        target.export.cron()
+        if outcome == "never ends":
+            target.answer_all()
+    assert target.job.state is JobState.FAILED
+
+
 def test_slots_are_released_after_the_targets_claim(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()

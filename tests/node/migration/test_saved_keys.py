@@ -8,7 +8,7 @@ import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import key_slot
 
-from tests.support.processes import Processes, ServerProcess, in_sync, wait_until
+from tests.support.processes import Processes, ServerProcess, wait_until
 
 SLOT = key_slot(b"k")
 MODES = {"manual": {}, "rdb": {"save": "3600 1"}, "aof": {"appendonly": "yes", "appendfsync": "no"}}
@@ -105,7 +105,7 @@ def test_only_nodes_with_persistence_save(processes: Processes) -> None:
     wait_until(lambda: b"state:ok" in replica.call("CLUSTER", "INFO"), "the replica has joined")
     replica.call("CLUSTER", "REPLICATE", target.call("CLUSTER", "MYID"))
     dump = replica.directory / "dump.rdb"
-    wait_until(lambda: in_sync(target, replica) and dump.exists(), "the replica is in sync")
+    wait_until(dump.exists, "the replica has saved its full sync")
     source.call("SET", "k", "the moved value")
     start_move(source, target)
     wait_until(lambda: b"the moved value" in dump.read_bytes(), "the replica has saved the key")

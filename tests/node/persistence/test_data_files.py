@@ -83,9 +83,9 @@ def test_aof_that_lacks_saved_writes_wins_only_if_an_operator_cut_it(processes: 
 @pytest.mark.parametrize("settings", [{"appendonly": "yes"}, {"save": "3600 1"}])
 def test_second_node_cannot_take_the_same_files(processes: Processes, settings: dict[str, str]) -> None:
     shared = str(processes.node(**settings).directory)
+    cache = processes.node(dir=shared)
     with pytest.raises(pytest.fail.Exception, match="in use by another node"):
         processes.node(dir=shared, **settings)
-    cache = processes.node(dir=shared)
     for command in [
         ("CONFIG", "SET", *next(iter(settings.items()))),
         ("SAVE" if "save" in settings else "BGREWRITEAOF",),
