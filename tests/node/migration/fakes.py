@@ -175,6 +175,7 @@ class ScriptedTarget:
         self.export = SlotExport(server.migrations, self.job, self.listener.getsockname(), self.ended.append)
         self.export.start()
         self.sock, _ = self.listener.accept()
+        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._parser = RequestParser(1 << 30)
 
     def received(self) -> list[list[bytes]]:
