@@ -48,6 +48,7 @@ class Loader:
         self._config = self.dispatcher.config
         self.loading: FileLoad | AofLoad | None = None
         self.loaded_aux: dict[bytes, bytes] = {}
+        self._manifest_error: LoadError | None = None
         self.keys_loaded = 0
         self.keys_expired = 0
 
@@ -55,7 +56,7 @@ class Loader:
         """Lock the files and choose what to load. If there is anything, reject data commands until `load` ends.
 
         Raises:
-            LoadError: If another node owns the files, or the AOF's manifest is unreadable.
+            LoadError: If another node owns the files.
         """
         try:
             if self._config.appendonly:
@@ -63,7 +64,10 @@ class Loader:
             self.persistence.claim()
         except OSError as error:
             raise LoadError(f"Can't open the data files: {error}") from None
-        latest = self._compare_files()
+        try:
+            latest = self._compare_files()
+        except LoadError as error:  # As in Redis, a bad manifest is reported after "Server initialized".
+            latest, self._manifest_error = Latest.AOF, error
         if latest is Latest.AOF or (latest is Latest.EITHER and self._config.appendonly):
             self._set_loading(self._aof_load())
         elif self.persistence.has_file:
@@ -117,6 +121,8 @@ class Loader:
             LoadError: If a file is unreadable or corrupt. The node then counts as loading until it exits, so that
                 the partial dataset is neither served nor saved.
         """
+        if self._manifest_error is not None:
+            raise self._manifest_error
         load = self.loading
         if load is None:
             return
