@@ -155,7 +155,8 @@ class FakeCluster:
 
 
 def with_cluster(node: Any) -> FakeCluster:
-    """Attach a fake cluster to an in-process node and return it."""
+    """Attach a fake cluster to an in-process node, turn its snapshots off, and return the cluster."""
+    node.server.config.save = ()
     cluster = FakeCluster()
     node.server._cluster = cluster
     node.server._enable_migrations(cluster)
@@ -174,6 +175,7 @@ class ScriptedTarget:
         self.export = SlotExport(server.migrations, self.job, self.listener.getsockname(), self.ended.append)
         self.export.start()
         self.sock, _ = self.listener.accept()
+        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._parser = RequestParser(1 << 30)
 
     def received(self) -> list[list[bytes]]:
