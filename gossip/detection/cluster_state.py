@@ -19,6 +19,9 @@ from ..state.records import Records
 from .convergence import ConvergenceCheck
 from .detector import Detector
 
+SPARE_PROBES = 3
+"""How many more voters of a large cluster are probed in each period than a majority needs."""
+
 
 class Health:
     """The cluster state as this node sees it. If `ok` is False, `reason` says why."""
@@ -67,7 +70,10 @@ class Health:
         if not self._view.is_large():
             self._detector.probe_voters()
         elif not self.is_isolated:
-            self._detector.probe_some(self._convergence.find_missing())
+            missing, detector = self._convergence.find_missing(), self._detector
+            needed = len(missing) - len(self._view.voter_ids()) + self._view.majority()
+            expected = len(detector.unanswered) - len(detector.silent_for(self._config.quorum_timeout_ms))
+            detector.probe_some([node for node in missing if not node.failed], max(0, needed - expected) + SPARE_PROBES)
 
     def deadline_ms(self) -> float:
         due_ms = self._detector.first_deadline_ms(self._config.quorum_timeout_ms)

@@ -148,7 +148,9 @@ class Detector:
         now_ms = self._clock.now_ms
         while self._escalations and self._escalations[0][0] <= now_ms:
             _, sequence, again = heappop(self._escalations)
-            self._escalate(sequence, again=again)
+            # The late replies of a large cluster that is starting mean little. Lasting silence is still reported.
+            if catch_up is None or not self._view.is_large():
+                self._escalate(sequence, again=again)
         if now_ms >= self.next_probe_at_ms:
             if self._view.is_large():
                 self._probe_large_cluster(catch_up)
@@ -280,10 +282,10 @@ class Detector:
         )
         self.probe_some(asked)
 
-    def probe_some(self, asked: list[Node]) -> None:
-        """Probe up to CATCH_UP_PROBES_MAX of those that have no outstanding probe."""
+    def probe_some(self, asked: list[Node], count: int = CATCH_UP_PROBES_MAX) -> None:
+        """Probe up to `count` of those that have no outstanding probe."""
         others = [node for node in asked if node.id not in self.unanswered and node is not self._myself]
-        for node in sample(self._rng, others, CATCH_UP_PROBES_MAX):
+        for node in sample(self._rng, others, min(count, CATCH_UP_PROBES_MAX)):
             self.probe(node)
 
     def _overdue(self, silence_ms: float) -> list[Node]:
@@ -537,6 +539,8 @@ class Detector:
         evidence = self.evidence(subject)
         if evidence is Evidence.CLEAR or subject.failed or is_isolated:
             return
+        if self._view.is_large() and len(self._view.nodes) - len(self.refused) < self._view.majority():
+            return  # Too few members are left to mark any as FAIL.
         if evidence is Evidence.SILENT and self.health_penalty >= HEALTH_PENALTY_MUTE:
             return
         now_ms = self._clock.now_ms

@@ -14,6 +14,8 @@ from ..state.registry import Registry
 
 REPEAT_MS: Final = 20.0
 REPEAT_MAX_MS: Final = 400.0
+SPARE_ONE_IN: Final = 8
+"""In a large cluster, the first request goes to a quorum and to this share of the members in addition."""
 
 
 class Quorum:
@@ -50,12 +52,14 @@ class Quorum:
 
     def ask(self, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...], always_ask: list[Node]) -> None:
         """Send the request to the members whose answer is needed and to `always_ask`, and schedule its repetition."""
-        is_reached = self.is_reached()
-        asked = [
-            node
-            for node in self._view.nodes.values()
-            if node is not self._myself and (node in always_ask or not (is_reached or node.id in self.agreed))
-        ]
+        needed = self.size() - valid_votes(self._view, self.agreed)
+        others = [node for node in self._view.nodes.values() if node is not self._myself]
+        missing = [node for node in others if node.id not in self.agreed] if needed > 0 else []
+        if self._view.is_large() and self._repeat_ms == REPEAT_MS:
+            # Each answer costs a save of nodes.conf, so try the members that have been heard from last.
+            missing = sorted(missing, key=lambda node: -node.contact_at_ms)[: needed + len(others) // SPARE_ONE_IN]
+        wanted = {*missing, *always_ask}
+        asked = [node for node in others if node in wanted]
         for node in asked:
             self._outbox.send_to(node, kind, body, rumors)
         self.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(self._repeat_ms, len(asked))

@@ -64,7 +64,6 @@ STALE_EPOCH = "STALEEPOCH"
 """The error code for a claim under an epoch that is no longer the highest. The source can retry with a later one."""
 NODE_TIMEOUT_MIN_MS = 20
 ID_BYTES = 20
-PAUSE = float(os.environ.get("PAUSE", 0.025))
 PORT_MAX = 65535
 _DURABILITY_CHANGED = effects.DurabilityChanged()
 FLOOD_PAUSE_SECONDS = 0.002
@@ -293,11 +292,8 @@ class Bus(LocalReplication):
             await trio.lowlevel.wait_readable(sock)
             dropped = self.core.stats.dropped.total()
             self._read_batch(sock)
-            pause_s = min(self.core.clock.round_trip_ms / 4000, PAUSE) if self.core.view.is_large() else 0
-            if (
-                pause_s > FLOOD_PAUSE_SECONDS or self.core.stats.dropped.total() != dropped
-            ) and not self._sockets.has_arrivals:
-                await trio.sleep(max(pause_s, FLOOD_PAUSE_SECONDS))
+            if self.core.stats.dropped.total() != dropped and not self._sockets.has_arrivals:
+                await trio.sleep(FLOOD_PAUSE_SECONDS)
 
     def _read_batch(self, sock: socket.socket) -> None:
         """Handle the waiting datagrams and refusals. They share one update of the core and one save of nodes.conf."""
@@ -421,7 +417,9 @@ class Bus(LocalReplication):
         if self._nursery is None:
             return
         self._heartbeat_digest = core.view.digest
+        period_ms = core.config.probe_period_ms
         if core.view.is_large():
+            period_ms = core.config.node_timeout_ms / 3  # A heartbeat wakes all members, which may be just as busy.
             self._heartbeat_update_ms = core.now_ms + HEARTBEAT_UPDATE_MS
         peers = [] if core.myself.is_stopped else [node for node in core.nodes.values() if node is not core.myself]
         addresses = [node.address for node in peers if node.address is not None]
@@ -429,7 +427,7 @@ class Bus(LocalReplication):
         # The other nodes allow one more node timeout after the last heartbeat.
         limit_ms = self._config.cluster_busy_timeout - core.config.node_timeout_ms
         signer, self._heartbeat_signer = self._heartbeat_signer, (core.myself.id, self.keyring)
-        schedule = Schedule(targets, int(core.detector.period_ms()), limit_ms)
+        schedule = Schedule(targets, int(period_ms), limit_ms)
         self._heartbeat.set_schedule(schedule, sign_again=signer != self._heartbeat_signer)
 
     # Effects

@@ -22,6 +22,8 @@ from ..native.binding import native
 
 BEATS_MAX: Final = 4096
 """The most datagrams that are signed in advance. At the default period they last for 13 minutes."""
+SPARE_BEATS: Final = 16
+"""How many may be sent before more are signed. That restarts the thread, which itself stalls an overloaded node."""
 _DUE_MS: Final = 0
 _SENT: Final = 1
 """Indexes into the array shared with the thread: the event loop's deadline, and the number of heartbeats sent."""
@@ -57,7 +59,7 @@ class BusyHeartbeat:
     def set_deadline(self, due_ms: float) -> None:
         """Set the monotonic time by which the event loop will call this again, unless it is blocked."""
         self._shared[_DUE_MS] = due_ms
-        if self._shared[_SENT] or (self._thread is None and self._schedule.targets):
+        if self._shared[_SENT] > SPARE_BEATS or (self._thread is None and self._schedule.targets):
             self._restart()
 
     def set_schedule(self, schedule: Schedule, *, sign_again: bool = False) -> None:
@@ -73,7 +75,7 @@ class BusyHeartbeat:
         targets, period_ms, limit_ms = self._schedule
         unused = self._beats[int(self._shared[_SENT]) :]
         self._shared[_SENT] = 0
-        missing = min(BEATS_MAX, limit_ms // period_ms) - len(unused)
+        missing = min(BEATS_MAX, limit_ms // period_ms) + SPARE_BEATS - len(unused)
         self._beats = (*unused, *(self._sign() for _ in range(missing)))
         if targets:
             send = _send_while_overdue if native is None else native.send_while_overdue

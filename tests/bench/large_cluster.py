@@ -6,12 +6,13 @@ import os
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import NodeLink
+from pyredis_cluster.admin.plan import plan_layout
 from pyredis_cluster.admin.waiting import wait_for
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.local import processes
@@ -29,17 +30,16 @@ IDLE_S = 15.0
 
 def measure_large_cluster(command: NodeCommand, nodes: int = NODES) -> Iterator[tuple[str, float]]:
     """Yield the label and the result of each step, for a cluster with one replica per primary."""
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pyredis-bench-")))
-        ports = stack.enter_context(PortClaims(HOST)).choose(nodes)
-        cluster = prepare(directory / "cluster", ports, HOST, [], command)
-        stack.callback(cluster.destroy)
-
+    with _prepare(command, nodes) as cluster:
         start_s = time.monotonic()
         cluster.start(cluster.nodes, DEFAULT_USER)
         create_cluster(cluster.addresses, 1, DEFAULT_USER, lambda step: None)
         _wait_until_healthy(cluster)
-        yield "Start and join with CLUSTER MEET, seconds", time.monotonic() - start_s
+        yield "Form with CLUSTER MEET, seconds", time.monotonic() - start_s
+
+    with _prepare(command, nodes) as cluster:
+        cluster.lay_out(plan_layout(cluster.addresses, 1))
+        yield "Form from prepared files, as `create --nodes` does, seconds", _time_start(cluster, cluster.nodes)
 
         time.sleep(DOWN_S)
         before_ns = _read_cpu_ns(cluster)
@@ -53,6 +53,16 @@ def measure_large_cluster(command: NodeCommand, nodes: int = NODES) -> Iterator[
         processes.kill([node.process for node in half if node.process])
         time.sleep(DOWN_S)
         yield "Start half after killing them, seconds", _time_start(cluster, half)
+
+
+@contextmanager
+def _prepare(command: NodeCommand, nodes: int) -> Iterator[LaunchedCluster]:
+    with tempfile.TemporaryDirectory(prefix="pyredis-bench-") as directory, PortClaims(HOST) as claims:
+        cluster = prepare(Path(directory, "cluster"), claims.choose(nodes), HOST, [], command)
+        try:
+            yield cluster
+        finally:
+            cluster.destroy()
 
 
 def _read_cpu_ns(cluster: LaunchedCluster) -> int:
