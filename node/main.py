@@ -13,6 +13,7 @@ from .config.config import Config, ConfigFileError
 from .encodings.errors import LoadError
 from .lifecycle.signals import watch_signals
 from .networking.listeners import ListenError
+from .process import internal_errors
 from .process.affinity import set_cpu_affinity
 from .process.banner import show_banner
 from .process.crash_log import CrashLog
@@ -104,6 +105,7 @@ def main(argv: list[str] | None = None) -> None:
     supervision = Supervision(config)
     supervision.detach()
     configure_logging(config)
+    internal_errors.install()
     log.info("oO0OoO0OoO0Oo pyredis-node is starting oO0OoO0OoO0Oo")
     log.info("Configuration loaded")
     config.warn_of_ignored()
@@ -117,8 +119,7 @@ def main(argv: list[str] | None = None) -> None:
         log.warning("%s", error)
         sys.exit(1)
     except Exception:
-        log.critical("Internal error. This is a bug in pyredis-node. Exiting.", exc_info=True)
-        sys.exit(1)
+        internal_errors.panic("Internal error. This is a bug in pyredis-node.")
     finally:
         supervision.stopping()
     if server.shutdown.is_clean:

@@ -74,6 +74,7 @@ from .observability.sampler import Sampler
 from .persistence.aof.manager import AppendOnlyFile
 from .persistence.snapshots import Persistence
 from .platform import POLLER_NAME
+from .process import internal_errors
 from .process.allocated import Allocated
 from .process.garbage import GarbageCollector
 from .process.internal_errors import restart_on_error, run_logging_errors
@@ -477,6 +478,7 @@ class Server:
     def reset_stats(self) -> None:
         """Reset the components' counters (CONFIG RESETSTAT)."""
         self.stats.reset()
+        internal_errors.reset()
         self.observation.reset_latencies()
         self.observation.slot_stats.reset()
         self.defragmenter.reset_stats()

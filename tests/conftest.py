@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from pyredis_cluster.node.process import internal_errors
 
 from tests.support.processes import Certificates, Processes
 
@@ -29,6 +30,11 @@ gc.set_threshold(20_000)
 
 def pytest_collection_finish() -> None:
     gc.freeze()  # Otherwise every full collection would traverse all test modules and items.
+
+
+def pytest_runtest_setup() -> None:
+    internal_errors.open_record()
+    internal_errors.reset()  # All in-process nodes share the counts.
 
 
 @pytest.fixture(scope="session")

@@ -30,7 +30,8 @@ HEAL_TIMEOUT_S = 60.0
 CATCH_UP_TIMEOUT_S = 20.0
 SLOW_CALL_TIMEOUT_MS = 30_000.0
 _CLEANUP_TIMEOUT_S = 10.0
-_TRACEBACK = re.compile(r"^Traceback.*\n(?: .*\n)+(.*)", re.MULTILINE)
+_LOGGED_ERROR = re.compile(r"(?:Internal error in .* \(occurrence|^Traceback).*(?:\n(?!\d+:\w ).*)*", re.MULTILINE)
+"""Matches an internal error or any other traceback, up to the next log entry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,8 +168,8 @@ class Arena:
             log.seek(self._log_offsets.get(port, 0))
             text = log.read().decode(errors="replace")
             self._log_offsets[port] = log.tell()
-        for match in _TRACEBACK.finditer(text):
-            self.history.add(Incident("internal-error", f"{port} logged {match[1]}\n{match[0]}", self.history.now()))
+        for error in _LOGGED_ERROR.findall(text):
+            self.history.add(Incident("internal-error", f"{port} logged {error}", self.history.now()))
 
     def check_slots(self) -> None:
         """Raise ClusterUnready if a slot stays open or unassigned, or has keys on several primaries."""

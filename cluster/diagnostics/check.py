@@ -60,6 +60,11 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
                 f"{member.address} may have had writes that no other node had when it was overwritten. "
                 f"Its data of that time is in {paths}. Delete that when you no longer need it."
             )
+        if errors := int(member.info.get("internal_errors", 0)):
+            findings.problems.append(
+                f"{member.address} reports internal_errors:{errors}, which indicates a bug in the node or a module. "
+                "Its log has the tracebacks. CONFIG RESETSTAT clears the count."
+            )
         failing = sum(1 for view in member.views.values() if view.failed or "pfail" in view.flags)
         if failing:
             findings.problems.append(f"{member.address} sees {failing} failing node{'s' * (failing != 1)}")

@@ -6,8 +6,12 @@ uses a fixture.
 
 from __future__ import annotations
 
+import os
+import re
+import tempfile
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pytest
@@ -32,6 +36,9 @@ else:
 Shared = TypeVar("Shared", bound="Lifecycle")
 _started: pytest.StashKey[dict[str, list[Lifecycle]]] = pytest.StashKey()
 """In the stash of a test or the session: the clusters and servers of that scope, by the name of their fixture."""
+_error_record: pytest.StashKey[Path] = pytest.StashKey()
+"""In the stash of the configuration: the file in which all nodes of this test process record their internal errors."""
+_ERRORS_SHOWN = 3
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -47,6 +54,18 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     parser.addini("redis_users", f"ACL users of {each}, one per line: `reader ~* +@read +@connection`", type="linelist")
     parser.addini("redis_modules", f"modules for {each}, one file or import path per line", type="linelist")
     parser.addini("redis_decode_responses", "whether the Redis client fixtures return str", type="bool", default=False)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line(
+        "markers", "allow_internal_errors(pattern=''): pyredis nodes may have internal errors whose traceback matches"
+    )
+    # The first node creates the file. See node/process/internal_errors.py.
+    config.stash[_error_record] = path = Path(tempfile.gettempdir(), f"pyredis_errors_{os.urandom(12).hex()}")
+    patch = pytest.MonkeyPatch()
+    patch.setenv("PYREDIS_INTERNAL_ERRORS_FILE", str(path))
+    config.add_cleanup(patch.undo)
+    config.add_cleanup(lambda: path.unlink(missing_ok=True))
 
 
 def _read_options(config: pytest.Config) -> dict[str, Any]:
@@ -210,6 +229,26 @@ def _find_used(item: pytest.Item) -> list[Lifecycle]:
     return list(dict.fromkeys(each for started in provided for each in started if each.is_started))
 
 
+def _take_internal_errors(item: pytest.Item) -> list[str]:
+    """Empty the record of internal errors, and return those that the test does not allow."""
+    try:
+        with item.config.stash[_error_record].open("r+b") as record:
+            if data := record.read():
+                record.truncate(0)
+    except OSError:
+        return []
+    allowed = [(*mark.args, mark.kwargs.get("pattern", ""))[0] for mark in item.iter_markers("allow_internal_errors")]
+    errors = data.decode(errors="replace").split("\0")[:-1]
+    return [error for error in errors if not any(re.search(pattern, error) for pattern in allowed)]
+
+
+def _fail(report: pytest.TestReport, title: str, text: str) -> None:
+    if report.passed:
+        report.outcome, report.longrepr = "failed", text
+    else:
+        report.sections.append((title, text))
+
+
 @pytest.hookimpl(hookwrapper=True)  # older versions of pytest lack `wrapper=True`
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     report: pytest.TestReport = (yield).get_result()
@@ -219,9 +258,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
             try:
                 each.assert_failures_used()
             except AssertionError as unused:
-                if report.passed:
-                    report.outcome, report.longrepr = "failed", str(unused)
-                else:
-                    report.sections.append(("unused fail_next", str(unused)))
+                _fail(report, "unused fail_next", str(unused))
+    if errors := _take_internal_errors(item):
+        advice = f"Internal errors in nodes: {len(errors)}. If they are intended, mark the test allow_internal_errors."
+        _fail(report, "internal errors", "\n".join([*errors[:_ERRORS_SHOWN], advice]))
     if report.failed:
         report.sections += [(repr(each), each.describe()) for each in used]

@@ -6,7 +6,6 @@ runs every command, whether it comes from a client, a transaction, a script or t
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Protocol
@@ -48,8 +47,6 @@ from .cross_protocol import HTTP_WORDS, HttpRequests
 from .partial_writes import journal_written_keys
 from .permits import find_permit, grant_permit
 from .scope import SPANS_SHARDS, serves_database
-
-log = logging.getLogger("pyredis")
 
 AdmissionCheck = Callable[[Client, Command, list[bytes]], CommandError | None]
 
@@ -477,11 +474,11 @@ class Dispatcher:
         self.errors[code] = self.errors.get(code, 0) + 1
 
     def _reply_to_exception(self, client: Client, command: Command, args: list[bytes], error: Exception) -> bytes:
-        """Return the reply for an exception in a handler. Log it with its traceback unless it is a `CommandError`."""
+        """Return the reply for an exception in a handler. Report it unless it is a `CommandError`."""
         if client.propagated:  # An empty list stays: it marks a script that has journaled its own effects.
             client.propagated = None
         if not isinstance(error, CommandError):
-            log.error("Command %s with %d arguments raised", command.name, len(args) - 1, exc_info=error)
+            report(f"the command {command.name}", error)
             error = InternalError()
             if command.changes_data:
                 journal_written_keys(client, command, args)

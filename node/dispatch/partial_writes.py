@@ -12,7 +12,7 @@ from ..datatypes.base import Limits
 from ..datatypes.module import Box
 from ..datatypes.payload import dump_value, load_value
 from ..keyspace.database import Database
-from ..process.internal_errors import panic
+from ..process.internal_errors import panic, report
 from ..values.array import Array
 from ..values.packed import COLLECTIONS, packed
 from ..values.stream.stream import Stream
@@ -54,10 +54,10 @@ def journal_keys(client: Client, command_name: str, databases: list[Database], n
                 entry = _capture_key(database, name, client.config)
                 if not client.silent:
                     journal.append(database.index, entry)
-    except Exception:
+    except Exception as error:
         if journal.active:
             panic(f"the keys of the failed command '{command_name}' cannot be journaled")
-        log.exception("Cannot serialize the keys of the failed command '%s'", command_name)
+        report(f"serializing the keys of the failed command '{command_name}'", error)
     finally:
         journal.commit()
     keyspace.dirty += 1
@@ -82,6 +82,7 @@ def _capture_key(database: Database, name: bytes, limits: Limits) -> list[bytes]
         except Exception as error:
             if not isinstance(value, Box) or isinstance(error.__cause__ or error, MemoryError):
                 raise
-            log.critical("Deleting a value that its module has damaged and can no longer serialize", exc_info=True)
+            report("serializing a module's value", error)
+            log.critical("Deleting a value that its module has damaged and can no longer serialize")
     database.delete(name)
     return [b"DEL", name]

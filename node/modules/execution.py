@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import logging
-
 from ..dispatch.client import Client
 from ..dispatch.command import Command, Function
 from ..dispatch.partial_writes import journal_written_keys
 from ..errors import TEMPORARY_CODES, CommandError, InternalError
+from ..process.internal_errors import report
 from .replies import encode_reply
 from .signature import Signature
-
-log = logging.getLogger("pyredis")
 
 
 def replicating_effects(signature: Signature) -> Function:
@@ -74,9 +71,9 @@ def reply_to_exception(client: Client, error: BaseException) -> bytes:
 
 
 def to_command_error(command: Command, error: BaseException) -> CommandError:
-    """Convert what a module has raised to an error that no client retries. Log it if it is a bug."""
+    """Convert what a module has raised to an error that no client retries. Report it if it is a bug."""
     if not isinstance(error, CommandError):
-        log.error("The command %s of the module %s raised", command.name, command.module, exc_info=error)
+        report(f"the command {command.name} of the module {command.module}", error)
         return InternalError(f"'{command.name}' raised {type(error).__name__}")
     error.__traceback__ = None  # A shared error object would otherwise accumulate frames.
     return CommandError(str(error)) if str(error).partition(" ")[0] in TEMPORARY_CODES else error

@@ -6,7 +6,6 @@ the outermost transaction and never while writes are paused.
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,12 +16,11 @@ from ..dispatch.dispatcher import Dispatcher
 from ..dispatch.user import User
 from ..keyspace.database import Database
 from ..keyspace.observer import Event
+from ..process.internal_errors import report
 from ..scripting.functions import CHECKPOINT_PREFIX
 from .context import Context
 from .loader import Modules
 from .module import Listener
-
-log = logging.getLogger("pyredis")
 
 _MOVING_COMMANDS: Final = frozenset({"migrate", "restore-asking"})
 """These commands move a key to another node of the cluster, which does not change it."""
@@ -101,8 +99,8 @@ class KeyspaceListeners:
             for listener, event in calls:
                 try:
                     listener.function(Context(client, []), event.decode(), key)
-                except BaseException:
-                    log.exception("The keyspace listener %s raised", listener.function.__qualname__)
+                except BaseException as error:
+                    report(f"the keyspace listener {listener.function.__qualname__}", error)
         finally:
             self.dispatcher.journal.commit()
             self.is_running = False

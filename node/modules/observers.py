@@ -5,7 +5,6 @@ Derived state is never saved or replicated. Whenever it may be wrong, the observ
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from types import MappingProxyType
@@ -15,13 +14,12 @@ from ..keyspace import database as stored
 from ..keyspace.keyspace import Keyspace
 from ..keyspace.observer import Event
 from ..operations import hashes
+from ..process.internal_errors import report
 from .tasks import Task, Tasks
 from .values import Value
 
 if TYPE_CHECKING:
     from .context import Context
-
-log = logging.getLogger("pyredis")
 
 
 class Observer:
@@ -151,8 +149,8 @@ class Observers:
         for kind, observer in self._open[database].items():
             try:
                 observer.on_key_changed(key)
-            except BaseException:
-                self._on_exception(database, kind)
+            except BaseException as error:
+                self._on_exception(database, kind, error)
 
     def on_db_emptied(self, database: stored.Database) -> None:
         """Replace a database's observers."""
@@ -172,16 +170,16 @@ class Observers:
                     self._open[database][kind].on_metadata_changed()
                 else:
                     self.get(database, kind)
-            except BaseException:
-                self._on_exception(database, kind)
+            except BaseException as error:
+                self._on_exception(database, kind, error)
 
     def cron(self) -> None:
         for database, observers in self._open.items():
             for kind, observer in observers.items():
                 try:
                     observer.on_tick()
-                except BaseException:
-                    self._on_exception(database, kind)
+                except BaseException as error:
+                    self._on_exception(database, kind, error)
 
     def close_module(self, module: str) -> None:
         """Close the observers of a module that is being unloaded."""
@@ -190,8 +188,8 @@ class Observers:
                 if kind.module == module:
                     self._close(database, kind)
 
-    def _on_exception(self, database: stored.Database, kind: ObserverType[Any]) -> None:
-        log.exception("An observer of the module %s raised, and is discarded", kind.module)
+    def _on_exception(self, database: stored.Database, kind: ObserverType[Any], error: BaseException) -> None:
+        report(f"an observer of the module {kind.module}, which is discarded", error)
         self._close(database, kind)
 
     def _close(self, database: stored.Database, kind: ObserverType[Any]) -> None:
@@ -201,5 +199,5 @@ class Observers:
             self._keyspace.observe(self, wanted=any(self._open.values()))
             try:
                 observer.close()
-            except BaseException:
-                log.exception("An observer of the module %s raised while it was closed", kind.module)
+            except BaseException as error:
+                report(f"closing an observer of the module {kind.module}", error)

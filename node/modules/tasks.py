@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator
 from time import perf_counter_ns
 from typing import Final
 
 from ..journal.journal import Journal
 from ..networking.reactor import Reactor
-
-log = logging.getLogger("pyredis")
+from ..process.internal_errors import report
 
 TIME_SLICE_NS: Final = 2_000_000
 
@@ -50,8 +48,8 @@ class Tasks:
             next(task)
         except StopIteration:
             del self._running[task]
-        except BaseException:
-            log.exception("The background task %r of a module raised", task)
+        except BaseException as error:
+            report(f"the background task {getattr(task, '__qualname__', type(task).__name__)} of a module", error)
             _, on_failure = self._running.pop(task)
             on_failure()
 

@@ -17,12 +17,14 @@ from time import perf_counter_ns
 
 from ..networking.reactor import Reactor
 from ..platform import private_dirty_bytes
+from ..process import internal_errors
 from ..process.logging import log_descriptors
 
 KILL_SIGNAL = signal.SIGUSR1
 """Cancels a child. The result counts as neither success nor failure (Redis: killRDBChild)."""
 REPORT_MAX_BYTES = 4096
 _READ_BYTES = 65536
+_CRASH_SIGNALS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE, signal.SIGILL)
 
 Report = Callable[[int], None]
 """Called in the child with the number of keys processed so far."""
@@ -99,8 +101,12 @@ class Child:
             number = os.WTERMSIG(status)
             self.killed = number == KILL_SIGNAL
             self.error = f"terminated by signal {number}"
+            if number in _CRASH_SIGNALS:
+                internal_errors.report(f"a forked child, which was {self.error}", None)
         elif os.WEXITSTATUS(status) and self.error is None:
             self.error = f"exit status {os.WEXITSTATUS(status)}"
+        if os.waitstatus_to_exitcode(status) == os.EX_SOFTWARE:
+            internal_errors.count_child_error()
         self._on_end(self)
 
 
@@ -143,7 +149,7 @@ def _run_child(work: Callable[[Report], None], report_fd: int, keep: set[int]) -
             signal.signal(number, signal.SIG_DFL)
         signal.signal(signal.SIGPIPE, signal.SIG_IGN)
         faulthandler.disable()  # Its descriptor is about to be closed, and the number may be reused.
-        _close_all_except(keep | log_descriptors())
+        _close_all_except(keep | log_descriptors() | {internal_errors.open_record()})
 
         def report(keys_done: int) -> None:
             os.write(report_fd, b"progress %d %d\n" % (keys_done, private_dirty_bytes()))
@@ -154,6 +160,9 @@ def _run_child(work: Callable[[Report], None], report_fd: int, keep: set[int]) -
         text = f"{type(error).__name__}: {error}".replace("\n", " ")[: REPORT_MAX_BYTES // 4]
         with contextlib.suppress(OSError):
             os.write(report_fd, b"error %b\n" % text.encode("utf-8", "replace"))
+        if not isinstance(error, OSError):
+            status = os.EX_SOFTWARE
+            internal_errors.report("a forked child", error)
     finally:
         os._exit(status)
 

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Lock, Thread
 
+from ..process.internal_errors import report
+
 
 class DiskJob:
     """A job submitted with `Disk.begin`. Once it is `done`, `error` holds its exception, if any."""
@@ -31,6 +33,8 @@ class DiskJob:
             self._work()
         except Exception as error:
             self.error = error
+            if not isinstance(error, OSError):
+                report("the disk thread", error)
         finally:
             self._finished.release()
 

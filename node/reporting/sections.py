@@ -13,6 +13,7 @@ import sys
 from ..dispatch.client_info import client_type, memory_bytes, query_bytes
 from ..native.binding import disabled_reason, extension_status
 from ..platform import POLLER_NAME, read_thread_usage
+from ..process import internal_errors
 from ..process.allocated import allocator_stats
 from ..process.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
 from ..server import Server
@@ -235,6 +236,7 @@ def stats_fields(server: Server) -> Fields:
         **dict.fromkeys(_ALWAYS_ZERO_STATS, 0),
         "migrate_cached_sockets": len(server.migrate_links),
         "total_error_replies": sum(server.dispatcher.errors.values()),
+        "internal_errors": internal_errors.get_total(),
         "dump_payload_sanitizations": 0,
         "total_reads_processed": stats.reads_processed,
         **_event_loop_fields(server),

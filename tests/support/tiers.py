@@ -20,6 +20,7 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster.node.native import binding
+from pyredis_cluster.node.process.internal_errors import RECORD_VARIABLE
 
 from . import requirements
 
@@ -27,7 +28,7 @@ TIERS = ("default", "slow", "interop", "long")
 INTEROP_FOLDER = "tests/interop"
 INHERITED_PREFIXES = (
     *("PYTEST_CURRENT_TEST", "COVERAGE_", "ASAN_", "UBSAN_", "LD_", "TMPDIR", binding.DISABLED_BY),
-    *("PYTHONHOME", "PYTHONPATH", "PYTHONMALLOC", "PYTHONHASHSEED"),
+    *("PYTHONHOME", "PYTHONPATH", "PYTHONMALLOC", "PYTHONHASHSEED", RECORD_VARIABLE),
 )
 """The environment variables that select what is tested. Tests see no others, such as passwords or proxies."""
 

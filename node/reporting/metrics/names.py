@@ -82,6 +82,7 @@ COUNTERS = {
     "total_net_repl_output_bytes": "net_repl_output_bytes_total",
     **{f"acl_access_denied_{what}": f"acl_access_denied_{what}_total" for what in ("auth", "cmd", "key", "channel")},
     "acl_access_denied_tls_cert": "acl_access_denied_tls_cert_total",
+    "internal_errors": "internal_errors_total",
     "expired_keys": "expired_keys_total",
     "evicted_keys": "evicted_keys_total",
     "evicted_clients": "evicted_clients_total",

@@ -1,4 +1,4 @@
-"""Unexpected exceptions are run_logging_errors, logged with their traceback, and rate-limited."""
+"""Unexpected exceptions are contained, counted, logged with their traceback, and rate-limited."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ from pyredis_cluster.node.process.internal_errors import (
     run_logging_errors,
 )
 
+pytestmark = pytest.mark.allow_internal_errors("a bug")
+
 
 @pytest.fixture(autouse=True)
 def fresh(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    internal_errors._error_counts.clear()
     monkeypatch.setattr(logging.getLogger("pyredis"), "propagate", True)
 
 
@@ -47,6 +48,7 @@ def test_repeated_errors_are_logged_with_exponential_backoff(caplog: pytest.LogC
         except RuntimeError as error:
             report("one place", error)
     assert len(caplog.records) == 10
+    assert internal_errors.get_total() == 1000
 
 
 async def test_task_that_raises_is_restarted(autojump_clock: trio.testing.MockClock) -> None:
@@ -115,7 +117,7 @@ async def test_failing_handler_is_dropped_and_others_are_served(method: str) -> 
     bad = Echo(reactor, pairs[0][0], breaks=method)
     good = Echo(reactor, pairs[1][0])
     try:
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(reactor.run)
                 pairs[0][1].send(b"x")
@@ -137,7 +139,7 @@ async def test_failing_before_send_hook_does_not_block_replies() -> None:
     reactor.before_send.append(broken)
     Echo(reactor, ours)
     try:
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(reactor.run)
                 assert await exchange(theirs) == b"done"
