@@ -40,7 +40,7 @@ pytestmark = pytest.mark.slow
 DOCUMENTED_PORT = 7000
 PORTS = 7
 """The six nodes of `create`, and one for `add-node`."""
-TIMEOUT_S = 100.0
+TIMEOUT_S = 400.0
 CREATE = "pyredis-cluster create"
 SIX_HOSTS = "10.0.0.{1..6}:7000"
 SERVERS = {

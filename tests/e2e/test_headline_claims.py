@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from pyredis_cluster import ClusterClient
 
-TIMEOUT_S = 100
+TIMEOUT_S = 400
 DATA = {f"key:{number}": b"%d" % number for number in range(300)}
 
 

@@ -29,8 +29,6 @@ from tests.support.sentinels import (
     writing,
 )
 
-pytestmark = pytest.mark.timeout(400)
-
 
 def options_for(group: LocalSentinel) -> dict[str, Any]:
     timeouts = {"socket_timeout": TIMEOUT_S, "socket_connect_timeout": TIMEOUT_S, "retry_timeout_ms": TIMEOUT_S * 1000}

@@ -30,7 +30,7 @@ pytestmark = pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning", "ignore::DeprecationWarning"
 )
 
-TIMEOUT_S = 30
+TIMEOUT_S = 60
 SOON = timedelta(milliseconds=200)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.docs import Runner, blocks_for
 
-TIMEOUT_S = 100
+TIMEOUT_S = 400
 EXAMPLES = [block.code for block in blocks_for(Runner.PYTEST) if block.language == "python"]
 
 

@@ -12,7 +12,7 @@ import pytest
 from pyredis_cluster.node.platform import IS_LINUX, _posix
 
 HERE = Path(__file__).parent
-RUN_TIMEOUT_S = 110
+RUN_TIMEOUT_S = 400
 
 pytestmark = [
     pytest.mark.slow,

@@ -39,12 +39,12 @@ class RunningNodes:
     def call(self, port: int, *args: str | bytes | int) -> Any:
         """Run a command on one node. Error replies are raised."""
         with Connection("127.0.0.1", port) as link:
-            return link.call(*args)
+            return link.call(*args, timeout_ms=TOOL_TIMEOUT_S * 1000)
 
     def pipeline(self, port: int, commands: Iterable[Sequence[str | bytes | int]]) -> list[Any]:
         """Run commands on one node. Error replies are returned."""
         with Connection("127.0.0.1", port) as link:
-            return link.pipeline(commands)
+            return link.pipeline(commands, timeout_ms=TOOL_TIMEOUT_S * 1000)
 
     def node_id(self, port: int) -> str:
         return str(self.call(port, "CLUSTER", "MYID").decode())

@@ -25,8 +25,9 @@ from pyredis_cluster.local.ports import PortClaims, PortTaken, used_ports
 
 from .requirements import require
 
-START_TIMEOUT_S = 20.0
-STOP_TIMEOUT_S = 10.0
+START_TIMEOUT_S = 90.0
+STOP_TIMEOUT_S = 60.0
+KILL_AFTER_S = 10.0
 POLL_INTERVAL_S = 0.01
 FORK_SERVERS = 4
 # A port is unclaimed between `free_port` and the start of its node, and while a node of `create` is stopped. Each
@@ -137,12 +138,17 @@ class ServerProcess:
         if self._command:
             with open(self.log_path, "ab") as log:
                 command = [*self._command, *self.arguments]
-                self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.directory)
+                # Linux shares the CPU equally among sessions, and each forked node has its own. In pytest's session,
+                # this server would get a fraction of one share.
+                self.process = subprocess.Popen(
+                    command, stdout=log, stderr=log, cwd=self.directory, start_new_session=True
+                )
         else:
             self.process = ForkedNode(self.arguments, self.log_path)
         try:
-            wait_until(self.is_responding, f"the server answers on {self.port}:\n{self.log()}")
-        except BaseException:
+            wait_until(self.is_responding, f"the server answers on {self.port}")
+        except BaseException as error:
+            error.add_note(self.log())
             self.stop()
             raise
 
@@ -152,7 +158,7 @@ class ServerProcess:
     def is_responding(self) -> bool:
         assert self.process is not None
         if (status := self.process.poll()) is not None:
-            pytest.fail(f"exit status {status} at start:\n{self.log()}")
+            pytest.fail(f"exit status {status} at start")
         try:
             with Connection("127.0.0.1", self.port) as link:
                 return bool(link.call("PING") == b"PONG")
@@ -185,7 +191,7 @@ class ServerProcess:
             try:
                 self.process.send_signal(signal.SIGCONT)
                 self.process.terminate()
-                self.process.wait(STOP_TIMEOUT_S)
+                self.process.wait(KILL_AFTER_S)
             except psutil.NoSuchProcess:
                 pass
             except (subprocess.TimeoutExpired, psutil.TimeoutExpired):

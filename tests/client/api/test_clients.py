@@ -203,7 +203,7 @@ async def test_reads_are_served_by_replicas(driver: Driver, policy: str) -> None
         await writer.set(key, "v")
     before = await trio.to_thread.run_sync(reads_of_replicas)
     for key in keys:
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while await reader.get(key) != b"v":
                 await trio.sleep(0.01)
     served = await trio.to_thread.run_sync(reads_of_replicas) - before
@@ -287,7 +287,7 @@ async def test_unreachable_seed_is_skipped(driver: Driver) -> None:
 
 async def test_unreachable_cluster_fails_immediately(driver: Driver) -> None:
     client = driver.client(startup_nodes=["127.0.0.1:1"])
-    with trio.fail_after(5), pytest.raises(exceptions.ConnectionError):
+    with trio.fail_after(60), pytest.raises(exceptions.ConnectionError):
         await client.connect()
 
 
@@ -402,7 +402,7 @@ async def test_a_cache_answers_until_the_key_changes(driver: Driver, protocol: i
     assert await client.lrange("l", 0, -1) == [b"a"]
     hits = cache.hits
     await other.set("k", "3")
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         while await client.get("k") != b"3":
             await trio.sleep(0.001)
     pipe, awaited = driver.pipeline(client)
@@ -414,7 +414,7 @@ async def test_a_cache_answers_until_the_key_changes(driver: Driver, protocol: i
     assert cache.size == 3
     assert cache.hits >= hits
     await other.flushall()
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         while await client.get("k4") is not None or cache.size > 3:
             await trio.sleep(0.001)
 

@@ -61,7 +61,7 @@ async def test_reads_continue_while_a_replica_is_frozen(own_cluster: Any) -> Non
         replica = own_cluster.processes[own_cluster.ports[3]]
         replica.send_signal(19)
         try:
-            with trio.fail_after(20):
+            with trio.fail_after(60):
                 for number in range(30):
                     await client.get(f"k{number}")
         finally:

@@ -19,7 +19,7 @@ from redis.exceptions import RedisError
 from tests.client.conftest import TestCluster
 from tests.support.clients import CLIENTS, Awaited, Driver
 
-TIMEOUT_S = 10.0
+TIMEOUT_S = 60.0
 
 Subscribe = Callable[..., Awaitable[Any]]
 

@@ -23,7 +23,7 @@ from .test_cli import run
 pytestmark = pytest.mark.slow
 
 KEYS = 300
-TIMEOUT_S = 30.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from tests.support.processes import free_port, wait_until
 pytestmark = pytest.mark.slow
 
 PROGRAM = [sys.executable, "-m", "pyredis_cluster"]
-TIMEOUT_S = 30.0
+TIMEOUT_S = 60.0
 
 
 def start(*args: object, cwd: Path, **environment: str) -> subprocess.Popen[str]:

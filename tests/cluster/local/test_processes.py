@@ -7,7 +7,7 @@ from pathlib import Path
 
 from pyredis_cluster.local import processes
 
-WAIT_S = 10.0
+WAIT_S = 60.0
 
 
 def test_spawned_process_inherits_no_descriptors(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.slow
 
-RUN_TIMEOUT_S = 100
+RUN_TIMEOUT_S = 400
 SETTINGS = """
 [pytest]
 redis_cluster_shards = 2

@@ -184,7 +184,7 @@ def test_following_the_remedy_keeps_the_best_surviving_copy(processes: Processes
         follow_remedy(survivors[0])
         return False
 
-    wait_until(is_restored, "the shard is up", 60)
+    wait_until(is_restored, "the shard is up")
     assert int(next(filter(is_serving, survivors)).call("GET", KEY) or 0) == max(saved[node] for node in survivors)
 
 

@@ -15,7 +15,7 @@ from pyredis_cluster.testing import LocalCluster, Node
 
 from tests.support.processes import wait_until
 
-TIMEOUT_S = 20.0
+TIMEOUT_S = 60.0
 CLOSED = "connection closed"
 
 

@@ -166,7 +166,7 @@ def wait_for_task(node: Any, name: bytes, field: str, text: str) -> None:
     def has_text() -> bool:
         return text in parse_task(node.call("CLUSTER", "MIGRATION", "STATUS", "ID", name)[0])[field]
 
-    wait_until(has_text, f"the {field} has {text!r}", 60)
+    wait_until(has_text, f"the {field} has {text!r}")
 
 
 @pytest.mark.slow

@@ -210,7 +210,7 @@ def test_slot_does_not_migrate_to_a_shard_whose_replica_lacks_the_module() -> No
         source.call("TALLY.INCR", "a")
         slot = source.call("CLUSTER", "KEYSLOT", "a")
         source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.call("CLUSTER", "MYID"))
-        wait_until(lambda: "target dropped out" in str(source.call("CLUSTER", "GETSLOTMIGRATIONS")), "it fails", 10)
+        wait_until(lambda: "target dropped out" in str(source.call("CLUSTER", "GETSLOTMIGRATIONS")), "it fails")
         assert source.call("TALLY.GET", "a") == 1
 
 

@@ -20,7 +20,7 @@ from tests.bench.inprocess import REQUESTS
 from tests.support.requirements import ROOT
 
 COUNTER = [sys.executable, "-m", "tests.node.native.budget"]
-TIMEOUT_S = 60.0
+TIMEOUT_S = 400.0
 COUNTED_ON = (3, 11)
 """Instruction counts differ between CPython versions."""
 

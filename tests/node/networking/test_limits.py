@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import socket
 import struct
 import time
@@ -11,13 +12,12 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.dispatch.blocking import SERVED_KEYS_MAX
 
 from tests.support.processes import wait_until
 
 Node = Any
-TIMEOUT_S = 10.0
+TIMEOUT_S = 60.0
 MEGABYTE = 1 << 20
 
 
@@ -239,33 +239,23 @@ def test_command_sent_byte_by_byte_is_parsed(node: Node) -> None:
         receive(slow, b"+OK\r\n")
 
 
-def test_others_are_served_during_a_huge_pipeline(node: Node) -> None:
-    count = 300_000
-    with connect(node) as busy, Connection("127.0.0.1", node.port) as other:
-        busy.settimeout(0.05)
-        data = memoryview(encode("SET", "k", "v") * count)
-        answered = waits = 0
-        slowest = 0.0
-        while answered < count * 5:
-            if data:
-                with suppress(TimeoutError):
-                    data = data[busy.send(data[: 256 * 1024]) :]
-            with suppress(TimeoutError):
-                answered += len(busy.recv(MEGABYTE))
-            started = time.monotonic()
-            assert other.call("PING") == b"PONG"
-            slowest = max(slowest, time.monotonic() - started)
-            waits += 1
-    assert waits > 10
-    assert slowest < 0.5
-
-
-def test_others_are_served_during_a_pipeline_of_slow_commands(node: Node) -> None:
-    node.call("DEL", "long")
-    node.call("RPUSH", "long", *range(5000))
-    with connect(node) as busy, Connection("127.0.0.1", node.port) as other:
-        busy.sendall(encode("LRANGE", "long", 0, -1) * 400)
-        started = time.monotonic()
-        for _ in range(5):
-            assert other.call("PING") == b"PONG"
-        assert time.monotonic() - started < 1
+@pytest.mark.parametrize(
+    ("command", "count"), [(("SET", "k", "v"), 150_000), (("SORT", "long", "LIMIT", 0, 0), 100)], ids=["huge", "slow"]
+)
+def test_others_are_served_during_a_pipeline(node: Node, command: tuple[object, ...], count: int) -> None:
+    """Both connections' requests are waiting when the node resumes, so its speed does not affect their order."""
+    node.call("DEL", "long", "done")
+    node.call("RPUSH", "long", *range(20_000))
+    with connect(node) as busy, connect(node) as other:
+        for sock in (other, busy):
+            sock.sendall(encode("PING"))
+            receive(sock, b"+PONG\r\n")
+        step = encode(*command) + encode("INCR", "done")
+        node.kill(signal.SIGSTOP)
+        try:
+            sent = busy.send(step * count) // len(step)
+            other.sendall(encode("INCRBY", "done", 0))
+        finally:
+            node.kill(signal.SIGCONT)
+        assert int(other.recv(100)[1:]) < sent / 2
+        wait_until(lambda: node.call("INCRBY", "done", 0) == sent, "the pipeline ends")

@@ -19,7 +19,7 @@ from pyredis_cluster.node.process.open_files import RESERVED_FDS, OpenFilesError
 from tests.support.processes import wait_until
 
 Processes = Any
-TIMEOUT_S = 5.0
+TIMEOUT_S = 60.0
 
 
 def connect(port: int, host: str = "127.0.0.1") -> socket.socket:

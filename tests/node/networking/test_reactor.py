@@ -30,7 +30,7 @@ from tests.support.processes import wait_until
 
 Processes = Any
 
-TIMEOUT_S = 5.0
+TIMEOUT_S = 60.0
 WORK_NS = DRAIN_TARGET_NS // 4
 
 

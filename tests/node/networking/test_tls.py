@@ -22,7 +22,7 @@ from pyredis_cluster.node.networking.reactor import EVENTS_PER_POLL
 from tests.support.processes import wait_until
 
 Node = Any
-TIMEOUT_S = 10.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")

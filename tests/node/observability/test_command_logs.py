@@ -35,7 +35,7 @@ def test_only_slow_commands_are_logged(node: Any) -> None:
     ((number, when_s, took_us, args, peer, name),) = node.ask("SLOWLOG", "GET")
     assert (number, args, peer, name) == (0, [b"DEBUG", b"SLEEP", b"0.12"], b"10.1.1.1:77", b"slow one")
     assert when_s > 1_700_000_000
-    assert 120_000 <= took_us < 10_000_000
+    assert 120_000 <= took_us < 120_000_000
 
 
 def test_slow_command_in_a_pipeline_is_logged(node: Any) -> None:

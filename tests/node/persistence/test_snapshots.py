@@ -19,7 +19,7 @@ from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.snapshots import BGSAVE_RETRY_DELAY_MS, ChildActiveError
 from pyredis_cluster.node.reporting.info import section_fields
 
-CHILD_TIMEOUT_SECONDS = 10
+CHILD_TIMEOUT_SECONDS = 60
 HOUR_MS = 3_600_000
 
 

@@ -34,7 +34,7 @@ def test_used_memory_tracks_process_growth_and_falls_after_flushall(processes: P
     assert grown > 30_000_000
     assert abs(grown - (private_bytes(node) - private)) < TOLERANCE * grown
     node.call("FLUSHALL")
-    wait_until(lambda: used_bytes(node) - used < TOLERANCE * grown, "the memory falls", timeout_s=5)
+    wait_until(lambda: used_bytes(node) - used < TOLERANCE * grown, "the memory falls")
 
 
 def test_reading_allocator_statistics_creates_no_cycles() -> None:

@@ -100,7 +100,7 @@ def test_only_shutdown_nosave_stops_a_script_that_has_written(node: ServerProces
     with pytest.raises(ClientError):
         node.call("SHUTDOWN", "NOSAVE")
     assert node.process is not None
-    assert node.process.wait(10) == 0
+    assert node.process.wait(60) == 0
     running.end()
 
 
@@ -121,6 +121,6 @@ def test_shutdown_times_out_during_a_busy_script(node: ServerProcess, processes:
     wait_until(lambda: is_busy(node), "the node is busy")
     with pytest.raises(ClientError):
         node.call("SHUTDOWN", "NOSAVE")
-    assert node.process is not None and node.process.wait(10) == 0
+    assert node.process is not None and node.process.wait(60) == 0
     assert "Waiting for replicas" in node.log()
     running.end()
