@@ -8,7 +8,7 @@ PACKAGE_LINKS := build/typing/pyredis_cluster
 FAST_TESTS := $(addprefix tests/gossip/,detection failover membership) tests/client/protocol \
 	$(addprefix tests/node/,arguments commands config dispatch encodings pubsub security) \
 	--ignore tests/node/commands/string/test_lcs.py
-# Three workers on two cores, because many tests wait for timeouts.
+# Three workers on two cores, where many tests wait for timeouts.
 WORKERS := 3
 PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadfile
 
@@ -17,7 +17,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Use no package from outside the virtual environment.
 unexport PYTHONPATH
 
-.PHONY: help cluster stop test test-fast test-slow test-interop test-long coverage check format sanitize docs
+.PHONY: help cluster stop test test-fast test-system test-interop test-long coverage check format sanitize docs
 .PHONY: redis-8 valkey-9 lock bench pictures profile soak simulate measure release pythons clean
 
 help: ## List these targets
@@ -29,16 +29,16 @@ cluster: $(BIN)/.runtime ## Create a local cluster, or start its stopped nodes
 stop: $(BIN)/.runtime ## Stop the local cluster
 	$(BIN)/pyredis-cluster stop
 
-test: $(BIN)/.test ## Run the tests, which need only Python (5 to 12 minutes)
+test: $(BIN)/.test ## Run the in-process tests and a few real clusters (about 3 minutes)
 	$(PYTEST) --tier default $(ARGS)
 
-test-fast test-long: WORKERS := 2
+test test-fast test-long: WORKERS := 2
 
 test-fast: $(BIN)/.test ## Run only the unit tests of `test` (under a minute)
 	$(PYTEST) --tier default $(FAST_TESTS) $(ARGS)
 
-test-slow: $(BIN)/.test ## Run the exhaustive variants, which also need only Python
-	$(PYTEST) --tier slow $(ARGS)
+test-system: $(BIN)/.test ## Run the other tests that need only Python: real processes and exhaustive variants
+	$(PYTEST) --tier system $(ARGS)
 
 test-interop: $(BIN)/.interop ## Run the tests that need Redis, a browser, other programs or frameworks
 	$(PYTEST) --tier interop $(ARGS)
@@ -70,7 +70,7 @@ docs: $(BIN)/.docs $(PACKAGE_LINKS) ## Build the documentation into build/site
 
 redis-8: build/redis-8/bin/redis-server ## Install Redis 8 from conda-forge, for the tests that compare with it
 
-valkey-9: build/valkey-9/bin/valkey-server ## Install Valkey 9 from conda-forge, for `bench` and some long tests
+valkey-9: build/valkey-9/bin/valkey-server ## Install Valkey 9 from conda-forge, for its fuzzer, `bench` and some long tests
 
 lock: ## Update the pinned development dependencies in constraints.txt
 	scripts/lock $(PYTHON)

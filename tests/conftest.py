@@ -44,7 +44,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
 
 
 @pytest.fixture
-def processes(tmp_path: Path) -> Iterator[Processes]:
+def processes(tmp_path: Path, starts_processes: None) -> Iterator[Processes]:
     """Manage server processes that are stopped after the test."""
     made = Processes(tmp_path)
     yield made
@@ -52,7 +52,7 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
 
 
 @pytest.fixture(scope="module")
-def module_processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
+def module_processes(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Iterator[Processes]:
     """Manage server processes shared by the tests of a module."""
     made = Processes(tmp_path_factory.mktemp("servers"))
     yield made

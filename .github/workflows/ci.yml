@@ -12,7 +12,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 90 # only against hangs, so that a slow runner still passes
     strategy:
       fail-fast: false
       matrix:
@@ -24,7 +24,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - uses: mamba-org/setup-micromamba@v2 # .ci/run installs Redis 8 with it
+      - uses: mamba-org/setup-micromamba@v2 # .ci/run installs Redis, Valkey and Pythons with it
       - name: Allow user namespaces, in which a test mounts a small disk
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run

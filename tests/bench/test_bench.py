@@ -30,7 +30,7 @@ from tests.support.requirements import ROOT, require
 
 from .__main__ import _run_search
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 NODE = [sys.executable, "-m", "pyredis_cluster.node"]
 PROGRAMS = {report.OURS: NODE}
@@ -199,6 +199,6 @@ def test_sigterm_stops_the_servers() -> None:
     assert not any(server.is_running() for server in servers)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_time_series_are_measured() -> None:
     assert "A regular counter" in report.render_time_series(measure_time_series(NODE, rounds=1, samples=10_000))

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from tests.bench.inprocess import REQUESTS, in_process_node
 from tests.bench.profile import Profiler, profile
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ROUNDS = ["--rounds", "3"]
 

@@ -16,7 +16,7 @@ NODES = 6
 
 
 @pytest.fixture(scope="module")
-def arena(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Arena]:
+def arena(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Iterator[Arena]:
     """Yield three primaries with one replica each."""
     directory = tmp_path_factory.mktemp("chaos") / "cluster"
     ports = [free_port() for _ in range(NODES)]

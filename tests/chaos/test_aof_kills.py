@@ -9,7 +9,7 @@ import pytest
 
 from .aof_kills import kill_rounds
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 def test_kills_lose_nothing_acknowledged(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from pyredis_cluster.chaos.outage import CALM, measure_outages
 
 from tests.cluster.cli.test_cli import run
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("revived")]
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("revived")]
 
 # Far above the targets (1 s after a kill, 4 s after a freeze), because other tests share the machine.
 KILL_OUTAGE_MAX_S = 6.0

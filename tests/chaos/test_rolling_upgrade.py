@@ -28,7 +28,7 @@ from tests.support.clusters import RunningNodes
 from tests.support.processes import free_port
 from tests.support.requirements import require
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ROOT = Path(__file__).resolve().parents[2]
 PARTS = ("node", "gossip", "client")

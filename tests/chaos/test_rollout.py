@@ -11,7 +11,7 @@ from tests.support.processes import Processes
 
 from .rollout import read_manifest, roll_out
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 def test_rollout_loses_no_write(tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from pyredis_cluster.chaos.models import MODELS
 from pyredis_cluster.chaos.verify import CLIENT_KINDS, VerifyOptions, run_verify
 from pyredis_cluster.cli.commands.main import cli
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ONE_EPISODE = VerifyOptions(duration_s=0, seed=1, large_key_size=1_000)
 

@@ -140,19 +140,21 @@ def _run_cluster(directory: Path, server: str) -> Iterator[TestCluster]:
 
 
 @pytest.fixture(scope="session", params=SERVERS)
-def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
+def cluster(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, starts_processes: None
+) -> Iterator[TestCluster]:
     """Yield a shared cluster, which tests must leave healthy."""
     yield from _run_cluster(tmp_path_factory.mktemp("cluster"), request.param)
 
 
 @pytest.fixture(scope="module")
-def our_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
+def our_nodes(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Iterator[TestCluster]:
     """Yield a module-scoped cluster of pyredis nodes, which tests must leave healthy."""
     yield from _run_cluster(tmp_path_factory.mktemp("cluster"), OUR_SERVER)
 
 
 @pytest.fixture(params=SERVERS)
-def own_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[TestCluster]:
+def own_cluster(request: pytest.FixtureRequest, tmp_path: Path, starts_processes: None) -> Iterator[TestCluster]:
     """Yield a private cluster whose nodes the test may kill."""
     yield from _run_cluster(tmp_path, request.param)
 

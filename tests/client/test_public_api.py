@@ -39,16 +39,19 @@ def test_an_unknown_name_is_an_attribute_error() -> None:
         _ = pyredis_cluster.no_such_name
 
 
+@pytest.mark.system
 def test_importing_the_package_loads_no_dependency() -> None:
     code = "import sys, pyredis_cluster; print(*{'trio', 'hiredis', 'click', 'redis'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == ""
 
 
+@pytest.mark.system
 def test_blocking_client_does_not_import_trio() -> None:
     code = "import sys; from pyredis_cluster import ClusterClient; print('trio' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == "False"
 
 
+@pytest.mark.system
 def test_nodes_cli_and_plugin_do_not_import_redis_py() -> None:
     """Importing redis-py takes longer than starting a node, and costs 14 MB."""
     names = "cli.commands.main node.main node.server local.fork_server testing.plugin testing.cluster"

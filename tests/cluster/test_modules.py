@@ -22,7 +22,7 @@ from tests.support.processes import Processes
 from .cli.test_cli import run
 from .importer.support import SOURCE_OPTIONS, Importer, command, contents, ports_of, url
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 # This process never imports it, as the tools must work without a module's code.
 SOURCE = """

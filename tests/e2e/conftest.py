@@ -14,7 +14,7 @@ StartNodes = Callable[[Sequence[tuple[str, str]]], RunningNodes]
 
 
 @pytest.fixture(scope="module")
-def start_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StartNodes]:
+def start_nodes(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Iterator[StartNodes]:
     """Provide a function that starts six unjoined nodes with the given (directive, value) settings."""
     started: list[RunningNodes] = []
 

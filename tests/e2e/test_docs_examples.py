@@ -35,7 +35,7 @@ from tests.support.docs import (
 from tests.support.processes import Processes, free_port, free_ports, wait_until
 from tests.support.requirements import REQUIREMENTS, require
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 DOCUMENTED_PORT = 7000
 PORTS = 7

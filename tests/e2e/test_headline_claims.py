@@ -1,4 +1,4 @@
-"""The README's main claims, through the installed program. test_reshard_under_load.py covers `reshard`."""
+"""The README's main claims, through the installed program. `pytest -m headline` adds the others."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from typing import Any
 
 import pytest
 from pyredis_cluster import ClusterClient
+
+pytestmark = pytest.mark.headline
 
 TIMEOUT_S = 400
 DATA = {f"key:{number}": b"%d" % number for number in range(300)}

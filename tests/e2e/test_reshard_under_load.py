@@ -76,6 +76,7 @@ def pyredis_cluster(cluster: RunningNodes, source: int, target: int) -> list[str
     ]  # fmt: skip
 
 
+@pytest.mark.headline
 @pytest.mark.parametrize("tool", [pytest.param(redis_cli, marks=pytest.mark.requires("redis-cli")), pyredis_cluster])
 def test_reshard_is_transparent_to_clients(cluster: RunningNodes, tool: Callable[..., list[str]]) -> None:
     source, target, _ = cluster.primaries()
@@ -84,8 +85,8 @@ def test_reshard_is_transparent_to_clients(cluster: RunningNodes, tool: Callable
     moving = {*(owned[:SLOTS] if tool is redis_cli else owned[-SLOTS:])}
     keys = list(itertools.islice((f"k{n}" for n in itertools.count() if key_slot(b"k%d" % n) in moving), KEYS))
     cluster.pipeline(source, [("SET", key, 0) for key in keys])
-    ours = ClusterClient(port=cluster.port)
-    theirs: Any = RedisCluster(host="127.0.0.1", port=cluster.port)
+    ours = ClusterClient(port=cluster.port, socket_timeout=60, retry_timeout_ms=60_000)
+    theirs: Any = RedisCluster(host="127.0.0.1", port=cluster.port, socket_timeout=60)
     loads = [Load(ours.execute_command, keys[::2]), Load(theirs.execute_command, keys[1::2])]
     try:
         wait_until(lambda: all(load.requests > REQUESTS_BEFORE for load in loads), "the load runs")

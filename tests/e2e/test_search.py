@@ -20,6 +20,8 @@ from pyredis_cluster.testing import LocalCluster, LocalNode
 
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.system
+
 SCHEMA = "PREFIX 1 doc: SCHEMA body TEXT color TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
 WORDS = ["ant", "antler", "bee", "cat", "dog", "elk", "fox"]
 COLORS = ["red", "green", "blue"]
@@ -34,7 +36,9 @@ class Document(NamedTuple):
 
 def call(url: str, *args: Any) -> Any:
     """Run a command in database 0, and return its raw reply."""
-    with redis.Redis.from_url(url.removesuffix("/1"), protocol=2, decode_responses=True, retry=None) as client:
+    with redis.Redis.from_url(
+        url.removesuffix("/1"), protocol=2, decode_responses=True, retry=None, socket_timeout=60
+    ) as client:
         client.response_callbacks.clear()
         return client.execute_command(*args)
 
@@ -145,7 +149,7 @@ def cause_fault(cluster: LocalCluster, fault: str, rng: random.Random) -> None:
     cluster.wait_until_ok()
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 10))])
 def test_queries_are_exact_during_writes_expiry_and_faults(seed: int) -> None:
     rng, is_sync = random.Random(seed), seed % 2 == 1
@@ -163,7 +167,7 @@ def test_queries_are_exact_during_writes_expiry_and_faults(seed: int) -> None:
                 running.result()
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_indexes_survive_backup_and_restore_but_not_a_reset(tmp_path: Path) -> None:
     def run(cluster: LocalCluster, command: str) -> None:
         arguments = [command, str(tmp_path / "backup"), "--cluster", f"127.0.0.1:{cluster.nodes[0].port}"]

@@ -35,7 +35,7 @@ def options_for(group: LocalSentinel) -> dict[str, Any]:
     return {"sentinels": group.addresses, "service_name": NAME, **timeouts}
 
 
-@pytest.mark.slow
+@pytest.mark.headline
 def test_data_survives_a_planned_failover_an_empty_restart_and_a_crash() -> None:
     with patient_group(tls=True, password="secret") as group:
         login = {"password": "secret", "sentinel_password": "secret", **group.tls_files.client_options}
@@ -54,7 +54,7 @@ def test_data_survives_a_planned_failover_an_empty_restart_and_a_crash() -> None
             assert acknowledged <= {*map(int, client.smembers("numbers"))}
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_clients_read_from_the_servers_that_they_ask_for(monkeypatch: pytest.MonkeyPatch) -> None:
     async def read(client_class: Any) -> None:
         async with client_class(protocol=3, **options_for(group)) as client:
@@ -109,7 +109,7 @@ def test_fixture_is_reset_for_each_test(redis_sentinel: LocalSentinel, repetitio
         fail_over(redis_sentinel)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_command_line_manages_a_group(tmp_path: Path) -> None:
     def cli(command: str, *args: object, exit_code: int = 0) -> str:
         result = run(command, "--dir", tmp_path / "group", *args)

@@ -14,7 +14,9 @@ from tests.support.requirements import require
 pytestmark = pytest.mark.requires("valkey-9")
 
 
-@pytest.mark.parametrize("requests", [20_000, pytest.param(300_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "requests", [20_000, pytest.param(300_000, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
+)
 @pytest.mark.parametrize("mode", ["standalone", "cluster", "gateway"])
 def test_node_survives_fuzzed_commands_and_loads_their_aof(processes: Processes, mode: str, requests: int) -> None:
     gateway_port = free_port()

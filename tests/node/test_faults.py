@@ -21,7 +21,7 @@ from pyredis_cluster.local.ports import BUS_PORT_OFFSET
 
 from tests.support.processes import free_port, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 Processes = Any
 Node = Any

@@ -15,7 +15,7 @@ HERE = Path(__file__).parent
 RUN_TIMEOUT_S = 400
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.system,
     pytest.mark.skipif(not IS_LINUX, reason="needs Linux: run tests/portability/scenarios.py instead"),
 ]
 

@@ -18,7 +18,7 @@ from tests.simulator.measure.experiments import (
     mass_failure,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.exhaustive
 
 
 def assembled(nodes: int) -> Simulation:

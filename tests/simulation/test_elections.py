@@ -17,8 +17,6 @@ from tests.simulator.hosts import SimNode
 from tests.simulator.journal import Entry
 from tests.simulator.moves import SlotMove
 
-pytestmark = pytest.mark.slow
-
 
 def created(seed: int, nodes: int, replicas: int, **config: object) -> Simulation:
     simulation = Simulation(seed, nodes, replicas, ClusterConfig(**config))  # type: ignore[arg-type]

@@ -15,7 +15,7 @@ from tests.simulator.faults import CONTINUOUS, DATAGRAM_FAULTS, Faults, draw_sch
 from tests.simulator.runs import Run, random_run
 from tests.simulator.shrinking import shrink
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.exhaustive
 
 CHUNK = 25
 CHUNKS = 4

@@ -15,8 +15,6 @@ from tests.simulator.moves import SlotMove
 
 from .test_elections import created, primaries, replicas_of
 
-pytestmark = pytest.mark.slow
-
 
 def inject_fault(simulation: Simulation, node: SimNode, rng: Random, duration_ms: int) -> None:
     fault = rng.choice(["crash", "empty disk", "old disk", "isolation", "stalled link"])

@@ -13,7 +13,7 @@ from tests.simulator.measure.__main__ import fill_page, main
 from tests.simulator.measure.experiments import Samples
 from tests.simulator.measure.figures import plot
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.exhaustive
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 

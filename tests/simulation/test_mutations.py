@@ -39,7 +39,7 @@ from tests.simulator.hosts import SimNode
 from tests.simulator.moves import SlotMove
 from tests.simulator.runs import Run
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.exhaustive
 
 SEEDS = range(1, 9)
 SLOW_MS = 300.0

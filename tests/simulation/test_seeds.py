@@ -21,8 +21,6 @@ from tests.simulator.moves import SlotMove
 from tests.simulator.runs import random_run
 from tests.support.requirements import ROOT
 
-pytestmark = pytest.mark.slow
-
 MINUTE_MS = 60_000.0
 SHAPES = [(6, 1, False), (3, 2, False), (4, 1, False), (2, 1, False), (9, 2, True)]
 """Nodes, replicas of each primary, whether only primaries vote."""
@@ -73,6 +71,7 @@ def test_an_empty_shard_ends_with_one_primary_after_a_minute_of_faults(seed: int
     assert sum(node.is_primary for node in shard) == min(1, len(shard))
 
 
+@pytest.mark.system
 def test_trace_is_independent_of_the_process_and_its_hash_seed() -> None:
     command = [sys.executable, "-m", "tests.simulator", "--seed", "11", "--minutes", "0.5"]
     runs = [

@@ -35,7 +35,7 @@ from tests.simulator.replication import Replication
 from tests.simulator.scenario.commands import COMMANDS
 from tests.simulator.scenario.stage import Stage
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.exhaustive
 
 VIOLATION = "(lacks|conflicts with) an acknowledged write"
 

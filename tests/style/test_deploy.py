@@ -133,6 +133,7 @@ def test_dockerfile_copy_sources_exist_and_are_not_ignored() -> None:
     assert "**/*.so" in ignored
 
 
+@pytest.mark.system
 def test_the_image_is_built_with_a_compiler_and_fails_without_the_c_extension() -> None:
     runs = image_steps("RUN")
     installs = next(number for number, step in enumerate(runs) if "pip install" in step)
@@ -187,6 +188,7 @@ def test_the_systemd_unit_verifies(tmp_path: Path, source: Path) -> None:
     assert str(unit) not in done.stderr
 
 
+@pytest.mark.system
 def test_health_check_fails_cleanly_when_no_node_listens() -> None:
     closed_port = "1"
     command = [sys.executable, str(DEPLOY / "healthcheck.py"), "alive", closed_port]

@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.node import Node
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.exhaustive
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = [path for top in ("gossip", "client", "node", "cluster") for path in sorted((ROOT / top).rglob("*.py"))]

@@ -13,8 +13,11 @@ from pyredis_cluster.node.native.binding import DISABLED_BY
 
 from .requirements import ROOT
 
+pytestmark = pytest.mark.system
+
 SAMPLE = """
-import os, shutil, pytest
+import os, shutil, subprocess, sys, pytest
+from pyredis_cluster.testing import LocalNode
 from tests.support.requirements import require
 
 def test_isolated():
@@ -29,10 +32,25 @@ def test_skipping(): pytest.importorskip("not_installed")
 @pytest.mark.c_extension
 def test_extension(): pass
 
-@pytest.mark.slow
-def test_slow(): test_isolated()
+def test_program(): subprocess.run([sys.executable, "-V"])
 
-@pytest.mark.slow
+def test_node(): LocalNode().start()
+
+@pytest.fixture(scope="module")
+def server(starts_processes): test_program()
+
+def test_fixture(server): test_isolated()
+
+@pytest.mark.headline
+def test_headline(server): pass
+
+@pytest.mark.system
+def test_marked(): test_program()
+
+@pytest.mark.exhaustive
+def test_exhaustive(): pass
+
+@pytest.mark.headline
 @pytest.mark.requires("redis-cli")
 def test_installed(): assert shutil.which("redis-cli")
 
@@ -48,8 +66,13 @@ def test_long(): pass
 @pytest.mark.parametrize(
     ("tier", "ci", "expected"),
     [
-        ("default", "", {"isolated": "PASSED", "undeclared": "FAILED", "skipping": "FAILED", "extension": "SKIPPED"}),
-        ("slow", "", {"slow": "PASSED"}),
+        (
+            "default",
+            "",
+            {"isolated": "PASSED", "headline": "PASSED", "extension": "SKIPPED"}
+            | dict.fromkeys(["undeclared", "skipping", "program", "node"], "FAILED"),
+        ),
+        ("system", "", {"fixture": "PASSED", "marked": "PASSED", "exhaustive": "PASSED"}),
         ("interop", "", {"installed": "PASSED", "framework": "PASSED", "missing": "SKIPPED"}),
         ("interop", "true", {"installed": "PASSED", "framework": "PASSED", "missing": "ERROR"}),
         ("long", "", {"long": "PASSED"}),
@@ -60,7 +83,7 @@ def test_tier_runs_only_its_own_tests(tmp_path: Path, tier: str, ci: str, expect
     (tmp_path / "redis-cli").touch(mode=0o755)
     (tmp_path / "test_sample.py").write_text(SAMPLE)
     (tmp_path / "tests/interop").mkdir(parents=True)
-    framework = "import not_installed" if tier in ("default", "slow") else "def test_framework(): pass"
+    framework = "import not_installed" if tier in ("default", "system") else "def test_framework(): pass"
     (tmp_path / "tests/interop/test_framework.py").write_text(framework)
     machine = {"PATH": str(tmp_path), "HOME": str(tmp_path), "REDISCLI_AUTH": "secret", "CI": ci, DISABLED_BY: "1"}
     environment = os.environ | machine | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}

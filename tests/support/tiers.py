@@ -1,11 +1,12 @@
 """A pytest plugin that puts each test in one tier, and isolates it from the machine.
 
-| Tier      | Target              | Tests                                                  |
-| --------- | ------------------- | ------------------------------------------------------ |
-| `long`    | `make test-long`    | marked `long`                                          |
-| `interop` | `make test-interop` | otherwise, marked `requires` or under `tests/interop/` |
-| `slow`    | `make test-slow`    | otherwise, marked `slow`                               |
-| `default` | `make test`         | all others                                             |
+| Tier      | Target              | Tests                                                                      |
+| --------- | ------------------- | -------------------------------------------------------------------------- |
+| `long`    | `make test-long`    | marked `long`                                                              |
+| `interop` | `make test-interop` | otherwise, marked `requires` or under `tests/interop/`                     |
+| `default` | `make test`         | otherwise, marked `headline`                                               |
+| `system`  | `make test-system`  | otherwise, using one of PROCESS_FIXTURES, or marked `system`, `exhaustive` |
+| `default` | `make test`         | all others, which fail if they start a program or a node process           |
 
 A test's tier never depends on what is installed. Unless it is marked `requires` or is under `tests/interop/`, it finds
 no program outside the virtual environment, so an undeclared dependency fails on every machine.
@@ -14,23 +15,33 @@ no program outside the virtual environment, so an undeclared dependency fails on
 from __future__ import annotations
 
 import os
+import subprocess
 from collections import Counter
 from collections.abc import Generator, Iterator
 from pathlib import Path
+from typing import NoReturn
 
 import pytest
+from pyredis_cluster.local.fork_server import ForkServer
 from pyredis_cluster.node.native import binding
 from pyredis_cluster.node.process.internal_errors import RECORD_VARIABLE
 
 from . import requirements
 
-TIERS = ("default", "slow", "interop", "long")
+TIERS = ("default", "system", "interop", "long")
 INTEROP_FOLDER = "tests/interop"
+PROCESS_FIXTURES = {
+    *("starts_processes", "redis_cluster_factory", "redis_cluster_factory_session"),
+    *("redis_cluster_session", "redis_node_session", "redis_sentinel_session"),
+}
+"""Every fixture that starts processes is one of these, or depends on one."""
 INHERITED_PREFIXES = (
     *("PYTEST_CURRENT_TEST", "COVERAGE_", "ASAN_", "UBSAN_", "LD_", "TMPDIR", binding.DISABLED_BY),
     *("PYTHONHOME", "PYTHONPATH", "PYTHONMALLOC", "PYTHONHASHSEED", RECORD_VARIABLE),
 )
 """The environment variables that select what is tested. Tests see no others, such as passwords or proxies."""
+
+_process_ban = pytest.MonkeyPatch()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -46,7 +57,10 @@ def _get_tier(item: pytest.Item) -> str:
         return "long"
     if _may_use_programs(item):
         return "interop"
-    return "slow" if item.get_closest_marker("slow") else "default"
+    if item.get_closest_marker("headline"):
+        return "default"
+    is_marked = item.get_closest_marker("system") or item.get_closest_marker("exhaustive")
+    return "system" if is_marked or PROCESS_FIXTURES.intersection(item.fixturenames) else "default"
 
 
 def _lacks_c_extension(item: pytest.Item) -> bool:
@@ -55,7 +69,7 @@ def _lacks_c_extension(item: pytest.Item) -> bool:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Import the `interop` dependency group only in the tiers that install it."""
-    if config.option.tier in ("default", "slow") and collection_path.is_relative_to(config.rootpath / INTEROP_FOLDER):
+    if config.option.tier in ("default", "system") and collection_path.is_relative_to(config.rootpath / INTEROP_FOLDER):
         return True
     return None
 
@@ -80,6 +94,17 @@ def _isolated_environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         yield
 
 
+@pytest.fixture(scope="session")
+def starts_processes() -> None:
+    """Request this in a fixture that starts processes, to put all its tests in the system tier."""
+
+
+def _reject_process(*_: object, **__: object) -> NoReturn:
+    pytest.fail(
+        "This test starts a process. Mark it with @pytest.mark.system, or let its fixture use starts_processes."
+    )
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Apply the markers before any fixture is set up, whatever its scope."""
@@ -89,6 +114,17 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     for marker in item.iter_markers("requires"):
         for name in marker.args:
             requirements.require(name)
+    if _get_tier(item) == "default" and not item.get_closest_marker("headline"):
+        # An in-process node may still fork, as for BGSAVE.
+        for owner, name in ((subprocess.Popen, "__init__"), (ForkServer, "__init__"), (ForkServer, "spawn")):
+            _process_ban.setattr(owner, name, _reject_process)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown() -> Generator[None, None, None]:
+    """Lift the ban on processes first, because a test may also tear down the fixtures of earlier ones."""
+    _process_ban.undo()
+    return (yield)
 
 
 def _reject_skip(report: pytest.TestReport | pytest.CollectReport) -> None:

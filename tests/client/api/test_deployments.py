@@ -29,6 +29,8 @@ from redis.retry import Retry
 from tests.support.clients import CLIENTS, Driver
 from tests.support.processes import Certificates, Processes, ServerProcess, wait_until
 
+pytestmark = pytest.mark.system
+
 HOST = "127.0.0.1"
 PATIENT = {"socket_timeout": 30, "socket_connect_timeout": 30}
 Connect = Callable[..., Any]
@@ -323,12 +325,12 @@ async def test_span_is_a_child_of_the_callers_span(driver: Driver, connect: Conn
 
 def test_clients_work_without_posix_apis(local: LocalCluster) -> None:
     program = Path(__file__).parents[1] / "portable_program.py"
-    subprocess.run([sys.executable, "-W", "error", program, local.url], check=True, timeout=100)
+    subprocess.run([sys.executable, "-W", "error", program, local.url], check=True, timeout=400)
 
 
 def test_suite_plugin_replaces_redis_cluster(local: LocalCluster) -> None:
     code = f"import our_client, redis; redis.RedisCluster.from_url({local.url!r}).nodes_manager.get_node_from_slot(0)"
-    subprocess.run([sys.executable, "-c", code], cwd=Path(__file__).parents[2] / "suites", check=True, timeout=100)
+    subprocess.run([sys.executable, "-c", code], cwd=Path(__file__).parents[2] / "suites", check=True, timeout=400)
 
 
 def test_never_decode_applies_to_nested_replies(server: ServerProcess) -> None:

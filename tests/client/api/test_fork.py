@@ -124,6 +124,7 @@ def test_a_child_does_not_take_its_parents_invalidations(app: Application, redis
     assert app.call(client.get, "k") == b"new"
 
 
+@pytest.mark.system
 def test_a_childs_first_hit_finds_a_frozen_primarys_successor() -> None:
     def child(app: Application) -> None:
         limiter = FixedWindow(app.opened[0], limit=1, period=60, on_outage="open", timeout=1.5)

@@ -15,6 +15,8 @@ from redis.cache import CacheConfig
 
 from tests.support.clients import CLIENTS, Driver
 
+pytestmark = pytest.mark.system
+
 CALLS: dict[str, list[tuple[Any, ...]]] = {
     "json": [
         ("set", "$", {"n": 1, "list": [1.5, "x"], "flag": True}),

@@ -72,6 +72,7 @@ def test_cluster_on_one_host_gets_no_placement_warning() -> None:
     assert find_placement_warnings({"x": at("a1", "a1"), "y": at("a1", "a1")}) == []
 
 
+@pytest.mark.system
 def test_zones_are_shown_to_clients_and_checked() -> None:
     with testing.LocalCluster(shards=2, replicas=1, settings={"availability-zone": "a"}) as cluster:
         addresses = [Address("127.0.0.1", node.port) for node in cluster.nodes]

@@ -33,7 +33,9 @@ def on_progress(_done: int, _total: int) -> None:
 
 
 @pytest.fixture(scope="module")
-def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LaunchedCluster, LaunchedCluster]]:
+def clusters(
+    tmp_path_factory: pytest.TempPathFactory, starts_processes: None
+) -> Iterator[tuple[LaunchedCluster, LaunchedCluster]]:
     """Yield a cluster of two shards with replicas, and one of four shards without."""
     directory = tmp_path_factory.mktemp("backup")
     made = []

@@ -26,7 +26,7 @@ from pyredis_cluster.testing import LocalCluster
 
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 KEYS = [b"key:%d" % number for number in range(3000)]
 

@@ -15,7 +15,7 @@ LIBRARY = "#!lua name=mine\nredis.register_function('one', function() return 1 e
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[LocalCluster]:
+def shared(starts_processes: None) -> Iterator[LocalCluster]:
     with LocalCluster(3, 1, password="p@ss word", users={"reader": "~* +@read +@connection"}) as cluster:
         yield cluster
 

@@ -105,6 +105,7 @@ def test_a_taken_port_starts_nothing(tmp_path: Path) -> None:
     assert not (tmp_path / "c").exists()
 
 
+@pytest.mark.system
 def test_a_node_that_dies_at_start_shows_its_log_and_leaves_nothing(tmp_path: Path) -> None:
     dying = NodeCommand((sys.executable, "-c", "print('*** FATAL CONFIG FILE ERROR ***'); raise SystemExit(1)"))
     directory = tmp_path / "c"
@@ -114,6 +115,7 @@ def test_a_node_that_dies_at_start_shows_its_log_and_leaves_nothing(tmp_path: Pa
     assert not directory.exists()
 
 
+@pytest.mark.system
 def test_invalid_setting_shows_the_nodes_error(tmp_path: Path) -> None:
     result = run("create", "--port", free_ports(6), "--dir", tmp_path / "c", "--set", "no-such-directive=1")
     assert result.exit_code == 1
@@ -138,7 +140,7 @@ def test_help_lists_the_commands_in_lifecycle_order() -> None:
 
 
 @pytest.fixture(scope="module")
-def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def directory(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Iterator[Path]:
     directory = tmp_path_factory.mktemp("cli") / "cluster"
     result = run("create", "--port", free_ports(6), "--dir", directory, "--set", "save=")
     assert result.exit_code == 0, result.output

@@ -9,7 +9,7 @@ from tests.support.processes import Processes, free_port
 
 from .test_cli import create, fail, succeed
 
-pytestmark = pytest.mark.usefixtures("in_empty_directory")
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
 
 
 def test_settings_reach_new_nodes_and_survive_a_restart() -> None:
@@ -48,7 +48,7 @@ def test_missed_nodes_are_named() -> None:
         assert f"hz 10  # only on 127.0.0.1:{rejecting.port}\n" in fail("config", "get", "hz", *where)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_node_that_is_added_by_address_gets_the_settings(processes: Processes) -> None:
     first = processes.node(cluster_enabled="yes", availability_zone="a")
     new = processes.node(cluster_enabled="yes", timeout="500")
@@ -58,7 +58,7 @@ def test_node_that_is_added_by_address_gets_the_settings(processes: Processes) -
     assert succeed("config", "get", "hz", "--cluster", first.port) == "hz 20\n"
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_new_local_node_gets_the_users_that_were_set_at_run_time() -> None:
     create("--nodes", 1)
     succeed("call", "acl", "setuser", "app", "on", ">secret", "+get", "~a*", "(+set ~b*)")

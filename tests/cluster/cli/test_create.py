@@ -11,6 +11,8 @@ from tests.support.clusters import RunningNodes, start_nodes_in
 
 from .test_cli import run
 
+pytestmark = pytest.mark.system
+
 NODES = 4
 
 

@@ -20,7 +20,7 @@ from tests.support.processes import free_ports, wait_until
 
 from .test_cli import run
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 KEYS = 300
 TIMEOUT_S = 60.0

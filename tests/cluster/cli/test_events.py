@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.processes import wait_until
 
 from .test_cli import run
+
+pytestmark = pytest.mark.system
 
 
 def test_events_explain_a_failover() -> None:

@@ -22,7 +22,7 @@ from tests.support.processes import free_port, wait_until
 from .test_call import LIBRARY
 from .test_cli import create, fail, run, succeed
 
-pytestmark = pytest.mark.usefixtures("in_empty_directory")
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
 
 
 def read_pids() -> dict[str, list[int | None]]:
@@ -30,7 +30,7 @@ def read_pids() -> dict[str, list[int | None]]:
     return {Path(each["directory"]).name: [node["pid"] for node in each["nodes"]] for each in clusters}
 
 
-@pytest.mark.parametrize("is_running", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_running", [False, pytest.param(True, marks=pytest.mark.system)])
 def test_renamed_project_starts_with_its_data(tmp_path: Path, is_running: bool) -> None:
     (old := tmp_path / "old").mkdir()
     (old / "mine.py").write_text("from pyredis_cluster.modules import Module\nmodule = Module('mine')")
@@ -56,7 +56,7 @@ def test_renamed_project_starts_with_its_data(tmp_path: Path, is_running: bool) 
         assert not any(str(tmp_path) in path.read_text() for path in Path().rglob("*.conf"))
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_copy_never_touches_the_original() -> None:
     first, second = create("--nodes", 2, directory="original")
     for line in ("set k original", "--all config rewrite"):
@@ -126,7 +126,7 @@ def test_other_cluster_on_the_port_of_a_stopped_node_is_left_alone() -> None:
     assert succeed("call", "--dir", "other", "get", "b") == "theirs\n"
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_redirects_and_the_dashboard_stay_in_their_cluster() -> None:
     first, *_ = create("--nodes", 3, "--replicas", 0, "--set", "cluster-require-full-coverage=no")
     with serve_dashboard("--dir", Path(".pyredis-cluster").absolute()) as api:

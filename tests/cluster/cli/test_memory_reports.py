@@ -14,7 +14,7 @@ from pyredis_cluster.testing import LocalCluster
 
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture(scope="module")

@@ -18,7 +18,7 @@ from pyredis_cluster.local.launcher import IGNORE_NAME, LaunchedCluster
 
 from tests.support.processes import free_port, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 PROGRAM = [sys.executable, "-m", "pyredis_cluster"]
 TIMEOUT_S = 60.0

@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import subprocess
 
+import pytest
 from pyredis_cluster.testing import LocalCluster
 
 from .test_program import PROGRAM
+
+pytestmark = pytest.mark.system
 
 CTRL_D = "\x04"
 

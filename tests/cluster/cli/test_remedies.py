@@ -17,7 +17,7 @@ from tests.support.processes import free_port
 
 from .test_cli import run, succeed
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("in_empty_directory")]
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
 
 PASSWORD = "it's a p@ss"
 

@@ -29,7 +29,7 @@ from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
 from .test_cli import run
 from .test_program import PROGRAM
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 def call(cluster: LaunchedCluster, *args: str | int) -> object:

@@ -24,7 +24,7 @@ from tests.support.processes import wait_until
 
 from .test_cli import run
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 HEALTHCHECK = Path(__file__).parents[3] / "deploy" / "healthcheck.py"
 

@@ -29,7 +29,7 @@ SHOWN = {
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[LocalCluster]:
+def shared(starts_processes: None) -> Iterator[LocalCluster]:
     with LocalCluster(2, 0, modules=[SAMPLE]) as cluster:
         yield cluster
 

@@ -16,7 +16,7 @@ from tests.support.processes import free_ports, wait_until
 
 from .test_cli import run, status_of
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture

@@ -18,6 +18,8 @@ from pyredis_cluster.testing import LocalCluster
 from tests.support.dashboard import Api, directory_of, serve_dashboard
 from tests.support.processes import Certificates, wait_until
 
+pytestmark = pytest.mark.system
+
 ENDPOINTS = [
     "cluster",
     "history",
@@ -299,7 +301,7 @@ def test_added_and_removed_nodes_are_followed() -> None:
             CliRunner().invoke(cli, ["kill", str(port), *where])
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_indexes_are_listed_and_queried_as_the_user(cluster: LocalCluster, api: Api, login_api: Api) -> None:
     with ClusterClient.from_url(cluster.url) as client:
         for number in range(12):

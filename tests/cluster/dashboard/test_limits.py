@@ -24,7 +24,7 @@ pytestmark = pytest.mark.skipif(not IS_LINUX, reason="needs Linux, where 127.0.0
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
+def cluster(starts_processes: None) -> Iterator[LocalCluster]:
     with LocalCluster(1, 0, password="admin") as cluster:
         cluster.nodes[0].call("ACL", "SETUSER", "greedy", "on", ">secret", "~*", "+@all")
         yield cluster

@@ -14,7 +14,7 @@ from .support import SOURCE_OPTIONS, Importer
 
 
 @pytest.fixture(scope="module")
-def shared_target() -> Iterator[LocalCluster]:
+def shared_target(starts_processes: None) -> Iterator[LocalCluster]:
     with LocalCluster(2, 0, settings={"cluster-databases": 8, "cluster-unsharded-databases": "4-7"}) as cluster:
         yield cluster
 

@@ -57,7 +57,7 @@ def test_replicated_search_commands_are_classified() -> None:
     assert not any(deletes_documents(reply(line)) for line in ("FT.DROPINDEX DD", "FT.DROP i KEEPDOCS"))
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_indexes_are_recreated_or_reported(
     processes: Processes, target: LocalCluster, start_import: Callable[..., Importer]
 ) -> None:

@@ -18,6 +18,8 @@ from pyredis_cluster.local.processes import ProcessHandle
 
 from tests.support.processes import free_port, wait_until
 
+pytestmark = pytest.mark.system
+
 OWNER = """
 import os, sys, threading
 from pathlib import Path

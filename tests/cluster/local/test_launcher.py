@@ -34,6 +34,7 @@ def make(directory: Path, command: NodeCommand, nodes: int = 2, **settings: str)
     return prepare(directory, ports, "127.0.0.1", list(settings.items()), command)
 
 
+@pytest.mark.system
 def test_a_spawned_process_writes_to_its_log_and_has_a_session_of_its_own(tmp_path: Path) -> None:
     log = tmp_path / "log"
     program = "import os, sys; print('out', os.getsid(0) == os.getpid()); print('err', file=sys.stderr)"
@@ -51,6 +52,7 @@ def test_a_pid_with_another_start_time_is_not_our_process() -> None:
     assert not processes.send_signal(recycled, signal.SIGTERM)
 
 
+@pytest.mark.system
 def test_a_zombie_is_not_alive() -> None:
     with subprocess.Popen([sys.executable, "-c", ""]) as child:
         fields = Path(f"/proc/{child.pid}/stat").read_text().rpartition(")")[2].split()
@@ -58,6 +60,7 @@ def test_a_zombie_is_not_alive() -> None:
         wait_until(lambda: not processes.is_alive(handle), "the child is a zombie or reaped")
 
 
+@pytest.mark.system
 def test_a_frozen_process_can_be_stopped(tmp_path: Path) -> None:
     handle = processes.spawn([*SLEEPING.argv], tmp_path / "log")
     processes.send_signal(handle, signal.SIGSTOP)
@@ -65,6 +68,7 @@ def test_a_frozen_process_can_be_stopped(tmp_path: Path) -> None:
     assert not processes.is_alive(handle)
 
 
+@pytest.mark.system
 def test_a_process_that_ignores_sigterm_is_killed_when_the_time_is_up(tmp_path: Path) -> None:
     program = "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); print(1, flush=True); time.sleep(30)"
     log = tmp_path / "log"
@@ -155,6 +159,7 @@ def test_reserved_or_malformed_settings_are_rejected(tmp_path: Path, name: str) 
     assert not (tmp_path / "c").exists()
 
 
+@pytest.mark.system
 def test_a_node_that_dies_at_start_is_reported_with_its_log_and_the_others_are_ended(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c", DYING, nodes=3)
     with pytest.raises(LaunchError, match=r"exited during start-up\. End of its log:\nFATAL: a bad line"):
@@ -162,6 +167,7 @@ def test_a_node_that_dies_at_start_is_reported_with_its_log_and_the_others_are_e
     assert not any(node.alive for node in cluster.nodes)
 
 
+@pytest.mark.system
 def test_a_program_that_is_missing_is_named(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c", NodeCommand(("/nonexistent/node",)), nodes=1)
     with pytest.raises(LaunchError, match="cannot run /nonexistent/node: No such file"):

@@ -5,7 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
 from pyredis_cluster.local import processes
+
+pytestmark = pytest.mark.system
 
 WAIT_S = 60.0
 

@@ -237,6 +237,7 @@ def test_oversized_document_can_only_shrink(node: Node, monkeypatch: pytest.Monk
     assert node.ask("JSON.SET", "k", "a", "1") == b"OK"
 
 
+@pytest.mark.system
 def test_libraries_are_imported_on_first_use() -> None:
     code = "import sys, pyredis_cluster.modules.json; assert not {'json', 'jsonpath', 're2'} & sys.modules.keys()"
     subprocess.run([sys.executable, "-c", code], check=True)

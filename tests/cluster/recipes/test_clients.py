@@ -67,6 +67,7 @@ async def use_every_recipe(client: Any) -> None:
         assert [(each.allowed, each.remaining) for each in decisions] == [(True, 1), (True, 0), (False, 0)]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("decode_responses", [False, True])
 @pytest.mark.parametrize("kind", CLIENTS)
 def test_with_our_nodes(request: pytest.FixtureRequest, kind: str, decode_responses: bool) -> None:
@@ -94,6 +95,7 @@ def test_with_redis(redis_url: str, kind: str, decode_responses: bool, protocol:
     run_with_client(kind, redis_url, use_every_recipe, decode_responses=decode_responses, protocol=protocol)
 
 
+@pytest.mark.system
 def test_importing_loads_no_client_or_server() -> None:
     code = "import sys, pyredis_cluster.recipes; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()

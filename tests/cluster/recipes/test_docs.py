@@ -13,6 +13,8 @@ from tests.support.docs import Runner, blocks_for, documented_output
 
 from .support import CLUSTER_CLIENTS, PATIENT_S, resolve, run_with_client
 
+pytestmark = pytest.mark.system
+
 
 def test_examples_print_documented_output(
     redis_cluster: LocalCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

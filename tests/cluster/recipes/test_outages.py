@@ -42,7 +42,7 @@ AMPLE_S = 0.5
 
 
 @pytest.fixture(scope="module")
-def one_shard() -> Iterator[LocalCluster]:
+def one_shard(starts_processes: None) -> Iterator[LocalCluster]:
     """Start a cluster that standalone clients can use too."""
     with LocalCluster(shards=1, replicas=0) as cluster:
         yield cluster
@@ -172,7 +172,7 @@ async def gather(kind: str, call: Callable[[], Any], callers: int) -> list[Any]:
 
 
 @pytest.mark.parametrize(
-    "kind", [kind if kind == "bundled-asyncio" else pytest.param(kind, marks=pytest.mark.slow) for kind in CLIENTS]
+    "kind", [kind if kind == "bundled-asyncio" else pytest.param(kind, marks=pytest.mark.system) for kind in CLIENTS]
 )
 def test_a_burst_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
     async def scenario(client: Any) -> None:
@@ -196,6 +196,7 @@ def test_a_blocked_event_loop_is_not_an_outage(one_shard: LocalCluster, kind: st
     run_with_client(kind, one_shard.url, scenario, socket_connect_timeout=AMPLE_S)
 
 
+@pytest.mark.system
 def test_a_full_pool_is_not_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def check(client: Any) -> None:
         with closing(client), client.pipeline() as holder:
@@ -226,7 +227,7 @@ def test_a_full_pool_is_not_an_outage(tmp_path: Path, monkeypatch: pytest.Monkey
             list(threads.map(check, clients))
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("kind", CLUSTER_CLIENTS)
 def test_an_outage_affects_only_the_keys_of_its_shard(redis_cluster: LocalCluster, kind: str) -> None:
     paused = redis_cluster.primary_for("a")
@@ -295,6 +296,7 @@ def test_a_gateway_is_probed_in_the_clients_database(redis_cluster: LocalCluster
         wait_until(lambda: count_threads() == 0, "the request ends")
 
 
+@pytest.mark.system
 def test_requests_that_end_with_their_event_loop_still_find_a_frozen_primarys_successor() -> None:
     with LocalCluster(shards=1, replicas=1) as cluster:
         client = TrioClusterClient.from_url(cluster.url, socket_timeout=PATIENT_S, socket_connect_timeout=PATIENT_S)
@@ -325,6 +327,7 @@ def test_a_slow_server_is_an_outage(client: redis.Redis, redis_node: LocalNode) 
     wait_until(lambda: count_threads() == 0, "the request ends")
 
 
+@pytest.mark.system
 def test_a_client_with_a_longer_timeout_still_finds_a_frozen_primarys_successor() -> None:
     async def scenario(client: Any) -> None:
         assert await FixedWindow(client, limit=1, period=1, timeout=PATIENT_S).hit("k")
@@ -354,6 +357,7 @@ def test_a_wrong_password_does_not_fail_open(one_shard: LocalCluster, kind: str)
     run_with_client(kind, one_shard.url, scenario, username="nobody", password="wrong")
 
 
+@pytest.mark.system
 def test_a_login_that_the_client_retries_and_the_node_delays_does_not_fail_open() -> None:
     with LocalNode(password="secret") as node:
         for _ in range(12):  # The next logins wait for 0.4 and 0.8 seconds.
@@ -366,6 +370,7 @@ def test_a_login_that_the_client_retries_and_the_node_delays_does_not_fail_open(
             wait_until(lambda: count_threads() == 0, "the request ends")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("has_tls", "scheme", "error", "message"),
     [

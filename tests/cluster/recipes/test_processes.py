@@ -26,7 +26,7 @@ from tests.support.requirements import ROOT
 from . import application
 from .support import PATIENT_S
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 KINDS = ["bundled", "bundled-trio", "redis-py-cluster", "redis-py-cluster-asyncio"]
 

@@ -17,7 +17,7 @@ from pyredis_cluster.local.launcher import LaunchedCluster
 from pyredis_cluster.resharding.reshard import Goal, Resharder
 from pyredis_cluster.resharding.slot_keys import count_keys
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 KEYS = [f"{{t}}{number}" for number in range(10)]
 SLOT = key_slot(b"t")

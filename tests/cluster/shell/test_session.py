@@ -14,6 +14,8 @@ from pyredis_cluster.shell.session import Session
 from tests.support.clusters import RunningNodes, start_nodes_in
 from tests.support.processes import Processes, free_port
 
+pytestmark = pytest.mark.system
+
 # Slots 15495 and 3300, which are in different shards.
 HIGH, LOW = b"a", b"b"
 

@@ -28,6 +28,8 @@ from redis.retry import Retry
 
 from tests.support.processes import free_port, wait_until
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalCluster]:

@@ -13,7 +13,7 @@ from pyredis_cluster.local import processes
 
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 RUN_TIMEOUT_S = 400
 SETTINGS = """
@@ -110,7 +110,9 @@ def project(tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.parametrize("arguments", [(), ("-n", "3")], ids=["alone", "xdist"])
+@pytest.mark.parametrize(
+    "arguments", [pytest.param((), marks=pytest.mark.headline), ("-n", "3")], ids=["alone", "xdist"]
+)
 def test_each_test_gets_reset_nodes_and_nothing_is_left(project: Path, arguments: tuple[str, ...]) -> None:
     done = run(project, *arguments)
     assert (done.returncode, done.stderr) == (0, ""), done.stdout

@@ -18,7 +18,7 @@ USERS = {"reader": "~* +@read +@connection +cluster|slots", "shop": "~cart:* +@a
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
+def cluster(starts_processes: None) -> Iterator[LocalCluster]:
     with LocalCluster(1, 2, tls=True, password=PASSWORD, users=USERS) as started:
         yield started
 
@@ -62,6 +62,7 @@ def test_the_password_is_in_no_report_command_line_or_readable_file(cluster: Loc
     assert {stat.S_IMODE(path.stat().st_mode) for path in files if b"p@ss" in path.read_bytes()} == {0o600}
 
 
+@pytest.mark.system
 def test_a_server_requires_its_password() -> None:
     with LocalNode(tls=True, password=PASSWORD) as node:
         files = node.tls_files

@@ -24,7 +24,7 @@ SETTINGS = {"cluster-node-timeout": 30_000, "notify-keyspace-events": "KEA", "re
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
+def cluster(starts_processes: None) -> Iterator[LocalCluster]:
     with LocalCluster(2, 1, durability="sync", settings=SETTINGS) as started:
         yield started
 
@@ -209,6 +209,7 @@ def test_scripts_and_queued_transactions_cannot_write_with_too_few_replicas(clus
         assert primary.call("EVAL", "return redis.call('GET', KEYS[1])", 1, KEY) == b"early"
 
 
+@pytest.mark.system
 def test_primary_can_be_cut_off_although_its_replies_are_held() -> None:
     with LocalCluster(1, 2, durability="sync", settings={"cluster-node-timeout": 1000}) as cluster:
         primary = cluster.primary_for(KEY)

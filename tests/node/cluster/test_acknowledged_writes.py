@@ -24,7 +24,7 @@ from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, i
 
 from .test_cluster_processes import in_sync, info
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 KEY = "counter"
 NODE_TIMEOUT_MS = 1000

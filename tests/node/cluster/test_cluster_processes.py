@@ -194,7 +194,7 @@ def test_a_manual_failover_moves_the_role_and_keeps_the_data(processes: Processe
     wait_until(lambda: writable(new), "writable")
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_a_spare_replica_moves_to_a_primary_that_lost_its_only_one(processes: Processes) -> None:
     cluster = ProcessCluster(processes, 2)
     rich, poor = cluster.primaries

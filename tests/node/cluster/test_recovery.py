@@ -19,7 +19,7 @@ from tests.support.processes import Processes, ServerProcess, is_primary, wait_u
 from .test_cluster_processes import in_sync, info
 from .test_sync_replication import KEY, Shard, node_id
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 def increment_and_wait(shard: Shard) -> None:

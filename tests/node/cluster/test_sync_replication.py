@@ -18,7 +18,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, is_primary, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 KEY = "counter"
 QUIET_S = 0.2

@@ -74,13 +74,13 @@ def effects(seed: int, *, pack: bool) -> Iterator[object]:
     db._check()
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.exhaustive) for seed in range(1, 12))])
 def test_effects_do_not_depend_on_packing(seed: int) -> None:
     for one, other in zip([*effects(seed, pack=True)], effects(seed, pack=False), strict=True):
         assert one == other
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.exhaustive) for seed in range(1, 6))])
 def test_field_ttls_reach_a_lagging_replica_and_its_snapshots(seed: int) -> None:
     primary, replica, rng = Node(), Node(), Random(seed)
     replica.advance(20)

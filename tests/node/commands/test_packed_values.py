@@ -12,7 +12,7 @@ from pyredis_cluster.node.dispatch.command import Command
 from pyredis_cluster.node.dispatch.docs import subcommands_of
 from pyredis_cluster.node.values.packed import Packed, kind_of, packed, unpacked
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.exhaustive
 
 if TYPE_CHECKING:
     from tests.support.node import Node

@@ -24,6 +24,8 @@ from pyredis_cluster.node.scripting.running import ScriptRunner
 from tests.node.migration.test_equivalence import contents
 from tests.support.node import Node
 
+pytestmark = pytest.mark.allow_internal_errors
+
 HANDLERS = ("pyredis_cluster.node.commands.", "pyredis_cluster.modules.json.commands")
 WRAPPERS = ("pyredis_cluster.node.commands.transactions", "pyredis_cluster.node.commands.script")
 

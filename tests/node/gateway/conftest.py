@@ -12,7 +12,7 @@ from .support import Deployment
 
 
 @pytest.fixture
-def gateway() -> Iterator[Deployment]:
+def gateway(starts_processes: None) -> Iterator[Deployment]:
     """A new cluster of two shards with one replica each."""
     with LocalCluster(shards=2) as cluster, ExitStack() as stack:
         yield Deployment(cluster, stack)

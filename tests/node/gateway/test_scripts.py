@@ -10,6 +10,8 @@ import redis
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:

@@ -14,7 +14,7 @@ from tests.support.processes import Processes, free_port, wait_until
 
 from .support import CLOSED, Deployment, codes, wait_until_blocked
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
 

@@ -8,7 +8,7 @@ from pyredis_cluster.node.native.binding import DISABLED_BY
 
 from tests.support.processes import Processes, ServerProcess, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 KEYS = 200_000
 THIN_OUT = "for i = 0, ARGV[1] - 1 do if i % 5 > 0 then redis.call('DEL', 'key:' .. i) end end"

@@ -10,6 +10,8 @@ from pyredis_cluster.testing import LocalCluster
 
 from tests.support.processes import Processes
 
+pytestmark = pytest.mark.system
+
 KEYS = 6000
 MB = 1 << 20
 

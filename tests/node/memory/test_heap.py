@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 KEYS = 60_000
 VALUE_BYTES = 1000

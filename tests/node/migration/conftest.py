@@ -14,7 +14,7 @@ from .lab import Lab
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNodes]:
+def nodes(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Iterator[RunningNodes]:
     """Three primaries with a replica each."""
     directory = tmp_path_factory.mktemp("migration") / "cluster"
     made = start_nodes_in(directory, [("enable-debug-command", "local"), ("save", '""')])

@@ -16,7 +16,7 @@ from tests.support.processes import wait_until
 
 from .lab import SOCKET_TIMEOUT_S, TAG_OF_SLOT, Lab
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ENDED = ("success", "failed", "cancelled")
 # The most acknowledged writes of the three writers that a killed node may not have replicated.

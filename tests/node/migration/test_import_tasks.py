@@ -169,7 +169,7 @@ def wait_for_task(node: Any, name: bytes, field: str, text: str) -> None:
     wait_until(has_text, f"the {field} has {text!r}")
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("durability", ["async", pytest.param("sync", marks=pytest.mark.long)])
 def test_import_under_tls_and_acl_survives_a_failover_of_the_source_only(durability: Any) -> None:
     users = {"app": "~* +@all -@admin", "tenant": "~* +@all db=0"}

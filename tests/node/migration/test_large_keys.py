@@ -17,7 +17,7 @@ from tests.support.processes import wait_until
 
 from .lab import TAG_OF_SLOT, Lab
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ENDED = ("success", "failed", "cancelled")
 MB = 1 << 20

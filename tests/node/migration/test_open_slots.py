@@ -18,7 +18,7 @@ from pyredis_cluster.testing import LocalCluster
 from tests.node.cluster.test_cluster_processes import in_sync, info
 from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, is_primary, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 SLOT = key_slot(b"{tag}")
 TARGET_SLOT = SLOT_COUNT - 1

@@ -16,6 +16,8 @@ from pyredis_cluster.testing import LocalCluster, LocalNode
 
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.system
+
 TALLY = str(Path(__file__).with_name("tally.py"))
 KEYS = [f"t:{number}" for number in range(30)]
 
@@ -369,6 +371,7 @@ def test_expired_keys_and_fields_are_absent_before_they_are_deleted(single: Loca
     assert single.call("DBSIZE") == 2
 
 
+@pytest.mark.allow_internal_errors("poisoned")
 def test_observer_that_raises_is_replaced(single: LocalNode) -> None:
     single.call("SET", "poison", 1)
     single.call("HSET", "t:3", "n", 4)

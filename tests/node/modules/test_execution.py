@@ -54,6 +54,7 @@ def random_request(rng: Random) -> list[str]:
     )
 
 
+@pytest.mark.allow_internal_errors("RuntimeError|SystemExit")
 @pytest.mark.parametrize("seed", range(3))
 def test_replica_stays_identical_whatever_a_command_does(node: Node, seed: int) -> None:
     rng, replica = Random(seed), Node(SAMPLE)
@@ -86,6 +87,7 @@ def test_in_place_command_is_replicated_as_sent(node: Node) -> None:
     assert node.propagated() == [[b"TALLY.ADD-IN-PLACE", b"k", b"2"]]
 
 
+@pytest.mark.allow_internal_errors("RuntimeError")
 @pytest.mark.parametrize("command", ["TALLY.ADD", "TALLY.ADD-IN-PLACE"])
 def test_exception_is_logged_and_its_message_is_not_sent(
     node: Node, command: str, caplog: pytest.LogCaptureFixture
@@ -117,6 +119,7 @@ def test_huge_key_count_is_an_error(node: Node) -> None:
     assert "invalid numkeys" in node.error("CMS.MERGE", "a", "9" * 5000, "a")
 
 
+@pytest.mark.allow_internal_errors("RuntimeError")
 def test_value_changes_only_when_it_is_set(node: Node) -> None:
     node.ask("TALLY.INCR", "k", 5)
     node.ask("EXPIRE", "k", 100)
@@ -157,6 +160,7 @@ def test_rejected_call_changes_nothing(node: Node, request_: list[str], error: s
     assert node.ask("DBSIZE") == 0
 
 
+@pytest.mark.allow_internal_errors("RuntimeError")
 @pytest.mark.parametrize("method", ["call", "get", "set", "delete"])
 @pytest.mark.parametrize("is_same_client", [False, True])
 def test_context_and_key_expire_with_their_command(node: Node, method: str, is_same_client: bool) -> None:
@@ -227,6 +231,7 @@ def events(node: Node) -> list[str]:
     return [each.decode() for each in node.ask("LRANGE", "{w}events", 0, -1)]
 
 
+@pytest.mark.allow_internal_errors("RuntimeError")
 def test_listener_runs_after_the_transaction_with_all_permissions(node: Node) -> None:
     node.ask("ACL", "SETUSER", "default", "-rpush")
     for args in (["MULTI"], ["SET", "{w}atched:1", 1], ["LLEN", "{w}events"], ["DEL", "{w}atched:1"], ["SET", "k", 1]):
@@ -320,6 +325,7 @@ def test_value_larger_than_maxmemory_is_not_stored(node: Node, monkeypatch: pyte
     assert node.ask("DBSIZE") == 0
 
 
+@pytest.mark.allow_internal_errors("RuntimeError")
 @pytest.mark.parametrize("is_read_only", ["yes", "no"])
 def test_command_that_fails_on_a_replica_counts_as_partly_applied(is_read_only: str) -> None:
     replica = Node(SAMPLE, replica_read_only=is_read_only)

@@ -18,7 +18,7 @@ from tests.node.modules.conftest import SAMPLE
 from tests.node.modules.test_loading import write_module
 from tests.support.processes import Processes, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 WRITES = [("TALLY.ADD", "no loaded module has the value type Tally"), ("TALLY.ADD-IN-PLACE", "TALLY.ADD-IN-PLACE")]
 """A command that is replicated as RESTORE, one that is replicated as sent, and how a node that lacks them fails."""
@@ -293,6 +293,7 @@ def test_promotion_accepts_a_partial_transaction_for_good(processes: Processes, 
     assert replica.call("GET", "before") == b"1"
 
 
+@pytest.mark.allow_internal_errors
 @pytest.mark.parametrize(
     ("defect", "call"),
     [

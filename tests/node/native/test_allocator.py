@@ -25,7 +25,7 @@ from pyredis_cluster.node.values.table import CompactDict, Table
 MB = 1 << 20
 IS_SANITIZED = "libasan" in os.environ.get("LD_PRELOAD", "")
 
-pytestmark = [pytest.mark.slow, pytest.mark.c_extension]
+pytestmark = [pytest.mark.system, pytest.mark.c_extension]
 
 
 def _function(name: str, arguments: int) -> Any:

@@ -20,7 +20,7 @@ from tests.support.processes import free_port
 ENABLED = "C extension enabled"
 DISABLED = "C extension disabled, running in pure Python: "
 
-pytestmark = [pytest.mark.slow, pytest.mark.c_extension]
+pytestmark = [pytest.mark.system, pytest.mark.c_extension]
 
 
 @pytest.fixture

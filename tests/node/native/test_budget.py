@@ -30,7 +30,7 @@ SLACK = 0.1
 """The fraction by which a count may exceed its budget."""
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.system,
     pytest.mark.skipif(
         sys.version_info[:2] != COUNTED_ON or sys.implementation.name != "cpython", reason="needs CPython 3.11"
     ),

@@ -648,6 +648,7 @@ def test_applying_a_replication_stream_matches(caplog: pytest.LogCaptureFixture)
     assert len(found[0][3]) >= 4
 
 
+@pytest.mark.allow_internal_errors("ZeroDivisionError")
 def test_handler_exception_becomes_an_error_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(client: Any, args: list[bytes]) -> bytes:
         raise ZeroDivisionError
@@ -664,6 +665,7 @@ def test_handler_exception_becomes_an_error_reply(monkeypatch: pytest.MonkeyPatc
         assert reply == b"-ERR internal error, see the server's log\r\n$1\r\na\r\n"
 
 
+@pytest.mark.allow_internal_errors("TypeError")
 def test_non_bytes_reply_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     with in_process_node() as node:
         monkeypatch.setattr(node.server.dispatcher.table.by_name[b"PING"], "function", lambda client, args: 5)

@@ -15,7 +15,7 @@ from tests.bench.inprocess import in_process_node
 
 from .pure_python import python_methods
 
-pytestmark = [pytest.mark.slow, pytest.mark.c_extension]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.c_extension]
 
 TEXTS = st.integers(-3, 40).map(b"%d".__mod__) | st.sampled_from([b"", b"a", b"b", b"x" * 31, b"x" * 32])
 LONG = st.sampled_from([b"y" * 64, b"y" * 65, b"y" * 300])

@@ -33,7 +33,7 @@ from tests.support.requirements import report_missing
 
 from .pure_python import python_methods
 
-pytestmark = [pytest.mark.slow, pytest.mark.c_extension]
+pytestmark = [pytest.mark.system, pytest.mark.c_extension]
 
 LIMITS = DefaultLimits()
 TIMEOUT_S = 60

@@ -13,7 +13,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ROUNDS_WARM_UP = 2
 ROUNDS = 20

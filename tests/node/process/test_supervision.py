@@ -51,6 +51,7 @@ def test_unwritable_pid_file_is_not_fatal(caplog: pytest.LogCaptureFixture, tmp_
     assert "Failed to write PID file" in caplog.text
 
 
+@pytest.mark.system
 def test_daemonize_returns_and_serves_in_the_background(tmp_path: Path) -> None:
     port = free_port()
     directives = {"daemonize": "yes", "port": str(port), "bind": "127.0.0.1", "dir": str(tmp_path), "save": ""}

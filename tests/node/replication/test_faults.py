@@ -15,7 +15,7 @@ from pyredis_cluster.client.transport.connection import Connection
 
 from tests.support.processes import in_sync, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 Processes = Any
 

@@ -79,7 +79,7 @@ def test_stream_can_arrive_byte_by_byte(make_node: Any, expected: str) -> None:
     assert node.server.journal.offset == len(DATA)
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_link_lost_anywhere_resumes_from_its_offset(make_node: Any, expected: str) -> None:
     for cut in range(1, len(DATA)):
         node, link = replica(make_node)
@@ -210,6 +210,7 @@ def test_select_of_a_missing_database_ends_the_link(make_node: Any) -> None:
     assert node.server.replication.primary.backlog is None
 
 
+@pytest.mark.allow_internal_errors
 @pytest.mark.parametrize("is_paused", [False, True])
 @pytest.mark.parametrize("source", ["command", "observer"])
 def test_internal_error_forces_a_full_sync(

@@ -74,7 +74,7 @@ def test_pipeline_is_answered_in_order_while_busy(node: ServerProcess) -> None:
         assert link.call("ECHO", "after") == b"after"
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_replication_waits_for_a_busy_script(node: ServerProcess, processes: Processes) -> None:
     """Writes from the primary are applied after the script ends."""
     primary = processes.node()

@@ -81,6 +81,7 @@ def test_no_key_expires_during_a_script(node: Any) -> None:
     assert node.ask("EVAL", script, 0) == [b"v", 1]
 
 
+@pytest.mark.allow_internal_errors("closed epoll")
 def test_node_is_not_left_busy_by_an_error_while_it_serves_others(node: Any) -> None:
     node.ask("CONFIG", "SET", "busy-reply-threshold", 1)
     node.server.reactor._poller.close()

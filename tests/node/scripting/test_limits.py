@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.node.networking.reactor import Reactor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.exhaustive
 
 KILLED = "Script killed by user with SCRIPT KILL..."
 LIMIT_BYTES = 8 << 20

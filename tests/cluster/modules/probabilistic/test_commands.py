@@ -162,7 +162,7 @@ def test_generator_covers_every_command(node: Node) -> None:
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_replica_stays_identical_and_errors_change_nothing(node: Node, family: str) -> None:
     replica, rng = Node(enable_debug_command="yes"), Random(family)
     node.ask("SET", "string", "value")

@@ -191,7 +191,7 @@ def test_user_needs_access_to_all_keys_of_an_index(node: Node) -> None:
         assert str(run(node, "FT." + line.strip())).startswith("NOPERM"), line
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_large_index_is_awaited_counts_as_memory_and_is_dropped_in_batches() -> None:
     with (
         LocalCluster(shards=1, replicas=1) as cluster,

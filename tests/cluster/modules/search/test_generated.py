@@ -17,7 +17,10 @@ from .oracle import FIELDS, Document, Oracle, define_index, generate_document, w
 from .support import ask
 
 KEYS = [*(f"doc:{number}" for number in range(40)), "other:1", "other:2"]
-SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.slow if seed < 4 else pytest.mark.long) for seed in range(1, 20))]
+SEEDS = [
+    0,
+    *(pytest.param(seed, marks=pytest.mark.exhaustive if seed < 4 else pytest.mark.long) for seed in range(1, 20)),
+]
 
 
 def change(node: Node, rng: Random, stored: dict[str, Document], kind: str) -> None:
@@ -70,6 +73,7 @@ def test_queries_equal_a_scan_while_documents_change(kind: str, seed: int) -> No
         check_query(node, Oracle(rng, stored))
 
 
+@pytest.mark.system
 def test_results_do_not_depend_on_the_number_of_shards() -> None:
     rng = Random(0)
     stored = {key: generate_document(rng, "HASH") for key in KEYS}
@@ -136,7 +140,7 @@ def test_damaged_commands_raise_no_exceptions_and_leave_no_cycles(caplog: pytest
         gc.enable()
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_memory_is_bounded_under_endless_updates() -> None:
     node, rng = Node(), Random(0)
     node.ask(*define_index("HASH"))

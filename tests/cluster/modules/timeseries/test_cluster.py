@@ -20,6 +20,8 @@ from tests.support.processes import Processes, wait_until
 from .model import AGGREGATORS, Query, reduce
 from .support import KEYS, WRITES, assert_rows, fill_in, generate_write
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
@@ -103,7 +105,7 @@ def test_write_waits_while_a_migration_separates_linked_keys(cluster: LocalClust
         assert gateway.execute_command("TS.GET", "{m}d") == [0, b"6"]
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_migration_under_load_and_failover_keep_every_byte() -> None:
     rng, reference, time = Random(1), Node(), 0
     with LocalCluster(2, 1) as cluster, connect(cluster) as gateway:
@@ -122,7 +124,7 @@ def test_migration_under_load_and_failover_keep_every_byte() -> None:
         assert [promoted.call("DUMP", key) for key in KEYS] == [reference.ask("DUMP", key) for key in KEYS]
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_aof_reproduces_every_byte(processes: Processes) -> None:
     rng, server = Random(2), processes.node(appendonly="yes", enable_debug_command="yes")
     for time in range(1, 1001):

@@ -217,7 +217,7 @@ def test_payload_of_redis_is_rejected_with_the_reason(node: Node) -> None:
     assert "another format" in node.error("RESTORE", "k", 0, payload)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("appendonly", ["yes", "no"])
 def test_node_without_the_extra_says_what_to_install(processes: Processes, tmp_path: Path, appendonly: str) -> None:
     server = processes.node(appendonly=appendonly)

@@ -21,7 +21,7 @@ from pyredis_cluster.modules.vectors import index as indexes
 TYPES = ("FLOAT32", "FLOAT64", "FLOAT16", "BFLOAT16", "INT8", "UINT8")
 METRICS = ("L2", "IP", "COSINE")
 QUICK = (("FLOAT32", "COSINE"), ("BFLOAT16", "L2"), ("INT8", "IP"), ("BIT", "COSINE"))
-OTHERS = [pytest.param(t, m, marks=pytest.mark.slow) for t in TYPES for m in METRICS if (t, m) not in QUICK]
+OTHERS = [pytest.param(t, m, marks=pytest.mark.exhaustive) for t in TYPES for m in METRICS if (t, m) not in QUICK]
 
 
 @pytest.fixture(autouse=True)

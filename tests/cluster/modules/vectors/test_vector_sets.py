@@ -165,7 +165,7 @@ def test_graph_is_built_in_the_background_and_survives_forks(processes: Processe
         wait_until(lambda: server.call("VINFO", "k")[-1] < 1499, "the graph is being rebuilt")
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("appendonly", ["yes", "no"])
 def test_node_without_the_extra_says_what_to_install(processes: Processes, tmp_path: Path, appendonly: str) -> None:
     server = processes.node(appendonly=appendonly)
@@ -179,7 +179,7 @@ def test_node_without_the_extra_says_what_to_install(processes: Processes, tmp_p
     assert b"pip install" in result.stdout + result.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_replica_without_the_extra_does_not_skip_a_write(processes: Processes, tmp_path: Path) -> None:
     blocker = tmp_path / "blocker.py"
     blocker.write_text("import sys, pyredis_cluster.modules as m; sys.modules['faiss'] = None; module = m.Module('b')")

@@ -38,7 +38,7 @@ def test_hscan_takes_steps_in_a_large_hash_with_ttls(node: Node) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_field_ttls_behave_the_same_packed_and_unpacked(make_node: type[Node], seed: int) -> None:
     rng = Random(seed)
     packing, unpacking = make_node(), make_node()

@@ -15,7 +15,7 @@ from .grammar import NOT_GENERATED, TABLE
 from .runner import Run, explore, sweep
 from .scenarios import Change, Pipeline, Scenario, Step
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture(scope="module")

@@ -464,6 +464,7 @@ def test_appendfsync_always_disconnects_the_writer_if_the_write_fails(
     assert start().ask("GET", "a") == b"1"
 
 
+@pytest.mark.allow_internal_errors("ZeroDivisionError")
 def test_bug_in_the_commit_barrier_disconnects_the_writer(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = start(appendfsync="always")
     writer = node.connect()
@@ -574,6 +575,7 @@ def test_no_output_is_sent_before_the_fsync(start: Start, monkeypatch: pytest.Mo
         was_readable = []
         monkeypatch.setattr(os, "fdatasync", lambda fd: was_readable.append(bool(select([worker_sock], [], [], 0)[0])))
         server.reactor._drain(events)
+        monkeypatch.setattr(os, "fdatasync", os.fsync)  # The last sync comes after the socket is closed.
         assert was_readable == [False]
         assert b"job\r\n" in worker_sock.recv(4096)
 

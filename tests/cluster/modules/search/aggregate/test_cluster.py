@@ -17,6 +17,8 @@ from tests.support.processes import wait_until
 
 from .oracle import ORIGIN, SCHEMA, encode, generate_case, generate_documents, measure_distance
 
+pytestmark = pytest.mark.system
+
 DOCUMENTS = generate_documents(Random(1))
 
 
@@ -72,7 +74,7 @@ def test_hybrid_search_fuses_the_global_rankings(clients: list[redis.Redis]) -> 
         assert reply[1:4:2] == [len(scores), encode([{"__key": key, "__score": scores[key]} for key in best])]
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_cursor_of_a_replica_ends_with_an_error_when_its_primary_fails() -> None:
     with LocalCluster(shards=1, replicas=2) as cluster:
         primary, opener, reader = cluster.nodes
