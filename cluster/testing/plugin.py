@@ -11,6 +11,7 @@ import re
 import tempfile
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import ExitStack
+from io import FileIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -232,7 +233,7 @@ def _find_used(item: pytest.Item) -> list[Lifecycle]:
 def _take_internal_errors(item: pytest.Item) -> list[str]:
     """Empty the record of internal errors, and return those that the test does not allow."""
     try:
-        with item.config.stash[_error_record].open("r+b") as record:
+        with FileIO(item.config.stash[_error_record], "r+") as record:  # The test may have mocked `open`.
             if data := record.read():
                 record.truncate(0)
     except OSError:

@@ -50,7 +50,7 @@ BIG = random.Random(1)
 
 
 @pytest.fixture
-def processes(tmp_path: Path) -> Iterator[Processes]:
+def processes(tmp_path: Path, starts_processes: None) -> Iterator[Processes]:
     found = Processes(tmp_path)
     yield found
     found.stop()

@@ -75,7 +75,7 @@ def writable(node: ServerProcess, key: str = KEY) -> bool:
 
 
 @pytest.fixture
-def processes(tmp_path: Path) -> Iterator[Processes]:
+def processes(tmp_path: Path, starts_processes: None) -> Iterator[Processes]:
     found = Processes(tmp_path)
     yield found
     found.stop()
@@ -307,13 +307,13 @@ def test_busy_primary_keeps_its_role_and_a_frozen_one_loses_it(
 
 
 def test_script_longer_than_the_node_timeout_causes_no_failover(processes: Processes) -> None:
-    cluster = ProcessCluster(processes, 2, cluster_node_timeout="1000")
+    cluster = ProcessCluster(processes, 2, cluster_node_timeout="1000", cluster_busy_timeout="300000")
     elections = [info(node)["cluster_stats_elections"] for node in cluster.nodes]
     owner = next(node for node in cluster.primaries if writable(node))
     started = time.monotonic()
     # os.clock() counts CPU time, so the script takes many times longer on a loaded machine.
     with Connection("127.0.0.1", owner.port) as link:
-        link.call("EVAL", LONG_SCRIPT, 1, KEY, 2_000, timeout_ms=60_000)
+        link.call("EVAL", LONG_SCRIPT, 1, KEY, 2_000, timeout_ms=300_000)
     assert time.monotonic() - started >= 2
     assert owner.call("ROLE")[0] == b"master"
     assert [info(node)["cluster_stats_elections"] for node in cluster.nodes] == elections

@@ -40,6 +40,7 @@ def is_unhealthy(node: ServerProcess) -> bool:
     return "unhealthy" in node.info("cluster")["cluster_data_flags"]
 
 
+@pytest.mark.allow_internal_errors("ZeroDivisionError")
 @pytest.mark.parametrize("mode", ["async", "sync"])
 def test_replica_that_failed_to_apply_a_command_beats_an_older_snapshot(
     processes: Processes, tmp_path: Path, mode: str

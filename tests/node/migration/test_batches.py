@@ -62,6 +62,7 @@ def test_every_key_must_be_served_and_permitted(node: Node) -> None:
     assert node.ask("DBSIZE") == 0
 
 
+@pytest.mark.allow_internal_errors("MemoryError")
 def test_replica_gets_the_keys_of_a_batch_that_fails_halfway(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     def load_one(keyspace: Any, entries: list[Any]) -> None:
         load_entries(keyspace, entries[:1])

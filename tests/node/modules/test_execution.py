@@ -54,7 +54,7 @@ def random_request(rng: Random) -> list[str]:
     )
 
 
-@pytest.mark.allow_internal_errors("RuntimeError|SystemExit")
+@pytest.mark.allow_internal_errors("module")
 @pytest.mark.parametrize("seed", range(3))
 def test_replica_stays_identical_whatever_a_command_does(node: Node, seed: int) -> None:
     rng, replica = Random(seed), Node(SAMPLE)
