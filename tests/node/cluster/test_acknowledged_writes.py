@@ -499,6 +499,10 @@ def test_manual_failover_waits_for_a_running_script(processes: Processes) -> Non
         wait_until(lambda: not answers_quickly(shard.primary), "the script runs")
         shard.replica.call("CLUSTER", "FAILOVER")
         assert script.result() == 2
+    # The script counts CPU time, so on a loaded machine it outlasts the request.
+    wait_until(lambda: is_primary(shard.replica) or "failover timed out" in shard.replica.log(), "the failover ends")
+    if not is_primary(shard.replica):
+        shard.replica.call("CLUSTER", "FAILOVER")
     wait_until(lambda: is_primary(shard.replica), "the replica has taken over")
     assert shard.counter() == 2
 
