@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from pyredis_cluster.node.process import internal_errors
 
 from tests.support.processes import Certificates, Processes
 
@@ -31,6 +32,11 @@ def pytest_collection_finish() -> None:
     gc.freeze()  # Otherwise every full collection would traverse all test modules and items.
 
 
+def pytest_runtest_setup() -> None:
+    internal_errors.open_record()
+    internal_errors.reset()  # All in-process nodes share the counts.
+
+
 @pytest.fixture(scope="session")
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
     """Create TLS certificates shared by all tests."""
@@ -38,7 +44,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
 
 
 @pytest.fixture
-def processes(tmp_path: Path) -> Iterator[Processes]:
+def processes(tmp_path: Path, starts_processes: None) -> Iterator[Processes]:
     """Manage server processes that are stopped after the test."""
     made = Processes(tmp_path)
     yield made
@@ -46,7 +52,7 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
 
 
 @pytest.fixture(scope="module")
-def module_processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
+def module_processes(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Iterator[Processes]:
     """Manage server processes shared by the tests of a module."""
     made = Processes(tmp_path_factory.mktemp("servers"))
     yield made

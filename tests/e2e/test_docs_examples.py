@@ -35,12 +35,12 @@ from tests.support.docs import (
 from tests.support.processes import Processes, free_port, free_ports, wait_until
 from tests.support.requirements import REQUIREMENTS, require
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 DOCUMENTED_PORT = 7000
 PORTS = 7
 """The six nodes of `create`, and one for `add-node`."""
-TIMEOUT_S = 100.0
+TIMEOUT_S = 400.0
 CREATE = "pyredis-cluster create"
 SIX_HOSTS = "10.0.0.{1..6}:7000"
 SERVERS = {

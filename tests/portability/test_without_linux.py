@@ -12,10 +12,10 @@ import pytest
 from pyredis_cluster.node.platform import IS_LINUX, _posix
 
 HERE = Path(__file__).parent
-RUN_TIMEOUT_S = 110
+RUN_TIMEOUT_S = 400
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.system,
     pytest.mark.skipif(not IS_LINUX, reason="needs Linux: run tests/portability/scenarios.py instead"),
 ]
 

@@ -11,12 +11,14 @@ from tests.simulator.cluster import Simulation
 from tests.simulator.measure.experiments import cluster, overload
 from tests.simulator.runs import Run
 
-EXHAUSTIVE = pytest.mark.slow
-
 
 @pytest.mark.parametrize(
     ("nodes", "cores", "is_sync"),
-    [(40, 1, False), pytest.param(100, 2, False, marks=EXHAUSTIVE), pytest.param(50, 1, True, marks=EXHAUSTIVE)],
+    [
+        (40, 1, False),
+        pytest.param(100, 2, False, marks=pytest.mark.exhaustive),
+        pytest.param(50, 1, True, marks=pytest.mark.exhaustive),
+    ],
 )
 def test_cluster_forms_and_restarts_with_few_datagrams(nodes: int, cores: int, is_sync: bool) -> None:
     for step in overload(nodes, cores, is_sync=is_sync):
@@ -40,7 +42,7 @@ def test_overload_ends_with_its_cause() -> None:
     assert measure_load_after_stalls() < 0.4
 
 
-@EXHAUSTIVE
+@pytest.mark.exhaustive
 def test_overload_sustains_itself_without_congestion_control(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Clock, "record_round_trip", lambda *_: None)
     monkeypatch.setattr(RateLimit, "acquire", lambda *_: True)
@@ -58,7 +60,7 @@ def test_isolated_primary_of_a_large_cluster_stops_before_it_is_replaced(seed: i
     assert not primary.accepts_writes()
 
 
-@EXHAUSTIVE
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("nodes", "durability"), [(28, "async"), (18, "sync")])
 def test_invariants_hold_on_shared_cores(nodes: int, durability: str) -> None:
     Run(1, nodes, durability=durability, cores=2).play()

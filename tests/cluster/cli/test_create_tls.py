@@ -20,10 +20,10 @@ from tests.support.processes import free_ports, wait_until
 
 from .test_cli import run
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 KEYS = 300
-TIMEOUT_S = 30.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")

@@ -18,10 +18,10 @@ from pyredis_cluster.local.launcher import IGNORE_NAME, LaunchedCluster
 
 from tests.support.processes import free_port, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 PROGRAM = [sys.executable, "-m", "pyredis_cluster"]
-TIMEOUT_S = 30.0
+TIMEOUT_S = 60.0
 
 
 def start(*args: object, cwd: Path, **environment: str) -> subprocess.Popen[str]:

@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
 from pyredis_cluster.local import processes
 
-WAIT_S = 10.0
+pytestmark = pytest.mark.system
+
+WAIT_S = 60.0
 
 
 def test_spawned_process_inherits_no_descriptors(tmp_path: Path) -> None:

@@ -50,6 +50,7 @@ def run(name: str) -> int:
         "node.persistence.aof.writer.AofWriter.write",
     ],
 )
+@pytest.mark.allow_internal_errors("ZeroDivisionError")
 def test_bug_stops_the_node(processes: Processes, tmp_path: Path, method: str) -> None:
     (tmp_path / "sabotage.py").write_text(SABOTAGE)
     node = processes.node(cluster_enabled="yes", appendonly="yes", loadmodule=str(tmp_path / "sabotage.py"))

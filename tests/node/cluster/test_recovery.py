@@ -19,7 +19,7 @@ from tests.support.processes import Processes, ServerProcess, is_primary, wait_u
 from .test_cluster_processes import in_sync, info
 from .test_sync_replication import KEY, Shard, node_id
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 def increment_and_wait(shard: Shard) -> None:
@@ -40,6 +40,7 @@ def is_unhealthy(node: ServerProcess) -> bool:
     return "unhealthy" in node.info("cluster")["cluster_data_flags"]
 
 
+@pytest.mark.allow_internal_errors("ZeroDivisionError")
 @pytest.mark.parametrize("mode", ["async", "sync"])
 def test_replica_that_failed_to_apply_a_command_beats_an_older_snapshot(
     processes: Processes, tmp_path: Path, mode: str
@@ -184,7 +185,7 @@ def test_following_the_remedy_keeps_the_best_surviving_copy(processes: Processes
         follow_remedy(survivors[0])
         return False
 
-    wait_until(is_restored, "the shard is up", 60)
+    wait_until(is_restored, "the shard is up")
     assert int(next(filter(is_serving, survivors)).call("GET", KEY) or 0) == max(saved[node] for node in survivors)
 
 

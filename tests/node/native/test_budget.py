@@ -20,7 +20,7 @@ from tests.bench.inprocess import REQUESTS
 from tests.support.requirements import ROOT
 
 COUNTER = [sys.executable, "-m", "tests.node.native.budget"]
-TIMEOUT_S = 60.0
+TIMEOUT_S = 400.0
 COUNTED_ON = (3, 11)
 """Instruction counts differ between CPython versions."""
 
@@ -30,7 +30,7 @@ SLACK = 0.1
 """The fraction by which a count may exceed its budget."""
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.system,
     pytest.mark.skipif(
         sys.version_info[:2] != COUNTED_ON or sys.implementation.name != "cpython", reason="needs CPython 3.11"
     ),

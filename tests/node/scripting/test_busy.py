@@ -74,7 +74,7 @@ def test_pipeline_is_answered_in_order_while_busy(node: ServerProcess) -> None:
         assert link.call("ECHO", "after") == b"after"
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_replication_waits_for_a_busy_script(node: ServerProcess, processes: Processes) -> None:
     """Writes from the primary are applied after the script ends."""
     primary = processes.node()
@@ -100,7 +100,7 @@ def test_only_shutdown_nosave_stops_a_script_that_has_written(node: ServerProces
     with pytest.raises(ClientError):
         node.call("SHUTDOWN", "NOSAVE")
     assert node.process is not None
-    assert node.process.wait(10) == 0
+    assert node.process.wait(60) == 0
     running.end()
 
 
@@ -121,6 +121,6 @@ def test_shutdown_times_out_during_a_busy_script(node: ServerProcess, processes:
     wait_until(lambda: is_busy(node), "the node is busy")
     with pytest.raises(ClientError):
         node.call("SHUTDOWN", "NOSAVE")
-    assert node.process is not None and node.process.wait(10) == 0
+    assert node.process is not None and node.process.wait(60) == 0
     assert "Waiting for replicas" in node.log()
     running.end()

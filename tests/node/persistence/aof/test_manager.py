@@ -466,6 +466,7 @@ def test_appendfsync_always_disconnects_the_writer_if_the_write_fails(
     assert start().ask("GET", "a") == b"1"
 
 
+@pytest.mark.allow_internal_errors("ZeroDivisionError")
 @pytest.mark.parametrize("is_in_aof", [False, True])
 def test_bug_in_the_commit_barrier_stops_the_node(
     start: Start, monkeypatch: pytest.MonkeyPatch, is_in_aof: bool
@@ -581,6 +582,7 @@ def test_no_output_is_sent_before_the_fsync(start: Start, monkeypatch: pytest.Mo
         was_readable = []
         monkeypatch.setattr(os, "fdatasync", lambda fd: was_readable.append(bool(select([worker_sock], [], [], 0)[0])))
         server.reactor._drain(events)
+        monkeypatch.setattr(os, "fdatasync", os.fsync)  # The last sync comes after the socket is closed.
         assert was_readable == [False]
         assert b"job\r\n" in worker_sock.recv(4096)
 
