@@ -105,7 +105,7 @@ class Detector:
         self._rumored: set[str] = set()
         """The IDs of the members that are being probed because a peer suspects them."""
         self._alarms = RateLimit(ALARM_BURST, ALARM_INTERVAL_MS)
-        self._refute_until_ms = self._isolation_checked_at_ms = NEVER
+        self._refute_until_ms = self._isolation_checked_at_ms = self._all_probed_at_ms = NEVER
         self.health_penalty = 0
         """Lifeguard's local health multiplier: raised by a failed probe, lowered by a timely reply."""
         self.unanswered: dict[str, Node] = {}
@@ -123,7 +123,7 @@ class Detector:
             heappop(self._escalations)
         if self._escalations:
             due = min(due, self._escalations[0][0])
-        return min(due, self._silence_due_ms) if self.unanswered else due
+        return min(due, self._silence_due_ms, self._quorum_check_due_ms()) if self.unanswered else due
 
     def first_deadline_ms(self, silence_ms: float) -> float:
         """Return when the next member will have been silent for `silence_ms`."""
@@ -157,6 +157,10 @@ class Detector:
             else:
                 self._probe_small_cluster(catch_up)
         if self.unanswered:
+            if now_ms >= self._quorum_check_due_ms():
+                self._all_probed_at_ms = now_ms
+                for node in filter(self._is_responsive, self._view.nodes.values()):
+                    self.probe(node)
             silent = self.silent_for(self._config.node_timeout_ms)
             for node in [*self.refused.values(), *silent] if self.refused else silent:
                 self._report_if_due(node, is_isolated=is_isolated)
@@ -263,6 +267,9 @@ class Detector:
             self.probe(sample(self._rng, [*failed.values()], 1)[0])
         if catch_up is not None:
             catch_up()
+        else:
+            heard_by_ms = self._clock.now_ms - 0.75 * self.period_ms()  # A replica sends a probe in every period.
+            self.probe_some([node for node in self._successors() if node.heard_at_ms < heard_by_ms])
         self._probe_primary()
         self._is_odd_period = not self._is_odd_period
         is_quiet = self._clock.now_ms - self.heard_at_ms > self._config.probe_period_ms
@@ -346,6 +353,21 @@ class Detector:
             count = len(self._view.nodes) if lost.sent_at_ms >= self._isolation_checked_at_ms else 0
         for node in self._view.member_index.pick(self._rng, count, self._is_responsive):
             self.probe(node)
+
+    def _successors(self) -> list[Node]:
+        """Return the live replicas, if this is a primary with slots in a large cluster."""
+        if not self._view.is_large() or not self._view.is_serving():
+            return []
+        return [node for node in self._view.member_index.replicas_of(self._myself.id) if not node.failed]
+
+    def _quorum_check_due_ms(self) -> float:
+        """Return when to probe all members because a replica has fallen silent, or infinity.
+
+        1. A partition leaves this primary in a minority, whose members it still hears. 2. The majority elects its
+        replica. 3. The regular probes take seconds more to find a majority silent, and those seconds' writes are lost.
+        """
+        silent_since = [node.unanswered_since_ms for node in self._successors()]
+        return min((ms + self._timeout_ms(1.5) for ms in silent_since if ms > self._all_probed_at_ms), default=inf)
 
     def _acquire_alarm(self) -> bool:
         return not self._view.is_large() or self._alarms.acquire(self._clock.now_ms)
@@ -463,6 +485,7 @@ class Detector:
         node then announces one new record version. Doing so for every suspicion would overload the cluster:
         1. A reply is late. 2. All members merge, relay and save the new record. 3. That makes more replies late.
         """
+        self.probe_some(self._successors())  # They may be heard, and yet not hear this node.
         self.raise_health_penalty()
         if self._view.is_large() and self._clock.now_ms < self._refute_until_ms:
             self._refute_until_ms = NEVER

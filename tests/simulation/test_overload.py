@@ -51,13 +51,15 @@ def test_overload_sustains_itself_without_congestion_control(monkeypatch: pytest
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_isolated_primary_of_a_large_cluster_stops_before_it_is_replaced(seed: int) -> None:
-    simulation = cluster(seed, 40)
-    primary, *others = simulation.nodes
-    simulation.cut([primary], others, 10_000)
-    simulation.cut(others, [primary], 10_000)
-    simulation.run_until(lambda: simulation.report.promotions == 1, 3500, "failed over")
-    assert not primary.accepts_writes()
+@pytest.mark.parametrize(("nodes", "cut_off"), [(40, 1), (18, 3), (18, 8), (40, 13)])
+def test_minority_of_a_large_cluster_stops_before_it_is_replaced(seed: int, nodes: int, cut_off: int) -> None:
+    simulation = cluster(seed, nodes)
+    primaries, others = simulation.nodes[:cut_off], simulation.nodes[cut_off:]
+    simulation.cut(primaries, others, 10_000)
+    if seed % 4:
+        simulation.cut(others, primaries, 10_000)
+    simulation.run_until(lambda: simulation.report.promotions > 0, 3500 if cut_off == 1 else 9000, "failed over")
+    assert not any(primary.accepts_writes() for primary in primaries)
 
 
 @pytest.mark.exhaustive
