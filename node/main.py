@@ -18,7 +18,13 @@ from .process.affinity import set_cpu_affinity
 from .process.banner import show_banner
 from .process.crash_log import CrashLog
 from .process.logging import configure_logging
-from .process.memory import disable_huge_pages, warn_of_container_limit, warn_of_overcommit
+from .process.memory import (
+    container_limit_bytes,
+    disable_huge_pages,
+    system_memory_bytes,
+    warn_of_container_limit,
+    warn_of_overcommit,
+)
 from .process.open_files import OpenFilesError, watch_open_files
 from .process.supervision import Supervision
 from .reporting.metrics.server import MetricsServer
@@ -67,6 +73,7 @@ def _configure_process(server: Server, supervision: Supervision) -> None:
     server.cron.append(crash_log.reset_watchdog)
     if not config.is_sentinel:
         warn_of_overcommit()
+        system_memory_bytes(), container_limit_bytes()  # Cached, so that INFO needs no free descriptor.
         if not config.maxmemory:
             warn_of_container_limit()
     if config.disable_thp:

@@ -116,7 +116,7 @@ def _parse_endpoint(endpoint: str) -> tuple[Address | None, int | None]:
 
 def parse_info(text: str) -> dict[str, str]:
     """Parse the fields of an INFO or CLUSTER INFO reply."""
-    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line and not line.startswith("#"))
+    return dict(line.split(":", 1) for line in re.split("\r?\n", text) if ":" in line and not line.startswith("#"))
 
 
 def find_write_error(info: Mapping[str, str]) -> str | None:

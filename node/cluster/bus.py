@@ -28,6 +28,7 @@ from pyredis_cluster.gossip.model.messages import PROTOCOL_VERSION, Keyring, dec
 from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET
 from pyredis_cluster.gossip.model.stats import Failover
 
+from ..arguments.numbers import INT_MAX
 from ..config.kinds import ConfigError
 from ..dispatch.client import Client
 from ..dispatch.dispatcher import Dispatcher
@@ -427,7 +428,7 @@ class Bus(LocalReplication):
         # The other nodes allow one more node timeout after the last heartbeat.
         limit_ms = self._config.cluster_busy_timeout - core.config.node_timeout_ms
         signer, self._heartbeat_signer = self._heartbeat_signer, (core.myself.id, self.keyring)
-        schedule = Schedule(targets, int(period_ms), limit_ms)
+        schedule = Schedule(targets, min(int(period_ms), INT_MAX), min(max(0, limit_ms), INT_MAX))
         self._heartbeat.set_schedule(schedule, sign_again=signer != self._heartbeat_signer)
 
     # Effects

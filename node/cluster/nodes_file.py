@@ -28,6 +28,7 @@ class NodesFile:
 
     The lock is on a separate file, because nodes.conf is replaced by renaming. That file also reserves the disk space
     for the next save: a node must exit if it cannot save, and on a full disk it would lose its unsaved writes.
+    A descriptor is reserved for the same reason.
     """
 
     def __init__(self, path: str) -> None:
@@ -45,6 +46,7 @@ class NodesFile:
                 f"Sorry, the cluster configuration file {path} is already used by a different Redis Cluster node. "
                 "Please make sure that different nodes use different cluster configuration files."
             ) from None
+        self._spare_fds = [os.dup(self._lock)]
 
     def load(self) -> SavedState | None:
         """Return the saved state, or None if the file is missing or empty. Raises NodesFileError."""
@@ -67,14 +69,18 @@ class NodesFile:
         try:
             write_atomically(self._path.locate(), [data], durable=durable)
         except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            if error.errno == errno.EMFILE and self._spare_fds:
+                os.close(self._spare_fds.pop())
+            elif error.errno in (errno.ENOSPC, errno.EDQUOT):
+                os.ftruncate(self._lock, 0)
+            else:
                 raise
-            os.ftruncate(self._lock, 0)
             write_atomically(self._path.locate(), [data], durable=durable)
         self._reserve(max(RESERVE_MIN_BYTES, 2 * len(data)))
 
     def _reserve(self, size_bytes: int) -> None:
         with suppress(OSError):
+            self._spare_fds = self._spare_fds or [os.dup(self._lock)]
             reserved_bytes = os.fstat(self._lock).st_size
             if reserved_bytes < size_bytes:
                 # Zeros would take no space on a compressing file system.
@@ -82,4 +88,5 @@ class NodesFile:
 
     def close(self) -> None:
         """Release the lock."""
-        os.close(self._lock)
+        for fd in (*self._spare_fds, self._lock):
+            os.close(fd)

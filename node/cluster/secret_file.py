@@ -16,6 +16,8 @@ def read_secrets(secret: str, path: str) -> list[bytes]:
     """Return `secret` if it is set, or else the one or two lines of the file at `path`. Raises ListenError."""
     if secret:
         return [secret.encode("utf-8", "surrogateescape")]
+    if "\0" in path:
+        raise ListenError("The path in cluster-secret-file must not contain a null byte")
     if path:
         try:
             lines = Path(path).read_bytes().split(b"\n")

@@ -22,8 +22,11 @@ def _process(pid: int) -> psutil.Process:
 
 
 def resident_bytes() -> int:
-    """Return the physical memory that this process occupies, including shared pages."""
-    return int(_process(os.getpid()).memory_info().rss)
+    """Return the physical memory that this process occupies, including shared pages, or 0 if it is unknown."""
+    try:
+        return int(_process(os.getpid()).memory_info().rss)
+    except OSError:  # No descriptor is free.
+        return 0
 
 
 def used_bytes() -> int:

@@ -5,6 +5,7 @@ Section and field names follow Redis. Fields of features that this server lacks 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 
 from ..cluster.bus_report import health_fields, peer_fields
@@ -20,7 +21,8 @@ _NOT_BY_DEFAULT = frozenset({"commandstats", "latencystats", "keysizes"})
 """Redis includes keysizes. Here it is computed on demand, which would slow down every plain INFO."""
 SENTINEL_SECTIONS = frozenset({"server", "clients", "stats", "cpu", "sentinel"})
 _ALIASES = {"module_list": "modules"}
-_UNSAFE = str.maketrans("#:\n\r", "____")
+_UNSAFE = re.compile("[#:]|[^ -~]")
+"""A script chooses its error codes. They must not make INFO undecodable, or look like a line break to any parser."""
 
 
 def format_sections(sections: dict[str, Fields]) -> str:
@@ -70,7 +72,7 @@ def _commandstats(server: Server) -> Fields:
                     f",slowlog_count={slow.count},slowlog_time_ms_sum={slow.sum_us / 1000:.2f},"
                     f"slowlog_time_ms_max={slow.max_us / 1000:.2f}"
                 )
-            fields[f"cmdstat_{command.name.translate(_UNSAFE)}"] = text
+            fields[f"cmdstat_{_UNSAFE.sub('_', command.name)}"] = text
     return fields
 
 
@@ -83,13 +85,13 @@ def _latencystats(server: Server) -> Fields:
             continue
         latencies_us = percentiles_us(command.latency_histogram, config.latency_tracking_info_percentiles)
         texts = [f"{name}={time_us:.3f}" for name, time_us in zip(labels, latencies_us, strict=True)]
-        fields[f"latency_percentiles_usec_{command.name.translate(_UNSAFE)}"] = ",".join(texts)
+        fields[f"latency_percentiles_usec_{_UNSAFE.sub('_', command.name)}"] = ",".join(texts)
     return fields
 
 
 def _errorstats(server: Server) -> Fields:
     errors = server.dispatcher.errors
-    return {f"errorstat_{code.translate(_UNSAFE)}": f"count={errors[code]}" for code in sorted(errors)}
+    return {f"errorstat_{_UNSAFE.sub('_', code)}": f"count={errors[code]}" for code in sorted(errors)}
 
 
 def _keyspace(server: Server) -> Fields:

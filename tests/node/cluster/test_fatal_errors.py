@@ -36,6 +36,20 @@ def run(name: str) -> int:
     setattr(pkgutil.resolve_name(f"pyredis_cluster.{owner}"), method, lambda *_, **__: 1 / 0)
     return 0
 """
+EXHAUST = """
+import contextlib, os, resource
+from pyredis_cluster.modules import Module
+
+module = Module("exhaust")
+
+@module.command("EXHAUST")
+def run() -> int:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+    with contextlib.suppress(OSError):
+        while True:
+            os.dup(1)
+    return 0
+"""
 
 
 @pytest.mark.parametrize(
@@ -98,3 +112,26 @@ def test_announced_text_cannot_corrupt_nodes_conf(processes: Processes, name: st
     for value in ("a b", "a,b", "a\nb", b"\xff", "x" * 2000):
         with pytest.raises(ResponseError):
             node.call("CONFIG", "SET", name, value)
+
+
+def test_extreme_settings_cause_no_internal_error(processes: Processes) -> None:
+    node, other = (processes.node(cluster_enabled="yes") for _ in range(2))
+    node.call("CLUSTER", "MEET", "127.0.0.1", other.port)
+    wait_until(lambda: other.call("CLUSTER", "MYID") in node.call("CLUSTER", "NODES"), "the nodes have met")
+    for name in ("cluster-busy-timeout", "cluster-node-timeout", "cluster-secret-file"):
+        for value in ("a\0b", 2**63 - 1, 2000):
+            with suppress(ResponseError):
+                node.call("CONFIG", "SET", name, value)
+    assert b"internal_errors:0" in node.call("INFO")
+
+
+def test_node_without_free_descriptors_saves_its_slots_and_answers_info(processes: Processes, tmp_path: Path) -> None:
+    (tmp_path / "exhaust.py").write_text(EXHAUST)
+    node = processes.node(cluster_enabled="yes", maxmemory="1gb", loadmodule=str(tmp_path / "exhaust.py"))
+    with socket.create_connection(("127.0.0.1", node.port), 60) as sock, sock.makefile("rb") as replies:
+        for slot in range(3):
+            sock.sendall(b"EXHAUST\r\nCLUSTER ADDSLOTS %d\r\n" % slot)
+            assert replies.read(9) == b":0\r\n+OK\r\n"
+        sock.sendall(b"INFO everything\r\n")
+        assert replies.read(1) == b"$"
+    node.kill()

@@ -178,6 +178,13 @@ def test_cache_evicts_least_recently_used_eval_scripts_only(node: Any, monkeypat
     assert b"evicted_scripts:1\r\n" in node.ask("INFO", "stats")
 
 
+def test_error_code_cannot_forge_a_line_of_info(node: Any) -> None:
+    for text in (b"\v", b"\f", b"\x1c", b"\xff", "\x85".encode(), "\u2028".encode()):
+        node.error("EVAL", "return {err=ARGV[1]}", 0, b"x%brole y" % text)
+    lines = node.ask("INFO", "errorstats").decode().splitlines()
+    assert all(line.startswith("errorstat_") for line in lines[1:])
+
+
 def test_failures_are_counted_once(node: Any) -> None:
     node.ask("CONFIG", "RESETSTAT")
     node.ask("LPUSH", "l", 1)
