@@ -10,7 +10,6 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -57,15 +56,20 @@ class Workload:
 
     def retry(self, urls: list[str], *args: Any) -> Any:
         """Repeat a command until it is answered. Failing visibly during a fault is allowed."""
+        may_have_run = False
 
         def attempt() -> list[Any]:
-            with suppress(
-                redis.ConnectionError,
-                redis.TimeoutError,
-                redis.exceptions.TryAgainError,
-                redis.exceptions.ClusterDownError,
-            ):
+            nonlocal may_have_run
+            try:
                 return [call(self.rng.choice(urls), *args)]
+            except (redis.ConnectionError, redis.TimeoutError):
+                may_have_run = True
+            except (redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError):
+                pass
+            except redis.ResponseError as error:
+                if not (may_have_run and "Index already exists" in str(error)):
+                    raise
+                return ["OK"]
             return []
 
         return wait_until(attempt, f"an answer to {args[0]}", 60)[0]

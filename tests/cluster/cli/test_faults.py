@@ -27,7 +27,7 @@ from pyredis_cluster.testing import LocalCluster, Node
 
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.usefixtures("in_empty_directory")
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
 
 
 def run(node: Node, *words: object, status: int = 0) -> str:
