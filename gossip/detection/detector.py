@@ -267,6 +267,8 @@ class Detector:
             self.probe(sample(self._rng, [*failed.values()], 1)[0])
         if catch_up is not None:
             catch_up()
+        elif suspects and any(node.failed for node in self._view.member_index.replicas_of(self._myself.id)):
+            self.probe_voters()  # That replica may return on the other side of a partition.
         else:
             heard_by_ms = self._clock.now_ms - 0.75 * self.period_ms()  # A replica sends a probe in every period.
             self.probe_some([node for node in self._successors() if node.heard_at_ms < heard_by_ms])
@@ -327,9 +329,7 @@ class Detector:
             return
         if probe.sent_at_ms < subject.unanswered_since_ms:
             return  # An indirect probe was answered, and the current silence began later.
-        # Few others probe a primary in a large cluster, so its failover depends on its replicas' alarm.
-        is_urgent = self._view.is_large() and subject is self._view.my_primary() and not self.health_penalty
-        if not again and not is_urgent and subject.id not in self._rumored:
+        if not again and subject.id not in self._rumored:
             self._check_isolation(probe)
             self.raise_health_penalty()
             if self._acquire_alarm():
@@ -345,7 +345,7 @@ class Detector:
 
         At one probe per period, it would go on acknowledging writes long after it had been replaced.
         """
-        if not self._view.is_large() or not self._view.is_serving() or self.heard_at_ms > lost.sent_at_ms:
+        if not self._view.is_serving() or not self._has_heard_nothing(lost.sent_at_ms):
             return
         if self._isolation_checked_at_ms <= self.heard_at_ms:
             self._isolation_checked_at_ms, count = self._clock.now_ms, ISOLATION_PROBES
@@ -353,6 +353,10 @@ class Detector:
             count = len(self._view.nodes) if lost.sent_at_ms >= self._isolation_checked_at_ms else 0
         for node in self._view.member_index.pick(self._rng, count, self._is_responsive):
             self.probe(node)
+
+    def _has_heard_nothing(self, since_ms: float) -> bool:
+        """Return whether a large cluster has been silent. In a small one, probes of all members show that."""
+        return self._view.is_large() and self.heard_at_ms <= since_ms
 
     def _successors(self) -> list[Node]:
         """Return the live replicas, if this is a primary with slots in a large cluster."""
@@ -564,13 +568,13 @@ class Detector:
             return
         if self._view.is_large() and len(self._view.nodes) - len(self.refused) < self._view.majority():
             return  # Too few members are left to mark any as FAIL.
-        if evidence is Evidence.SILENT and self.health_penalty >= HEALTH_PENALTY_MUTE:
+        is_deaf = self.health_penalty >= HEALTH_PENALTY_MUTE or self._has_heard_nothing(subject.unanswered_since_ms)
+        if evidence is Evidence.SILENT and is_deaf:
             return
         now_ms = self._clock.now_ms
         paced_ms = self._clock.retry_delay_ms(REPORT_REPEAT_PER_SUBJECT_MS * len(self.unanswered))
-        if now_ms - subject.reported_at_ms >= max(
-            REPORT_REPEAT_MS, min(paced_ms, self._config.report_window_ms * 0.75)
-        ):
+        paced_ms = min(paced_ms, 0.75 * self._config.report_window_ms)  # A report is repeated before it expires.
+        if now_ms - subject.reported_at_ms >= max(REPORT_REPEAT_MS, paced_ms):
             subject.reported_at_ms = now_ms
             self._report(subject, evidence)
             self._fail_on_majority(subject)

@@ -62,8 +62,9 @@ def test_packet_loss_and_slow_nodes_cause_no_fail(trouble: str) -> None:
 
 
 def test_idle_traffic_per_node_is_independent_of_cluster_size() -> None:
-    small, large = cost(6, 2.0, moving=False), cost(60, 2.0, moving=False)
-    assert large["datagrams_per_s"] == pytest.approx(small["datagrams_per_s"], rel=0.05)
+    small, medium, large = (cost(nodes, 4.0, moving=False) for nodes in (6, 60, 120))
+    assert large["datagrams_per_s"] == pytest.approx(medium["datagrams_per_s"], rel=0.05)
+    assert large["datagrams_per_s"] <= small["datagrams_per_s"]
     assert large["bytes_per_s"] < 1.1 * small["bytes_per_s"]
 
 

@@ -62,6 +62,19 @@ def test_minority_of_a_large_cluster_stops_before_it_is_replaced(seed: int, node
     assert not any(primary.accepts_writes() for primary in primaries)
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_minority_stops_before_a_failed_replica_returns_and_replaces_it(seed: int) -> None:
+    simulation = cluster(seed, 40)
+    primary, replica = simulation.nodes[0], simulation.nodes[20]
+    simulation.pause(replica, 4000)
+    simulation.run(3990)
+    assert replica.id in primary.live_core().failed
+    simulation.cut(simulation.nodes[:8], simulation.nodes[8:], 20_000)
+    simulation.cut(simulation.nodes[8:], simulation.nodes[:8], 20_000)
+    simulation.run_until(replica.serves_writes, 15_000, "failed over")
+    assert not primary.accepts_writes()
+
+
 @pytest.mark.exhaustive
 @pytest.mark.parametrize(("nodes", "durability"), [(28, "async"), (18, "sync")])
 def test_invariants_hold_on_shared_cores(nodes: int, durability: str) -> None:
