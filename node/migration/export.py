@@ -320,18 +320,19 @@ class SlotExport:
             self._request_claim()
 
     def _save_on_target(self) -> bool:
-        """Ask the target to save the keys if they may be on this node's disk. Return whether the job may go on."""
+        """Ask the target to save the keys if they may be on this shard's disks. Return whether the job may go on."""
         has_keys = self.job.keys_moved or self._tail.written_bytes
-        if self._save is None and has_keys and self._migrations.replication.append_only.is_node_persistent:
+        if self._save is None and has_keys and self._migrations.is_shard_persistent:
             self._request_save()
         return self._save is None or self._save.is_done
 
     def _save_tail_on_target(self) -> bool:
-        """Like `_save_on_target`, for the writes that have reached this node's disk since that request."""
+        """Like `_save_on_target`, for the writes that have reached a disk since that request."""
         replication, save = self._migrations.replication, self._save
         if save is None:
             return self._save_on_target()
-        has_saved = replication.append_only.is_on or replication.persistence.saves != save.own_saves
+        has_aof = replication.append_only.is_on or replication.primary.count_synced(1)
+        has_saved = has_aof or replication.persistence.saves != save.own_saves
         if save.is_done and has_saved and self._tail.written_bytes > save.tail_bytes:
             self._request_save()
             return False

@@ -20,6 +20,7 @@ from ..errors import CommandError
 from ..keyspace.slots import key_slot, slot_flags
 from ..persistence.checkpoints import NOT_SAVED, Checkpoint
 from ..process.logging import user_data
+from ..replication.replica_link import ReplicaLink
 from ..resp.parser import RequestParser
 from ..resp.reply import NO_REPLY, bulk
 from .job import Job, JobState
@@ -73,6 +74,8 @@ class SlotImport:
         """The links of the replicas that were in sync at the start."""
         self._checkpoint: Checkpoint | None = None
         self._save_token = b""
+        self._save_offset = 0
+        """The journal offset of the request that the replicas save too, or 0 if they are not waited for."""
         self._dispatcher.keyspace.importing_slots |= self.slots
         self._listen(self)
         job.transition(JobState.SNAPSHOT, self._dispatcher.clock.unix_ms)
@@ -159,13 +162,21 @@ class SlotImport:
 
     def save(self, token: bytes) -> None:
         """Handle SAVE: put the keys on disk, and then send `token` between two replies. A repeated token is ignored."""
+        if not self._save_token:  # Writes are paused during a later SAVE, so that one is for this node only.
+            self._migrations.ask_replicas_to_save()
+            self._save_offset = self._dispatcher.journal.offset
         if token != self._save_token:
             self._save_token, self._checkpoint = token, self._migrations.checkpoints.request()
 
     def _report_checkpoint(self) -> None:
         if self._checkpoint is None or self._checkpoint.is_saved is None:
             return
-        is_saved, self._checkpoint = self._checkpoint.is_saved, None
+        # 1. This node claims the slots and crashes. 2. A replica takes over, and crashes before it has saved.
+        # 3. It returns first, and leads without the keys.
+        links = self._responsive_replicas() if self._save_offset else []
+        if any(link.is_saving or link.ack_offset < self._save_offset for link in links):
+            return
+        is_saved, self._checkpoint, self._save_offset = self._checkpoint.is_saved, None, 0
         if is_saved:
             self.client.out += bulk(self._save_token)
             self._migrations.reactor.schedule(self._connection)
@@ -178,14 +189,16 @@ class SlotImport:
         replies = self._replies
         if not replies:
             return
-        oldest_ms = self._dispatcher.clock.monotonic_ms - REPLICA_SILENCE_MS
-        links = self._primary.links.values()
-        offsets = [link.ack_offset for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
+        offsets = [link.ack_offset for link in self._responsive_replicas()]
         replicated = min(offsets, default=self._dispatcher.journal.offset)
         while replies and replies[0][0] <= replicated:
             self.client.out += replies.popleft()[1]
         if self.client.out:
             self._migrations.reactor.schedule(self._connection)
+
+    def _responsive_replicas(self) -> list[ReplicaLink]:
+        oldest_ms = self._dispatcher.clock.monotonic_ms - REPLICA_SILENCE_MS
+        return [link for link in self._primary.links.values() if link.in_sync and link.ack_time_ms > oldest_ms]
 
     def _find_stray(self, commands: list[list[bytes]]) -> list[bytes] | None:
         """Return the first command that may not run."""

@@ -178,6 +178,13 @@ class Migrations:
         is_moving_keys = self._imports or self.purge.is_active or self._promotion_check is not None
         return self.cluster.slots_of_other_shards() if self._state.is_replica or is_moving_keys else 0
 
+    @property
+    def is_shard_persistent(self) -> bool:
+        """Whether this node or a connected replica keeps the shard's keys on disk."""
+        return self.replication.append_only.is_node_persistent or any(
+            link.is_saving is not None for link in self.replication.primary.links.values()
+        )
+
     # Source side
 
     def _export_ended(self, export: SlotExport) -> None:
@@ -325,7 +332,7 @@ class Migrations:
         if not self._keyspace.count_in_slot(slot):
             return None
         self.ask_replicas_to_save()
-        return self.checkpoints.request() if self.replication.append_only.is_node_persistent else None
+        return self.checkpoints.request() if self.is_shard_persistent else None
 
     def ask_replicas_to_save(self) -> None:
         """Make the replicas that keep snapshots take one, because the source's replicas drop the imported keys."""

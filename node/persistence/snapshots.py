@@ -146,6 +146,11 @@ class Persistence:
         return self.child is not None
 
     @property
+    def is_save_pending(self) -> bool:
+        """Whether a snapshot is scheduled or may be running, on a disk that is not failing."""
+        return (self.scheduled or self.child_active) and not self.consecutive_failures
+
+    @property
     def changes(self) -> int:
         """Changes since the last save (rdb_changes_since_last_save)."""
         return self._keyspace.dirty - self._saved_dirty

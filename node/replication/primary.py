@@ -337,11 +337,20 @@ class PrimarySide:
 
     # Acknowledgements
 
-    def acknowledge(self, client: Client, offset: int, synced_offset: int = 0, *, may_commit: bool = True) -> None:
+    def acknowledge(
+        self,
+        client: Client,
+        offset: int,
+        synced_offset: int = 0,
+        *,
+        may_commit: bool = True,
+        is_saving: bool | None = None,
+    ) -> None:
         """Handle REPLCONF ACK. `synced_offset` is the offset that the replica has fsynced."""
         link = self.links.get(client)
         if link is not None:
             link.has_acknowledged = True
+            link.is_saving = is_saving
             link.synced_offset = max(link.synced_offset, synced_offset)
             link.acknowledge(offset, self._clock.monotonic_ms)
             if self._replication.shard and link.node_id and may_commit:

@@ -43,6 +43,8 @@ VALKEY_VERSION = b"9.0.0"
 
 VOLATILE = b"VOLATILE"
 """Marks an ACK for data that `appendfsync always` should have put on disk, but could not. It commits nothing."""
+SAVING = b"SAVING"
+"""In the ACK of a cluster replica with save points and no AOF: 1 while a snapshot is due or running, otherwise 0."""
 
 LACKS = b"lacks:"
 """Followed by a name, the capability of a replica that lacks the libraries of that module."""
@@ -112,6 +114,7 @@ class PrimaryLink:
         self._next_try_ms = 0
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self._last_ack_ms = 0
+        self._has_reported_saving = False
         self.claim = b""
         """Why the primary should have this node's data, if it should; see `RestartGuard`."""
         self._unapplied = bytearray()
@@ -397,12 +400,12 @@ class PrimaryLink:
             del unapplied[:applied]
         elif applied < len(data):
             unapplied += data[applied:]
+        if stream.save_wanted:  # Before the ACK, which reports it.
+            stream.save_wanted, append_only = False, self._replication.append_only
+            self._replication.persistence.scheduled |= append_only.is_node_persistent and not append_only.is_on
         if stream.ack_wanted or (applied and self._dispatcher.state.is_synchronous):
             stream.ack_wanted = False
             self.acknowledge()
-        if stream.save_wanted:
-            stream.save_wanted, append_only = False, self._replication.append_only
-            self._replication.persistence.scheduled |= append_only.is_node_persistent and not append_only.is_on
         if self._shard and self._journal.epoch.numbers != epoch:
             self._shard.announce_copy()
         while stream.records and self._shard:
@@ -417,6 +420,9 @@ class PrimaryLink:
             more = [VOLATILE, b"1"]
         else:
             more = [b"FACK", b"%d" % synced] if (synced := append_only.synced_offset) >= 0 else []
+        if not more and self._shard and self._config.save:
+            more = [SAVING, b"%d" % self._replication.persistence.is_save_pending]
+        self._has_reported_saving = more == [SAVING, b"1"]
         self._send([b"REPLCONF", b"ACK", b"%d" % self._journal.offset, *more])
 
     # Disconnection and timers
@@ -490,7 +496,7 @@ class PrimaryLink:
                 self._set_reading(True)
         else:
             connection.expire(self._config.repl_timeout * 1000)
-            if self.streaming and now_ms - self._last_ack_ms >= ACK_INTERVAL_MS:
+            if self.streaming and (self._has_reported_saving or now_ms - self._last_ack_ms >= ACK_INTERVAL_MS):
                 self.acknowledge()
             elif self.state is LinkState.TRANSFER and now_ms - self._last_ack_ms >= ACK_INTERVAL_MS:
                 self._last_ack_ms = now_ms

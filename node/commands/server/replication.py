@@ -14,7 +14,7 @@ from ...dispatch.client import CLIENT_PRIMARY, CLIENT_REPLICA, Client
 from ...dispatch.command import command
 from ...errors import CommandError, SyntaxError_
 from ...replication.failover import FailoverState
-from ...replication.primary_link import LACKS, VOLATILE, LinkState
+from ...replication.primary_link import LACKS, SAVING, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
 from ...replication.restart_guard import ASSIGNED, SYNCED
 from ...resp.quoting import split_args
@@ -268,7 +268,8 @@ def _acknowledge(server: Server, client: Client, args: Sequence[bytes]) -> bytes
         offset, *more = args
         synced = more[1] if len(more) == 2 and more[0].upper() == b"FACK" and more[1].isdigit() else b"0"
         offsets = int(offset[:ACK_DIGITS_MAX]), int(synced[:ACK_DIGITS_MAX])
-        server.replication.primary.acknowledge(client, *offsets, may_commit=VOLATILE not in more)
+        is_saving = more == [SAVING, b"1"] if more else None
+        server.replication.primary.acknowledge(client, *offsets, may_commit=VOLATILE not in more, is_saving=is_saving)
         server.blocking.check_conditions()
         server.replication.on_ack()
         server.replication.failover.check()

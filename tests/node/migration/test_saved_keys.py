@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from tests.support.processes import Processes, ServerProcess, wait_until
@@ -31,6 +32,18 @@ def start_pair(processes: Processes, *modes: str) -> tuple[ServerProcess, Server
     wait_until_up(source, target)
     source.call("SET", "k", "v")
     return source, target
+
+
+def add_replica(processes: Processes, primary: ServerProcess, mode: str) -> ServerProcess:
+    primary.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+    replica = processes.node(cluster_enabled="yes", rdbcompression="no", **MODES[mode])
+    replica.call("CLUSTER", "MEET", "127.0.0.1", primary.port)
+    wait_until(lambda: b"state:ok" in replica.call("CLUSTER", "INFO"), "the replica has joined")
+    replica.call("CLUSTER", "REPLICATE", primary.call("CLUSTER", "MYID"))
+    wait_until(lambda: primary.call("WAIT", 1, 100), "the replica is in sync")
+    if mode == "rdb":
+        wait_until((replica.directory / "dump.rdb").exists, "the replica has saved its full sync")
+    return replica
 
 
 def start_move(source: ServerProcess, target: ServerProcess) -> None:
@@ -98,14 +111,41 @@ def test_target_that_cannot_save_does_not_get_the_slot(processes: Processes) -> 
         move_by_key(source, target)
 
 
+@pytest.mark.parametrize("mode", ["rdb", "aof"])
+def test_key_that_only_a_replica_has_saved_survives(processes: Processes, mode: str) -> None:
+    source, target = start_pair(processes, "manual", "manual")
+    add_replica(processes, source, mode).call("CONFIG", "SET", "appendfsync", "always")
+    with Connection("127.0.0.1", source.port) as link:
+        link.call("SET", "k", "v")
+        link.call(*(("WAITAOF", 0, 1, 0) if mode == "aof" else ("WAIT", 1, 0)), timeout_ms=60_000)
+    start_move(source, target)
+    wait_for_state(source, b"success")
+    crash(target)
+    assert target.call("GET", "k") == b"v"
+
+
+def test_replica_of_the_target_saves_before_the_handoff(processes: Processes) -> None:
+    source, target = start_pair(processes, "rdb", "rdb")
+    replica = add_replica(processes, target, "rdb")
+    replica.call("CONFIG", "SET", "rdb-key-save-delay", 2_000_000)
+    source.call("SET", "k", "the moved value")
+    start_move(source, target)
+    wait_for_state(source, b"success")
+    assert b"the moved value" in (replica.directory / "dump.rdb").read_bytes()
+
+
+def test_replica_that_cannot_save_does_not_block_the_handoff(processes: Processes) -> None:
+    source, target = start_pair(processes, "rdb", "rdb")
+    dump = add_replica(processes, target, "rdb").directory / "dump.rdb"
+    dump.unlink()
+    dump.mkdir()
+    start_move(source, target)
+    wait_for_state(source, b"success")
+
+
 def test_only_nodes_with_persistence_save(processes: Processes) -> None:
     source, target = start_pair(processes, "manual", "manual")
-    replica = processes.node(cluster_enabled="yes", save="3600 1", rdbcompression="no")
-    replica.call("CLUSTER", "MEET", "127.0.0.1", target.port)
-    wait_until(lambda: b"state:ok" in replica.call("CLUSTER", "INFO"), "the replica has joined")
-    replica.call("CLUSTER", "REPLICATE", target.call("CLUSTER", "MYID"))
-    dump = replica.directory / "dump.rdb"
-    wait_until(dump.exists, "the replica has saved its full sync")
+    dump = add_replica(processes, target, "rdb").directory / "dump.rdb"
     source.call("SET", "k", "the moved value")
     start_move(source, target)
     wait_until(lambda: b"the moved value" in dump.read_bytes(), "the replica has saved the key")
