@@ -65,7 +65,9 @@ SAVE_REPEAT_MS = 1_000
 """How often SAVE is repeated while the target is saving, so that a silent target is noticed."""
 
 PAUSED_SAVE_WAIT_MS = 1_000
-"""How long writes stay paused for the target's second snapshot. A longer one ends after the handoff."""
+"""How long writes stay paused for the target's second snapshot. After that, the handoff is postponed."""
+
+HANDOFF_ATTEMPTS_MAX = 3
 
 _INCOMPLETE = object()
 
@@ -114,6 +116,7 @@ class SlotExport:
         self._throttle = WriteThrottle()
         self._save: _SaveRequest | None = None
         self._paused_since_ms = 0
+        self._postponements = 0
         self._epoch = 0
         """The epoch reserved for the target's claim, or 0 if there is none or the target has rejected it as stale."""
         self._ready_since_ms = 0
@@ -336,7 +339,18 @@ class SlotExport:
         if save.is_done and has_saved and self._tail.written_bytes > save.tail_bytes:
             self._request_save()
             return False
-        return save.is_done or self._clock.monotonic_ms - self._paused_since_ms >= PAUSED_SAVE_WAIT_MS
+        if not save.is_done and self._clock.monotonic_ms - self._paused_since_ms >= PAUSED_SAVE_WAIT_MS:
+            self._postpone_handoff()
+        return save.is_done
+
+    def _postpone_handoff(self) -> None:
+        """Resume writes until the target has saved. That suffices unless more of them reach a disk here meanwhile."""
+        self._postponements += 1
+        if self._postponements == HANDOFF_ATTEMPTS_MAX:
+            self.fail("the target's snapshots cannot keep up with the saved writes; set `appendonly yes` on the target")
+        else:
+            self.job.transition(JobState.STREAMING, self._clock.unix_ms)
+            self._resume_writes()
 
     def _request_save(self) -> None:
         own_saves = self._migrations.replication.persistence.saves
@@ -370,7 +384,7 @@ class SlotExport:
 
     def _resume_writes(self) -> None:
         if self._paused_since_ms:
-            self.job.paused_ms = self._clock.update() - self._paused_since_ms
+            self.job.paused_ms += self._clock.update() - self._paused_since_ms
             self._paused_since_ms = 0
             self._migrations.resume_writes(self.job)
 

@@ -87,17 +87,30 @@ def test_saved_key_survives_a_crash_after_a_move_by_key(processes: Processes) ->
     assert target.call("GET", "k") == b"v"
 
 
-def test_write_that_the_source_saves_during_the_move_is_saved_too(processes: Processes) -> None:
+@pytest.mark.parametrize("delay_us", [0, 3_000_000])
+def test_write_that_the_source_saves_during_the_move_is_saved_too(processes: Processes, delay_us: int) -> None:
     source, target = start_pair(processes, "aof", "rdb")
     target.call("CONFIG", "SET", "rdb-key-save-delay", 3_000_000)
     start_move(source, target)
     wait_until(lambda: target.info("persistence")["rdb_saves"] == "1", "the target saves")
-    target.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+    target.call("CONFIG", "SET", "rdb-key-save-delay", delay_us)
     source.call("SET", "k", "later")
     wait_for_state(source, b"success")
-    wait_until(lambda: target.info("persistence")["rdb_bgsave_in_progress"] == "0", "the target has saved")
     crash(source, target)
     assert target.call("GET", "k") == b"later"
+
+
+def test_target_whose_snapshots_cannot_keep_up_does_not_get_the_slot(processes: Processes) -> None:
+    source, target = start_pair(processes, "aof", "rdb")
+    target.call("CONFIG", "SET", "rdb-key-save-delay", 2_500_000)
+    start_move(source, target)
+
+    def write_and_check() -> bool:
+        source.call("APPEND", "k", "v")
+        return "appendonly yes" in str(source.call("CLUSTER", "GETSLOTMIGRATIONS"))
+
+    wait_until(write_and_check, "the job fails")
+    assert source.call("EXISTS", "k")
 
 
 def test_target_that_cannot_save_does_not_get_the_slot(processes: Processes) -> None:
