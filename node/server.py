@@ -260,6 +260,7 @@ class Server:
         self.output_limits.replica_unsent_bytes = self.replication.primary.unsent_bytes
         self.persistence.replication = self.replication
         self.persistence.aof_aux = self.append_only.position_aux
+        self.persistence.has_leftover_aof = self.append_only.is_leftover
         self.append_only.source = self.replication.primary
         self.append_only.on_unsynced_writes = self.replication.on_unsynced_writes
         self._connection_hooks = ConnectionHooks(

@@ -90,6 +90,7 @@ class Persistence:
         self.cluster_aux: Callable[[], dict[bytes, bytes]] = dict
         self.memory_aux: Callable[[], dict[bytes, bytes]] = dict
         self.aof_aux: Callable[[], dict[bytes, bytes]] = dict
+        self.has_leftover_aof: Callable[[], bool] = bool
         self.lock = FileLock("dbfilename")
         self.child: Child | None = None
         self._child_count = 0
@@ -393,9 +394,10 @@ class Persistence:
     # -- Commands and cron
 
     def on_flushall(self) -> None:
-        """Handle FLUSHALL: cancel the running child and, if save points are configured, save the empty dataset."""
+        """Handle FLUSHALL: cancel the running child and, given save points or a leftover AOF, save the empty dataset."""
         self.kill_child()
-        if self._config.save:
+        # A snapshot from the middle of an AOF's replay would count as later than all of that AOF.
+        if (self._config.save or self.has_leftover_aof()) and not self.dispatcher.state.is_loading:
             self.save()
 
     def has_saved_everything(self) -> bool:

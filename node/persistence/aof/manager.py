@@ -171,6 +171,10 @@ class AppendOnlyFile:
         config = self._config
         return bool(config.appendonly or config.save or self.files.has_own_data) or self.persistence.has_file
 
+    def is_leftover(self) -> bool:
+        """Return whether the AOF is off, but has files that a restart may load."""
+        return not self._config.appendonly and self.files.has_own_data
+
     @property
     def is_waiting(self) -> bool:
         """Whether the AOF is enabled but its first rewrite has not finished."""

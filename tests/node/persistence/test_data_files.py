@@ -120,3 +120,19 @@ def test_child_of_a_killed_node_holds_no_lock(processes: Processes) -> None:
     finally:
         child.kill()
         node.kill()
+
+
+def test_flushall_supersedes_a_leftover_aof_unless_it_is_replayed_from_it(processes: Processes) -> None:
+    node = processes.node(appendonly="yes")
+    node.call("FLUSHALL")
+    node.call("SET", "k", "v")
+    node.call("CONFIG", "SET", "appendonly", "no")
+    for _ in range(2):
+        node.kill()
+        start(node, "no")
+        assert node.call("GET", "k") == b"v"
+    node.call("FLUSHALL")
+    for appendonly in "no", "yes":
+        node.kill()
+        start(node, appendonly)
+        assert node.call("DBSIZE") == 0
