@@ -382,6 +382,7 @@ class Server:
         )
         self.tasks.append(self._migrations.purge.run)
         self.cron.append(self._migrations.cron)
+        self.migrate_links.open_copies = self._migrations.moved_keys.open
         self.replication.on_ack = self._migrations.release_replies
 
     def _enable_sentinel(self) -> None:

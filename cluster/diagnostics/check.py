@@ -65,6 +65,11 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
                 f"{member.address} may have had writes that no other node had when it was overwritten. "
                 f"Its data of that time is in {paths}. Delete that when you no longer need it."
             )
+        if paths := member.info.get("cluster_moved_keys_files"):
+            findings.warnings.append(
+                f"{member.address} moved keys with MIGRATE that their target may have lost. Copies are in {paths}. "
+                "To restore missing keys, send a file to the slot's owner with `redis-cli --pipe`. Then delete it."
+            )
         if errors := int(member.info.get("internal_errors", 0)):
             findings.problems.append(
                 f"{member.address} reports internal_errors:{errors}, which indicates a bug in the node or a module. "

@@ -73,6 +73,11 @@ class Cluster:
         slot_map = self.core.slot_map
         return any(slot in slot_map.migrating or slot in slot_map.importing for slot in slots)
 
+    def migration_target_id(self, slot: int) -> str:
+        """Return the ID of the node to which CLUSTER SETSLOT has marked `slot` as migrating, or ""."""
+        target = self.core.slot_map.migrating.get(slot)
+        return "" if target is None else target.id
+
     def is_ours(self, slot: int) -> bool:
         """Return whether this node owns or is importing `slot`."""
         owner = self.core.slot_map.owners[slot]

@@ -20,7 +20,6 @@ from ..errors import CommandError
 from ..keyspace.slots import key_slot, slot_flags
 from ..persistence.checkpoints import NOT_SAVED, Checkpoint
 from ..process.logging import user_data
-from ..replication.replica_link import ReplicaLink
 from ..resp.parser import RequestParser
 from ..resp.reply import NO_REPLY, bulk
 from .job import Job, JobState
@@ -35,9 +34,6 @@ READ_BYTES = 32 * 1024
 
 BULK_MAX_BYTES = 1 << 40
 """Effectively unlimited, because the source has already applied its own limit."""
-
-REPLICA_SILENCE_MS = 2_500
-"""A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
 
 CLAIM_TIMEOUT_MS = 1_000
 """How long FINISH waits for another handoff to end. The source waits longer (HANDOFF_TIMEOUT_MS)."""
@@ -74,8 +70,6 @@ class SlotImport:
         """The links of the replicas that were in sync at the start."""
         self._checkpoint: Checkpoint | None = None
         self._save_token = b""
-        self._save_offset = 0
-        """The journal offset of the request that the replicas save too, or 0 if they are not waited for."""
         self._dispatcher.keyspace.importing_slots |= self.slots
         self._listen(self)
         job.transition(JobState.SNAPSHOT, self._dispatcher.clock.unix_ms)
@@ -162,21 +156,15 @@ class SlotImport:
 
     def save(self, token: bytes) -> None:
         """Handle SAVE: put the keys on disk, and then send `token` between two replies. A repeated token is ignored."""
-        if not self._save_token:  # Writes are paused during a later SAVE, so that one is for this node only.
-            self._migrations.ask_replicas_to_save()
-            self._save_offset = self._dispatcher.journal.offset
         if token != self._save_token:
-            self._save_token, self._checkpoint = token, self._migrations.checkpoints.request()
+            # Writes are paused during a later SAVE, so that one is for this node only.
+            request = self._migrations.checkpoints.request if self._save_token else self._migrations.save_shard
+            self._save_token, self._checkpoint = token, request()
 
     def _report_checkpoint(self) -> None:
         if self._checkpoint is None or self._checkpoint.is_saved is None:
             return
-        # 1. This node claims the slots and crashes. 2. A replica takes over, and crashes before it has saved.
-        # 3. It returns first, and leads without the keys.
-        links = self._responsive_replicas() if self._save_offset else []
-        if any(link.is_saving or link.ack_offset < self._save_offset for link in links):
-            return
-        is_saved, self._checkpoint, self._save_offset = self._checkpoint.is_saved, None, 0
+        is_saved, self._checkpoint = self._checkpoint.is_saved, None
         if is_saved:
             self.client.out += bulk(self._save_token)
             self._migrations.reactor.schedule(self._connection)
@@ -189,16 +177,12 @@ class SlotImport:
         replies = self._replies
         if not replies:
             return
-        offsets = [link.ack_offset for link in self._responsive_replicas()]
+        offsets = [link.ack_offset for link in self._migrations.responsive_replicas()]
         replicated = min(offsets, default=self._dispatcher.journal.offset)
         while replies and replies[0][0] <= replicated:
             self.client.out += replies.popleft()[1]
         if self.client.out:
             self._migrations.reactor.schedule(self._connection)
-
-    def _responsive_replicas(self) -> list[ReplicaLink]:
-        oldest_ms = self._dispatcher.clock.monotonic_ms - REPLICA_SILENCE_MS
-        return [link for link in self._primary.links.values() if link.in_sync and link.ack_time_ms > oldest_ms]
 
     def _find_stray(self, commands: list[list[bytes]]) -> list[bytes] | None:
         """Return the first command that may not run."""

@@ -26,7 +26,8 @@ from ..modules.services import Shards
 from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
-from ..persistence.checkpoints import Checkpoint, Checkpoints
+from ..persistence.checkpoints import NOT_SAVED, Checkpoint, Checkpoints
+from ..replication.replica_link import ReplicaLink
 from ..replication.replication import Replication
 from ..resp.reply import NO_REPLY, OK
 from ..scripting.scripting import Scripting
@@ -34,6 +35,7 @@ from .export import SlotExport
 from .import_tasks import ImportTasks
 from .imports import SlotImport
 from .job import JOBS_KEPT_MAX, Job, JobState
+from .moved_keys import MovedKeys
 from .purge import SlotPurge
 
 EXPORTS_ACTIVE_MAX = 4
@@ -42,6 +44,9 @@ EXPORTS_ACTIVE_MAX = 4
 EXPORTS_WAITING_MAX = 1024
 PURGE_TIMEOUT_MS = 5_000
 """How long an import waits for the keys of an earlier migration to be purged from its slots."""
+
+REPLICA_SILENCE_MS = 2_500
+"""A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
 
 _NO_MEMORY = CommandError("the slots do not fit within the target's maxmemory: raise it or move fewer slots", "OOM")
 _NOT_PURGED = CommandError("Keys of the slots are still being removed")
@@ -78,6 +83,11 @@ class Migrations:
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
         self.purge = SlotPurge(self.dispatcher, self.reactor, self.cluster, self.on_purge_progress)
         self.checkpoints = Checkpoints(self.replication.persistence, self.replication.append_only, self._on_checkpoint)
+        self._shard_saves: dict[Checkpoint, tuple[Checkpoint, int]] = {}
+        """For each running `save_shard`, this node's own checkpoint and the offset of the request to the replicas."""
+        self._tracked: dict[tuple[int, bytes], Checkpoint | None] = {}
+        """The slots and tokens of the moves whose source keeps copies until this shard has saved the keys."""
+        self.moved_keys = MovedKeys(self.dispatcher.config, self.cluster, self.shards, lambda: self.is_shard_persistent)
         self._keyspace.is_leftover = self._is_leftover
         self._keyspace.hidden_slots = self.hidden_slots
         self._keyspace.on_flush.append(lambda: self._abort_imports("the database was flushed"))
@@ -180,10 +190,10 @@ class Migrations:
 
     @property
     def is_shard_persistent(self) -> bool:
-        """Whether this node or a connected replica keeps the shard's keys on disk."""
-        return self.replication.append_only.is_node_persistent or any(
-            link.is_saving is not None for link in self.replication.primary.links.values()
-        )
+        """Whether this node or a connected replica keeps the shard's keys on disk, or has been asked to."""
+        if self._tracked or self.replication.append_only.is_node_persistent:
+            return True
+        return any(link.is_saving is not None for link in self.replication.primary.links.values())
 
     # Source side
 
@@ -331,8 +341,52 @@ class Migrations:
         """Start saving the keys that MIGRATE has put in a slot. Return None if there is nothing to wait for."""
         if not self._keyspace.count_in_slot(slot):
             return None
+        if self.is_shard_persistent:
+            return self.save_shard()
         self.ask_replicas_to_save()
-        return self.checkpoints.request() if self.is_shard_persistent else None
+        return None
+
+    def track_moved_keys(self, slot: int, token: bytes) -> None:
+        """Remember a source's token for as long as the keys that it sends with MIGRATE cannot have been dropped."""
+        self._tracked[slot, token] = None
+
+    def confirm_moved_keys(self, slot: int, token: bytes) -> bool:
+        """Save the keys of a tracked move and return whether that is done. Raise CommandError if it never will be."""
+        if (slot, token) not in self._tracked:
+            raise CommandError("No such slot migration")
+        if not self.cluster.owns_all([slot]):
+            return False
+        # MIGRATE may have sent further keys since CLUSTER SETSLOT NODE began its save.
+        checkpoint = self._tracked[slot, token] = self._tracked[slot, token] or self.save_shard()
+        if checkpoint.is_saved is None:
+            return False
+        del self._tracked[slot, token]
+        if not checkpoint.is_saved:
+            raise CommandError(NOT_SAVED.message, NOT_SAVED.code)
+        return True
+
+    def save_shard(self) -> Checkpoint:
+        """Return a checkpoint that also waits for the snapshots of the responsive replicas."""
+        # 1. This node claims the slots and crashes. 2. A replica takes over, and crashes before it has saved.
+        # 3. It returns first, and leads without the keys.
+        self.ask_replicas_to_save()
+        checkpoint = Checkpoint()
+        self._shard_saves[checkpoint] = self.checkpoints.request(), self.dispatcher.journal.offset
+        self._end_shard_saves()
+        return checkpoint
+
+    def _end_shard_saves(self) -> None:
+        for checkpoint, (own, offset) in [*self._shard_saves.items()]:
+            links = self.responsive_replicas()
+            if own.is_saved is not None and not any(link.is_saving or link.ack_offset < offset for link in links):
+                checkpoint.is_saved = own.is_saved
+                del self._shard_saves[checkpoint]
+
+    def responsive_replicas(self) -> list[ReplicaLink]:
+        """Return the links of the replicas that an import waits for."""
+        oldest_ms = self.dispatcher.clock.monotonic_ms - REPLICA_SILENCE_MS
+        links = self.replication.primary.links.values()
+        return [link for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
 
     def ask_replicas_to_save(self) -> None:
         """Make the replicas that keep snapshots take one, because the source's replicas drop the imported keys."""
@@ -368,6 +422,9 @@ class Migrations:
 
     def release_replies(self) -> None:
         """Let imports answer the commands that the replicas have now acknowledged."""
+        if self._shard_saves:
+            self._end_shard_saves()
+            self._blocking.check_conditions()
         for found in [*self._imports.values()]:
             found.release_replies()
 
@@ -393,6 +450,7 @@ class Migrations:
         if self._state.is_replica:
             self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
             self.purge.clear()
+            self._tracked.clear()
             self.on_purge_progress()
 
     def cron(self) -> None:
@@ -405,6 +463,8 @@ class Migrations:
         self.checkpoints.start_waiting()
         self.release_replies()
         self._import_tasks.cron()
+        self.moved_keys.cron()
+        self._tracked = {move: save for move, save in self._tracked.items() if self.cluster.is_ours(move[0])}
         if self._promotion_check is not None and self._promotion_check.is_reached():
             self._promotion_check = None
             self.purge.add(range(SLOT_COUNT))

@@ -394,7 +394,7 @@ class Persistence:
     # -- Commands and cron
 
     def on_flushall(self) -> None:
-        """Handle FLUSHALL: cancel the running child and, given save points or a leftover AOF, save the empty dataset."""
+        """Handle FLUSHALL: cancel any child and, given save points or a leftover AOF, save the empty dataset."""
         self.kill_child()
         # A snapshot from the middle of an AOF's replay would count as later than all of that AOF.
         if (self._config.save or self.has_leftover_aof()) and not self.dispatcher.state.is_loading:

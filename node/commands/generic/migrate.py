@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import hiredis
@@ -14,7 +14,7 @@ from ...datatypes.payload import dump_value
 from ...dispatch.client import Client
 from ...dispatch.command import KeySpec, command
 from ...errors import CommandError
-from ...keyspace.database import Value
+from ...keyspace.database import Database
 from ...networking.migrate_links import Link, LinkError, MigrateLinks
 from ...networking.outgoing import Address, DisconnectReason
 from ...resp.reply import OK, simple
@@ -102,19 +102,23 @@ def migrate(migrate_links: MigrateLinks, client: Client, args: list[bytes]) -> b
             "CONFIG SET cluster-allow-data-loss yes"
         )
     database = client.db
-    found: list[tuple[bytes, Value]] = []
+    found: list[tuple[bytes, bytes]] = []
     for name in request.keys:
         value = database.lookup_read(name)
         if value is not None:
-            found.append((name, value))
+            found.append((name, dump_value(value)))
     if not found:
         return simple(b"NOKEY")
     names, payload = _encode(client, request, found)
+    open_copies = None if request.copy else migrate_links.open_copies
+    append_copies = open_copies(database.slot_of(names[0])) if open_copies else None
     try:
         acknowledged, rejection = _transfer(migrate_links, client, request, names, payload)
     except _TransferError as error:
         acknowledged, rejection = error.acknowledged, error
     if acknowledged and not request.copy:
+        if append_copies is not None:
+            _keep_copies(append_copies, database, acknowledged, dict(found))
         for name in acknowledged:
             database.drop(name)
         client.propagate_as([b"DEL", *acknowledged])
@@ -125,7 +129,20 @@ def migrate(migrate_links: MigrateLinks, client: Client, args: list[bytes]) -> b
     return client.dispatcher.fail(client.command, rejection)
 
 
-def _encode(client: Client, request: _Request, found: list[tuple[bytes, Value]]) -> tuple[list[bytes], bytes]:
+def _keep_copies(
+    append: Callable[[bytes], None], database: Database, names: list[bytes], dumps: dict[bytes, bytes]
+) -> None:
+    commands = [[b"SELECT", b"%d" % database.index]]
+    commands += ([b"RESTORE", name, b"%d" % (database.expiry_ms(name) or 0), dumps[name], b"ABSTTL"] for name in names)
+    try:
+        append(b"".join(map(encode_command, commands)))
+    except OSError as error:
+        raise CommandError(
+            f"Can't save copies of the moved keys: {error.strerror}. Repair the disk and retry with REPLACE", "MISCONF"
+        ) from None
+
+
+def _encode(client: Client, request: _Request, found: list[tuple[bytes, bytes]]) -> tuple[list[bytes], bytes]:
     """Return the key names and the encoded RESTORE commands."""
     verb = b"RESTORE-ASKING" if client.config.cluster_enabled else b"RESTORE"
     options = [b"REPLACE"] if request.replace else []
@@ -133,11 +150,11 @@ def _encode(client: Client, request: _Request, found: list[tuple[bytes, Value]])
     now_ms = client.clock.unix_ms
     names = []
     commands = []
-    for name, value in found:
+    for name, dump in found:
         when_ms = expiry_ms(name)
         # A relative time, as in Redis: the clocks of the two nodes may differ.
         ttl = b"0" if when_ms is None else b"%d" % max(1, when_ms - now_ms)
-        commands.append(encode_command([verb, name, ttl, dump_value(value), *options]))
+        commands.append(encode_command([verb, name, ttl, dump, *options]))
         names.append(name)
     return names, b"".join(commands)
 

@@ -11,8 +11,8 @@ import pytest
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.dispatch.pausing import FOREVER_MS, PausePurpose
 from pyredis_cluster.node.errors import CommandError
-from pyredis_cluster.node.migration.imports import CLAIM_TIMEOUT_MS, RELEASE_WAIT_MS, REPLICA_SILENCE_MS
-from pyredis_cluster.node.migration.migrations import PURGE_TIMEOUT_MS
+from pyredis_cluster.node.migration.imports import CLAIM_TIMEOUT_MS, RELEASE_WAIT_MS
+from pyredis_cluster.node.migration.migrations import PURGE_TIMEOUT_MS, REPLICA_SILENCE_MS
 
 from tests.support.batches import batch_of
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -54,10 +55,14 @@ def wait_for_state(source: ServerProcess, state: bytes) -> None:
     wait_until(lambda: state in source.call("CLUSTER", "GETSLOTMIGRATIONS")[0], f"the job is {state!r}")
 
 
-def move_by_key(source: ServerProcess, target: ServerProcess) -> None:
+def send_key(source: ServerProcess, target: ServerProcess) -> None:
     target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.call("CLUSTER", "MYID"))
     source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.call("CLUSTER", "MYID"))
     source.call("MIGRATE", "127.0.0.1", target.port, "k", 0, 60_000)
+
+
+def move_by_key(source: ServerProcess, target: ServerProcess) -> None:
+    send_key(source, target)
     target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
 
 
@@ -79,10 +84,12 @@ def test_saved_key_survives_a_crash_after_the_handoff(processes: Processes, mode
     assert target.call("GET", "k") == b"v"
 
 
-def test_saved_key_survives_a_crash_after_a_move_by_key(processes: Processes) -> None:
-    source, target = start_pair(processes, "rdb", "rdb")
+@pytest.mark.parametrize("mode", MODES)
+def test_saved_key_survives_a_crash_after_a_move_by_key(processes: Processes, mode: str) -> None:
+    source, target = start_pair(processes, "rdb", mode)
     source.call("SAVE")
     move_by_key(source, target)
+    wait_until(lambda: not [*source.directory.glob("moved-keys-*")], "the source has removed its copies")
     crash(source, target)
     assert target.call("GET", "k") == b"v"
 
@@ -137,13 +144,17 @@ def test_key_that_only_a_replica_has_saved_survives(processes: Processes, mode: 
     assert target.call("GET", "k") == b"v"
 
 
-def test_replica_of_the_target_saves_before_the_handoff(processes: Processes) -> None:
+@pytest.mark.parametrize("is_by_key", [False, True])
+def test_replica_of_the_target_saves_before_the_handoff(processes: Processes, is_by_key: bool) -> None:
     source, target = start_pair(processes, "rdb", "rdb")
     replica = add_replica(processes, target, "rdb")
     replica.call("CONFIG", "SET", "rdb-key-save-delay", 2_000_000)
     source.call("SET", "k", "the moved value")
-    start_move(source, target)
-    wait_for_state(source, b"success")
+    if is_by_key:
+        move_by_key(source, target)
+    else:
+        start_move(source, target)
+        wait_for_state(source, b"success")
     assert b"the moved value" in (replica.directory / "dump.rdb").read_bytes()
 
 
@@ -163,3 +174,25 @@ def test_only_nodes_with_persistence_save(processes: Processes) -> None:
     start_move(source, target)
     wait_until(lambda: b"the moved value" in dump.read_bytes(), "the replica has saved the key")
     assert not [*source.directory.glob("dump*"), *target.directory.glob("dump*")]
+
+
+@pytest.mark.parametrize("crashes", [1, 2])
+def test_key_that_the_target_loses_in_a_move_by_key_can_be_restored(processes: Processes, crashes: int) -> None:
+    source, target = start_pair(processes, "rdb", "rdb")
+    source.call("PEXPIREAT", "k", 1 << 42)
+    send_key(source, target)
+    source.call("SAVE")
+    crash(*[target, source][:crashes])
+    target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
+    wait_until(lambda: source.info("cluster")["cluster_moved_keys_files"], "the source reports its copies")
+    wait_until(lambda: target.call("SET", "{k}other", "v"), "the target accepts writes")
+    with socket.create_connection(("127.0.0.1", target.port)) as link:
+        link.sendall(Path(source.info("cluster")["cluster_moved_keys_files"]).read_bytes())
+        wait_until(lambda: target.call("GET", "k") == b"v", "the key is restored")
+    assert target.call("PEXPIRETIME", "k") == 1 << 42
+
+
+def test_caches_write_nothing_in_a_move_by_key(processes: Processes) -> None:
+    source, target = start_pair(processes, "manual", "manual")
+    move_by_key(source, target)
+    assert not [*source.directory.glob("*dump*"), *target.directory.glob("*dump*")]
