@@ -35,9 +35,6 @@ READ_BYTES = 32 * 1024
 BULK_MAX_BYTES = 1 << 40
 """Effectively unlimited, because the source has already applied its own limit."""
 
-REPLICA_SILENCE_MS = 2_500
-"""A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
-
 CLAIM_TIMEOUT_MS = 1_000
 """How long FINISH waits for another handoff to end. The source waits longer (HANDOFF_TIMEOUT_MS)."""
 
@@ -160,7 +157,9 @@ class SlotImport:
     def save(self, token: bytes) -> None:
         """Handle SAVE: put the keys on disk, and then send `token` between two replies. A repeated token is ignored."""
         if token != self._save_token:
-            self._save_token, self._checkpoint = token, self._migrations.checkpoints.request()
+            # Writes are paused during a later SAVE, so that one is for this node only.
+            request = self._migrations.checkpoints.request if self._save_token else self._migrations.save_shard
+            self._save_token, self._checkpoint = token, request()
 
     def _report_checkpoint(self) -> None:
         if self._checkpoint is None or self._checkpoint.is_saved is None:
@@ -178,9 +177,7 @@ class SlotImport:
         replies = self._replies
         if not replies:
             return
-        oldest_ms = self._dispatcher.clock.monotonic_ms - REPLICA_SILENCE_MS
-        links = self._primary.links.values()
-        offsets = [link.ack_offset for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
+        offsets = [link.ack_offset for link in self._migrations.responsive_replicas()]
         replicated = min(offsets, default=self._dispatcher.journal.offset)
         while replies and replies[0][0] <= replicated:
             self.client.out += replies.popleft()[1]

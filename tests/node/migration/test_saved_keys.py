@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from tests.support.processes import Processes, ServerProcess, wait_until
@@ -33,6 +35,18 @@ def start_pair(processes: Processes, *modes: str) -> tuple[ServerProcess, Server
     return source, target
 
 
+def add_replica(processes: Processes, primary: ServerProcess, mode: str) -> ServerProcess:
+    primary.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+    replica = processes.node(cluster_enabled="yes", rdbcompression="no", **MODES[mode])
+    replica.call("CLUSTER", "MEET", "127.0.0.1", primary.port)
+    wait_until(lambda: b"state:ok" in replica.call("CLUSTER", "INFO"), "the replica has joined")
+    replica.call("CLUSTER", "REPLICATE", primary.call("CLUSTER", "MYID"))
+    wait_until(lambda: primary.call("WAIT", 1, 100), "the replica is in sync")
+    if mode == "rdb":
+        wait_until((replica.directory / "dump.rdb").exists, "the replica has saved its full sync")
+    return replica
+
+
 def start_move(source: ServerProcess, target: ServerProcess) -> None:
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.call("CLUSTER", "MYID"))
 
@@ -41,10 +55,14 @@ def wait_for_state(source: ServerProcess, state: bytes) -> None:
     wait_until(lambda: state in source.call("CLUSTER", "GETSLOTMIGRATIONS")[0], f"the job is {state!r}")
 
 
-def move_by_key(source: ServerProcess, target: ServerProcess) -> None:
+def send_key(source: ServerProcess, target: ServerProcess) -> None:
     target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.call("CLUSTER", "MYID"))
     source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.call("CLUSTER", "MYID"))
     source.call("MIGRATE", "127.0.0.1", target.port, "k", 0, 60_000)
+
+
+def move_by_key(source: ServerProcess, target: ServerProcess) -> None:
+    send_key(source, target)
     target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
 
 
@@ -66,25 +84,40 @@ def test_saved_key_survives_a_crash_after_the_handoff(processes: Processes, mode
     assert target.call("GET", "k") == b"v"
 
 
-def test_saved_key_survives_a_crash_after_a_move_by_key(processes: Processes) -> None:
-    source, target = start_pair(processes, "rdb", "rdb")
+@pytest.mark.parametrize("mode", MODES)
+def test_saved_key_survives_a_crash_after_a_move_by_key(processes: Processes, mode: str) -> None:
+    source, target = start_pair(processes, "rdb", mode)
     source.call("SAVE")
     move_by_key(source, target)
+    wait_until(lambda: not [*source.directory.glob("moved-keys-*")], "the source has removed its copies")
     crash(source, target)
     assert target.call("GET", "k") == b"v"
 
 
-def test_write_that_the_source_saves_during_the_move_is_saved_too(processes: Processes) -> None:
+@pytest.mark.parametrize("delay_us", [0, 3_000_000])
+def test_write_that_the_source_saves_during_the_move_is_saved_too(processes: Processes, delay_us: int) -> None:
     source, target = start_pair(processes, "aof", "rdb")
     target.call("CONFIG", "SET", "rdb-key-save-delay", 3_000_000)
     start_move(source, target)
     wait_until(lambda: target.info("persistence")["rdb_saves"] == "1", "the target saves")
-    target.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+    target.call("CONFIG", "SET", "rdb-key-save-delay", delay_us)
     source.call("SET", "k", "later")
     wait_for_state(source, b"success")
-    wait_until(lambda: target.info("persistence")["rdb_bgsave_in_progress"] == "0", "the target has saved")
     crash(source, target)
     assert target.call("GET", "k") == b"later"
+
+
+def test_target_whose_snapshots_cannot_keep_up_does_not_get_the_slot(processes: Processes) -> None:
+    source, target = start_pair(processes, "aof", "rdb")
+    target.call("CONFIG", "SET", "rdb-key-save-delay", 2_500_000)
+    start_move(source, target)
+
+    def write_and_check() -> bool:
+        source.call("APPEND", "k", "v")
+        return "appendonly yes" in str(source.call("CLUSTER", "GETSLOTMIGRATIONS"))
+
+    wait_until(write_and_check, "the job fails")
+    assert source.call("EXISTS", "k")
 
 
 def test_target_that_cannot_save_does_not_get_the_slot(processes: Processes) -> None:
@@ -98,15 +131,68 @@ def test_target_that_cannot_save_does_not_get_the_slot(processes: Processes) -> 
         move_by_key(source, target)
 
 
+@pytest.mark.parametrize("mode", ["rdb", "aof"])
+def test_key_that_only_a_replica_has_saved_survives(processes: Processes, mode: str) -> None:
+    source, target = start_pair(processes, "manual", "manual")
+    add_replica(processes, source, mode).call("CONFIG", "SET", "appendfsync", "always")
+    with Connection("127.0.0.1", source.port) as link:
+        link.call("SET", "k", "v")
+        link.call(*(("WAITAOF", 0, 1, 0) if mode == "aof" else ("WAIT", 1, 0)), timeout_ms=60_000)
+    start_move(source, target)
+    wait_for_state(source, b"success")
+    crash(target)
+    assert target.call("GET", "k") == b"v"
+
+
+@pytest.mark.parametrize("is_by_key", [False, True])
+def test_replica_of_the_target_saves_before_the_handoff(processes: Processes, is_by_key: bool) -> None:
+    source, target = start_pair(processes, "rdb", "rdb")
+    replica = add_replica(processes, target, "rdb")
+    replica.call("CONFIG", "SET", "rdb-key-save-delay", 2_000_000)
+    source.call("SET", "k", "the moved value")
+    if is_by_key:
+        move_by_key(source, target)
+    else:
+        start_move(source, target)
+        wait_for_state(source, b"success")
+    assert b"the moved value" in (replica.directory / "dump.rdb").read_bytes()
+
+
+def test_replica_that_cannot_save_does_not_block_the_handoff(processes: Processes) -> None:
+    source, target = start_pair(processes, "rdb", "rdb")
+    dump = add_replica(processes, target, "rdb").directory / "dump.rdb"
+    dump.unlink()
+    dump.mkdir()
+    start_move(source, target)
+    wait_for_state(source, b"success")
+
+
 def test_only_nodes_with_persistence_save(processes: Processes) -> None:
     source, target = start_pair(processes, "manual", "manual")
-    replica = processes.node(cluster_enabled="yes", save="3600 1", rdbcompression="no")
-    replica.call("CLUSTER", "MEET", "127.0.0.1", target.port)
-    wait_until(lambda: b"state:ok" in replica.call("CLUSTER", "INFO"), "the replica has joined")
-    replica.call("CLUSTER", "REPLICATE", target.call("CLUSTER", "MYID"))
-    dump = replica.directory / "dump.rdb"
-    wait_until(dump.exists, "the replica has saved its full sync")
+    dump = add_replica(processes, target, "rdb").directory / "dump.rdb"
     source.call("SET", "k", "the moved value")
     start_move(source, target)
     wait_until(lambda: b"the moved value" in dump.read_bytes(), "the replica has saved the key")
     assert not [*source.directory.glob("dump*"), *target.directory.glob("dump*")]
+
+
+@pytest.mark.parametrize("crashes", [1, 2])
+def test_key_that_the_target_loses_in_a_move_by_key_can_be_restored(processes: Processes, crashes: int) -> None:
+    source, target = start_pair(processes, "rdb", "rdb")
+    source.call("PEXPIREAT", "k", 1 << 42)
+    send_key(source, target)
+    source.call("SAVE")
+    crash(*[target, source][:crashes])
+    target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
+    wait_until(lambda: source.info("cluster")["cluster_moved_keys_files"], "the source reports its copies")
+    wait_until(lambda: target.call("SET", "{k}other", "v"), "the target accepts writes")
+    with socket.create_connection(("127.0.0.1", target.port)) as link:
+        link.sendall(Path(source.info("cluster")["cluster_moved_keys_files"]).read_bytes())
+        wait_until(lambda: target.call("GET", "k") == b"v", "the key is restored")
+    assert target.call("PEXPIRETIME", "k") == 1 << 42
+
+
+def test_caches_write_nothing_in_a_move_by_key(processes: Processes) -> None:
+    source, target = start_pair(processes, "manual", "manual")
+    move_by_key(source, target)
+    assert not [*source.directory.glob("*dump*"), *target.directory.glob("*dump*")]
