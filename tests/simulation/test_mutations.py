@@ -30,6 +30,7 @@ from pyredis_cluster.gossip.ownership.slot_handoff import SlotHandoff
 from pyredis_cluster.gossip.ownership.voting import Voter
 from pyredis_cluster.gossip.recovery import rule
 from pyredis_cluster.gossip.recovery.copies import Copies
+from pyredis_cluster.gossip.state.clock import Clock
 from pyredis_cluster.gossip.state.outbox import Outbox
 
 from tests.simulator import key_moves
@@ -62,8 +63,10 @@ def duel(seed: int) -> None:
 
 def duel_with_late_answers(seed: int) -> None:
     """Run a duel in which votes arrive after the election has timed out."""
-    simulation = rivals(seed, LATE_MS)
-    simulation.run(5000)
+    with Patch.context() as patch:
+        patch.setattr(Clock, "record_round_trip", lambda *_: None)  # Otherwise the next election would wait for them.
+        simulation = rivals(seed, LATE_MS)
+        simulation.run(5000)
     run_until_stable(simulation)
 
 
