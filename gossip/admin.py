@@ -413,7 +413,12 @@ def _take_slot(core: ClusterCore, slot: int, keys: int) -> None:
     if slot in slot_map.importing or slot_map.owners[slot] not in (None, core.myself):
         _require_async(core, "Another node may have keys of this slot")
         _require_no_handoff_or_election(core)
-        core.config_epoch.bump_without_consensus()
+        if not core.config_epoch.bump_without_consensus() and keys:
+            # Under the same epoch, a replica without these keys could be elected, and would erase their only copy.
+            _require_epoch_known(core)
+            core.config_epoch.raise_epoch(core.view.max_epoch() + 1)
+        core.key_migration.last_probe_before_claim = core.detector.last_probe
+        core.detector.probe_voters()
     if slot in slot_map.importing:
         core.key_migration.imported[slot] = slot_map.importing.pop(slot)
     if not keys or not slot_map.owned[slot]:
@@ -421,6 +426,18 @@ def _take_slot(core: ClusterCore, slot: int, keys: int) -> None:
     slot_map.assign(1 << slot, core.myself)
     core.change_self(slots=core.myself.record.slots | 1 << slot)
     core.outbox.emit(SlotMapChanged())  # `change_self` saw no change, because the slot was already assigned.
+
+
+def _require_epoch_known(core: ClusterCore) -> None:
+    """Raise AnswerPending until a majority has heard of this node's last claim.
+
+    Elections skip only one epoch. A primary that took two in a minority would override its successor.
+    """
+    voters, probe = core.view.voters(), core.key_migration.last_probe_before_claim
+    unaware = [node for node in voters if node is not core.myself and node.answered <= probe]
+    if len(voters) - len(unaware) < core.view.majority():
+        core.detector.probe_some([node for node in unaware if not node.failed])
+        raise AnswerPending("A majority of the cluster has not heard of this node's previous slot yet. Try again")
 
 
 def reserve_epoch(core: ClusterCore, node_id: str, now_ms: float) -> int:

@@ -62,6 +62,8 @@ class KeyMigration:
         self._config_epoch = config_epoch
         self._myself = view.myself
         self._slot_map = view.slot_map
+        self.last_probe_before_claim = -1
+        """A member that answers a later probe knows the epoch of this node's last CLUSTER SETSLOT NODE."""
         self.imported: dict[int, Node] = {}
         self.can_take: Callable[[str, int], bool] = lambda node_id, slot: True
         self._queries: dict[tuple[Node, int], _Query] = {}

@@ -301,6 +301,18 @@ def test_the_importing_node_claims_a_slot_under_a_new_epoch() -> None:
     assert not bench.core.slot_map.importing
 
 
+def test_each_slot_with_keys_gets_an_epoch_once_a_majority_knows_the_last() -> None:
+    bench = imported()
+    for epoch, slot in enumerate((151, 152), start=4):
+        admin.set_slot_importing(bench.core, slot, B)
+        with pytest.raises(ClusterError, match="majority"):
+            admin.set_slot_node(bench.core, slot, A, keys=1, now_ms=NOW)
+        assert slot in bench.core.slot_map.importing
+        bench.hear_from(2)
+        admin.set_slot_node(bench.core, slot, A, keys=1, now_ms=NOW)
+        assert bench.core.myself.config_epoch == epoch
+
+
 def imported() -> Bench:
     """Return `three` after node 1 has claimed slot 150 from node 2, which has not heard of that."""
     bench = three()
