@@ -73,6 +73,9 @@ def _step(slot: int, source: SimNode, target: SimNode) -> None:
     else:
         step = "node"
         simulation.ledger.on_import(source, target, [key], is_atomic=False)
+        epoch = target.live_core().myself.config_epoch
         for node in (target, source):
             admin.set_slot_node(node.live_core(), slot, target.id, keys=node.count_keys(slot), now_ms=node.clock())
+        if target.count_keys(slot) and target.live_core().myself.config_epoch == epoch:
+            simulation.fail(f"the config epoch of {target.index} does not cover the keys of slot {slot}")
     simulation.trace_event(source, "moves", f"slot {slot} to {target.index}: {step}")
