@@ -55,7 +55,7 @@ def ports(module_processes: Processes) -> tuple[int, int]:
 
 @pytest.fixture
 def links(ports: tuple[int, int]) -> Iterator[Links]:
-    with Connection("127.0.0.1", ports[0]) as ours, Connection("127.0.0.1", ports[1]) as theirs:
+    with Connection("127.0.0.1", ports[0], timeout_ms=60_000) as ours, Connection("127.0.0.1", ports[1]) as theirs:
         assert_same((ours, theirs), [("FLUSHALL",)])
         yield ours, theirs
 

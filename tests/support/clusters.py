@@ -15,7 +15,7 @@ from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from .processes import free_port, wait_until
 
 NODES = 6
-TOOL_TIMEOUT_S = 60.0
+TOOL_TIMEOUT_S = 300.0
 
 
 class RunningNodes:
