@@ -6,7 +6,7 @@ C_SOURCES := $(shell find node/native/src -name '*.[ch]')
 BUILD_INPUTS := pyproject.toml node/version.py $(C_SOURCES)
 PACKAGE_LINKS := build/typing/pyredis_cluster
 FAST_TESTS := $(addprefix tests/gossip/,detection failover membership) tests/client/protocol \
-	$(addprefix tests/node/,arguments commands config dispatch encodings pubsub security) \
+	$(addprefix tests/node/,commands config execution/acl execution/dispatch execution/pubsub protocol/arguments storage/codecs) \
 	--ignore tests/node/commands/string/test_lcs.py
 # Three workers on two cores, where many tests wait for timeouts.
 WORKERS := 3
@@ -54,7 +54,7 @@ check: $(BIN)/.lint $(PACKAGE_LINKS) ## Check formatting, lint, types and import
 	$(BIN)/ruff check .
 	@$(BIN)/clang-format --dry-run -Werror $(C_SOURCES)
 	$(BIN)/mypy
-	$(BIN)/mypy tests/client/typed_program.py tests/cluster/recipes/typed_program.py
+	$(BIN)/mypy tests/client/typed_program.py tests/client/recipes/typed_program.py
 	PYTHONPATH=$(dir $(PACKAGE_LINKS)) $(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/pytest tests/style -m 'not requires'
 
@@ -75,9 +75,9 @@ valkey-9: build/valkey-9/bin/valkey-server ## Install Valkey 9 from conda-forge,
 lock: ## Update the pinned development dependencies in constraints.txt
 	scripts/lock $(PYTHON)
 
-bench: $(BIN)/.runtime valkey-9 build/traffic/.recorded ## Regenerate docs/benchmarks.md, or print a part [ARGS="--section memory"]
+bench: $(BIN)/.runtime valkey-9 build/traffic/.recorded ## Regenerate docs/reference/benchmarks.md, or print a part [ARGS="--section memory"]
 	$(BIN)/python -m tests.bench --redis build/redis-8/bin/redis-server --traffic build/traffic \
-		--valkey build/valkey-9/bin/valkey-server $(or $(ARGS),--output docs/benchmarks.md)
+		--valkey build/valkey-9/bin/valkey-server $(or $(ARGS),--output docs/reference/benchmarks.md)
 
 pictures: $(BIN)/.interop ## Regenerate the pictures of `status` and the dashboard
 	$(BIN)/python scripts/take_pictures.py
@@ -95,8 +95,8 @@ soak: build/compiled/.built ## Simulate many clusters [FIRST=, SEEDS=, MINUTES=,
 	$(RUN_SIMULATOR).soak --first $(or $(FIRST),1) --seeds $(or $(SEEDS),10000) \
 		--minutes $(or $(MINUTES),10) --jobs $(or $(JOBS),2) --durability $(or $(DURABILITY),async)
 
-measure: build/compiled/.built ## Regenerate docs/failure-detection.md [ARGS="--sizes 6 30"]
-	$(RUN_SIMULATOR).measure docs $(ARGS)
+measure: build/compiled/.built ## Regenerate docs/reference/failure-detection.md [ARGS="--sizes 6 30"]
+	$(RUN_SIMULATOR).measure docs/reference $(ARGS)
 
 PYTHONS ?= 3.11 3.12 3.13 3.14
 

@@ -28,47 +28,47 @@ markdown_extensions:
 nav:
   - index.md
   - Guides:
-      - topologies.md
-      - testing.md
-      - migrating-tests.md
-      - client.md
-      - recipes.md
-      - notifications.md
-      - json.md
-      - probabilistic.md
-      - search.md
-      - aggregation.md
-      - semantic-search.md
-      - vector-sets.md
-      - time-series.md
-      - modules.md
-      - cluster-wide-modules.md
-      - gateway.md
-      - sentinel.md
-      - importing.md
-      - operating.md
-      - dashboard.md
-      - consistency.md
-      - recovery.md
-      - memory.md
-      - security.md
-      - verify.md
-  - troubleshooting.md
+      - guides/topologies.md
+      - guides/testing.md
+      - guides/migrating-tests.md
+      - guides/client.md
+      - guides/recipes.md
+      - guides/notifications.md
+      - guides/json.md
+      - guides/probabilistic.md
+      - guides/search.md
+      - guides/aggregation.md
+      - guides/semantic-search.md
+      - guides/vector-sets.md
+      - guides/time-series.md
+      - guides/modules.md
+      - guides/cluster-wide-modules.md
+      - guides/gateway.md
+      - guides/sentinel.md
+      - guides/importing.md
+      - guides/operating.md
+      - guides/dashboard.md
+      - guides/consistency.md
+      - guides/recovery.md
+      - guides/memory.md
+      - guides/security.md
+      - guides/verify.md
+  - guides/troubleshooting.md
   - Reference:
       - reference/api.md
       - reference/cli.md
-      - command-line-details.md
+      - reference/command-line-details.md
       - reference/directives.md
       - reference/commands.md
-      - compatibility.md
-      - platforms.md
+      - reference/compatibility.md
+      - reference/platforms.md
       - CHANGELOG.md
   - Measurements:
-      - benchmarks.md
-      - failure-detection.md
-      - suites.md
+      - reference/benchmarks.md
+      - reference/failure-detection.md
+      - reference/suites.md
   - Development:
       - ARCHITECTURE.md
-      - internals.md
-      - protocol.md
+      - internals/node.md
+      - internals/protocol.md
       - CONTRIBUTING.md

@@ -18,14 +18,14 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from .client.aio._asyncio import AsyncioClusterClient, AsyncioRingClient
-    from .client.aio._trio import TrioClusterClient, TrioRingClient
-    from .client.aio.client import AsyncClusterClient, AsyncPipeline, AsyncPubSub
-    from .client.api.scripts import AsyncScript, Script
-    from .client.exceptions import UnansweredConnectionError, UnansweredError, UnansweredTimeoutError
-    from .client.sync.client import ClusterClient, Pipeline, RingClient
-    from .client.sync.pubsub import PubSub
-    from .client.transport.options import ClientOptions, ReadFrom
+    from pyredis_cluster.client.aio._asyncio import AsyncioClusterClient, AsyncioRingClient
+    from pyredis_cluster.client.aio._trio import TrioClusterClient, TrioRingClient
+    from pyredis_cluster.client.aio.client import AsyncClusterClient, AsyncPipeline, AsyncPubSub
+    from pyredis_cluster.client.api.scripts import AsyncScript, Script
+    from pyredis_cluster.client.exceptions import UnansweredConnectionError, UnansweredError, UnansweredTimeoutError
+    from pyredis_cluster.client.sync.client import ClusterClient, Pipeline, RingClient
+    from pyredis_cluster.client.sync.pubsub import PubSub
+    from pyredis_cluster.client.transport.options import ClientOptions, ReadFrom
 
     __version__: str
     """The version of this package."""

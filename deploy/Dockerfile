@@ -11,7 +11,7 @@ COPY gossip gossip
 COPY client client
 RUN python -m venv /opt/pyredis && /opt/pyredis/bin/pip install --no-cache-dir '.[search,timeseries]'
 # Fail the build if the C extension is missing.
-RUN /opt/pyredis/bin/python -c "import pyredis_cluster.node.server; \
+RUN /opt/pyredis/bin/python -c "import pyredis_cluster.node.server.data_node; \
     from pyredis_cluster.node.native.binding import native, describe_extension; assert native, describe_extension()"
 
 FROM python:3.12-slim

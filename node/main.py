@@ -10,26 +10,26 @@ import trio
 
 from .commands.table import discover, discover_for_sentinel
 from .config.config import Config, ConfigFileError
-from .encodings.errors import LoadError
-from .lifecycle.signals import watch_signals
-from .networking.listeners import ListenError
-from .process import internal_errors
-from .process.affinity import set_cpu_affinity
-from .process.banner import show_banner
-from .process.crash_log import CrashLog
-from .process.logging import configure_logging
-from .process.memory import (
+from .host import internal_errors
+from .host.logging import configure_logging
+from .host.memory import (
     container_limit_bytes,
     disable_huge_pages,
     system_memory_bytes,
     warn_of_container_limit,
     warn_of_overcommit,
 )
-from .process.open_files import OpenFilesError, watch_open_files
-from .process.supervision import Supervision
-from .reporting.metrics.server import MetricsServer
-from .reporting.sections import memory_aux
-from .server import Server
+from .networking.listeners import ListenError
+from .server.data_node import Server
+from .server.info.sections import memory_aux
+from .server.metrics.server import MetricsServer
+from .server.process.affinity import set_cpu_affinity
+from .server.process.banner import show_banner
+from .server.process.crash_log import CrashLog
+from .server.process.open_files import OpenFilesError, watch_open_files
+from .server.process.supervision import Supervision
+from .server.signals import watch_signals
+from .storage.codecs.errors import LoadError
 from .version import REDIS_VERSION
 
 log = logging.getLogger("pyredis")

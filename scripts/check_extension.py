@@ -6,8 +6,8 @@ import subprocess
 import sys
 import sysconfig
 
+from pyredis_cluster.node.host.platform import IS_LINUX
 from pyredis_cluster.node.native import binding
-from pyredis_cluster.node.platform import IS_LINUX
 
 
 def can_compile() -> bool:

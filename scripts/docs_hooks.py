@@ -16,7 +16,7 @@ from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import DIRECTIVES
-from pyredis_cluster.node.dispatch.categories import acl_categories
+from pyredis_cluster.node.execution.acl.categories import acl_categories
 from pyredis_cluster.node.modules.loader import Modules
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -70,7 +70,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
             files.remove(existing)
         files.append(File.generated(config, uri, content=content))
 
-    def relink(page: Path) -> str:
+    def relink(page: Path, folder: str) -> str:
         def replace(link: re.Match[str]) -> str:
             target = posixpath.normpath(posixpath.join(page.parent.relative_to(ROOT).as_posix(), link[2]))
             if (ROOT / target).is_dir():
@@ -78,12 +78,13 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
             if not target.startswith("docs/") and target not in ROOT_PAGES:
                 add(uri := f"source/{target.removesuffix('.txt')}.txt", (ROOT / target).read_bytes())
                 target = uri
-            return f"[{link[1]}]({target.removeprefix('docs/')}{link[3] or ''})"
+            return f"[{link[1]}]({posixpath.relpath(target.removeprefix('docs/'), folder or '.')}{link[3] or ''})"
 
         return RELATIVE_LINK.sub(replace, page.read_text())
 
-    for page in (*(ROOT / "docs").glob("*.md"), *(ROOT / name for name in ROOT_PAGES)):
-        add(page.name, relink(page))
+    for page in (*(ROOT / "docs").rglob("*.md"), *(ROOT / name for name in ROOT_PAGES)):
+        uri = page.relative_to(ROOT).as_posix().removeprefix("docs/")
+        add(uri, relink(page, posixpath.dirname(uri)))
     for name, generate in (
         ("api", api_page),
         ("cli", cli_page),

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
-from pyredis_cluster.node.process import internal_errors
+from pyredis_cluster.node.host import internal_errors
 
 from tests.support.processes import Certificates, Processes
 

@@ -29,7 +29,7 @@ jobs:
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
 
-  # Neither of the next two jobs has run yet. Once one passes, update docs/platforms.md and the pages that link to it,
+  # Neither of the next two jobs has run yet. Once one passes, update docs/reference/platforms.md and the pages that link to it,
   # and add it to what `publish` needs.
   macos:
     runs-on: macos-latest

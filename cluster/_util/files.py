@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ..node import files
+from pyredis_cluster.node.host import files
+
 from . import interrupts
 
 

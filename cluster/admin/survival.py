@@ -1,4 +1,4 @@
-"""What a cluster's persistence settings survive: the Persistence table of docs/consistency.md, for `create`."""
+"""What a cluster's persistence settings survive: the Persistence table of docs/guides/consistency.md, for `create`."""
 
 from __future__ import annotations
 

@@ -16,8 +16,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.node.files import sync_directory
-from pyredis_cluster.node.platform import sync_file
+from pyredis_cluster.node.host.files import sync_directory
+from pyredis_cluster.node.host.platform import sync_file
 
 from ..admin.connections import Access, NodeLink, in_parallel
 from ..admin.plan import Address

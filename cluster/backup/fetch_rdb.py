@@ -11,7 +11,7 @@ from types import TracebackType
 
 from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.node.platform import sync_file
+from pyredis_cluster.node.host.platform import sync_file
 
 from ..admin.connections import Access, NodeLink
 from ..errors import NodeRefused, NodeUnreachable

@@ -10,15 +10,15 @@ from operator import itemgetter
 from typing import IO, NamedTuple, TypeVar
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, pinned_slot_of
-from pyredis_cluster.node.datatypes.base import Commands
-from pyredis_cluster.node.datatypes.rewrite import rewrite_key
-from pyredis_cluster.node.encodings.errors import RdbFormatError
-from pyredis_cluster.node.journal.optional import unwrap_optional
-from pyredis_cluster.node.keyspace import metadata
-from pyredis_cluster.node.keyspace.slots import key_slot, slot_flags
 from pyredis_cluster.node.persistence.rdb.batch import encode_batches
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
-from pyredis_cluster.node.values.stream.stream import Stream
+from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
+from pyredis_cluster.node.storage.journal.optional import unwrap_optional
+from pyredis_cluster.node.storage.keyspace import metadata
+from pyredis_cluster.node.storage.keyspace.slots import key_slot, slot_flags
+from pyredis_cluster.node.storage.types.base import Commands
+from pyredis_cluster.node.storage.types.rewrite import rewrite_key
+from pyredis_cluster.node.storage.types.stream.value import Stream
 
 from ..errors import OperatorError
 from .values import format_of, prepare_decoding, to_payload

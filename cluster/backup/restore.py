@@ -16,11 +16,11 @@ from pathlib import Path
 
 import msgpack
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.keyspace.metadata import Metadata
-from pyredis_cluster.node.keyspace.slots import key_slot
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
 from pyredis_cluster.node.persistence.rdb.writer import DATASET_BYTES_AUX, LIBRARY_BYTES_AUX
 from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, parse_shebang
+from pyredis_cluster.node.storage.keyspace.metadata import Metadata
+from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, NodeLink, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage

@@ -5,17 +5,17 @@ from __future__ import annotations
 import threading
 from collections.abc import Collection
 
-from pyredis_cluster.node.datatypes.base import Limits, encode_value
-from pyredis_cluster.node.datatypes.module import Box, OpaqueValue, PassThroughLimits
-from pyredis_cluster.node.datatypes.payload import dump_value, seal
-from pyredis_cluster.node.datatypes.sizes import entry_bytes
-from pyredis_cluster.node.encodings import rdb
-from pyredis_cluster.node.keyspace.database import Value
-from pyredis_cluster.node.keyspace.sizes import value_bytes
-from pyredis_cluster.node.modules.importing import BUILT_IN, import_module
+from pyredis_cluster.node.modules.sources import BUILT_IN, import_module
 from pyredis_cluster.node.native.binding import bind
-from pyredis_cluster.node.values.packed import Packed, kind_of
-from pyredis_cluster.node.values.stream.stream import Stream
+from pyredis_cluster.node.storage.codecs import rdb
+from pyredis_cluster.node.storage.keyspace.database import Value
+from pyredis_cluster.node.storage.keyspace.sizes import value_bytes
+from pyredis_cluster.node.storage.types.base import Limits, encode_value
+from pyredis_cluster.node.storage.types.module import Box, OpaqueValue, PassThroughLimits
+from pyredis_cluster.node.storage.types.packed import Packed, kind_of
+from pyredis_cluster.node.storage.types.payload import dump_value, seal
+from pyredis_cluster.node.storage.types.sizes import entry_bytes
+from pyredis_cluster.node.storage.types.stream.value import Stream
 
 AnyValue = Value | OpaqueValue
 _SIZE_SAMPLES = 8

@@ -19,6 +19,8 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any
 
+from pyredis_cluster.node.host import platform
+
 from ..admin.connections import NodeLink
 from ..admin.durability import Durability, wait_for_aof
 from ..admin.membership import add_node, fail_over, forget_node, prepare_node
@@ -29,7 +31,6 @@ from ..errors import NodeUnreachable, OperatorError
 from ..local.launcher import CONFIG_NAME, LOG_NAME, NODES_FILE_NAME
 from ..local.processes import STOP_TIMEOUT_S
 from ..local.rolling_restart import rolling_restart
-from ..node import platform
 from ..resharding.migrate_keys import finish_slot, move_keys, move_slot, open_slot
 from ..resharding.migrate_slots import list_jobs, start_job
 from ..resharding.reshard import Progress, Resharder, plan_goals

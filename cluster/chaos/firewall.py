@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Literal
 
+from pyredis_cluster.node.host import platform
+
 from ..errors import OperatorError
 from ..local.ports import BUS_PORT_OFFSET
-from ..node import platform
 
 Action = Literal["drop", "reject"]
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from pyredis_cluster.client.protocol.command_table import COMMAND_TABLE, Target, find_spec
-from pyredis_cluster.node.resp.quoting import quote, split_args
+from pyredis_cluster.node.protocol.quoting import quote, split_args
 
 from ..admin.connections import Access
 from ..admin.plan import Address

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from pyredis_cluster.node.resp.quoting import quote
+from pyredis_cluster.node.protocol.quoting import quote
 
 from ..shell.replies import Reply
 from ..shell.session import Session

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from pyredis_cluster.node.datatypes.module import read_parts
-from pyredis_cluster.node.encodings import rdb
+from pyredis_cluster.node.storage.codecs import rdb
+from pyredis_cluster.node.storage.types.module import read_parts
 
 from ..errors import NodeUnreachable
 from ..shell.replies import NULL, Reply, format_reply

@@ -6,7 +6,7 @@ import heapq
 from dataclasses import dataclass
 
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.resp.quoting import quote
+from pyredis_cluster.node.protocol.quoting import quote
 
 from ..admin.connections import NodeLink
 from ..admin.topology import Member

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
-from pyredis_cluster.node.resp.quoting import quote
+from pyredis_cluster.node.protocol.quoting import quote
 
 from ..admin.connections import NodeLink, in_parallel
 from ..admin.topology import Member

@@ -10,16 +10,16 @@ from dataclasses import dataclass
 from typing import Any
 
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.datatypes.base import type_of
-from pyredis_cluster.node.datatypes.module import OpaqueValue, describe_type_id, read_parts
-from pyredis_cluster.node.datatypes.payload import load_value
-from pyredis_cluster.node.encodings import rdb
-from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX, parse_shebang
-from pyredis_cluster.node.values.array import Array
-from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.packed import unpacked
-from pyredis_cluster.node.values.stream.stream import Stream
+from pyredis_cluster.node.storage.codecs import rdb
+from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
+from pyredis_cluster.node.storage.types.array.value import Array
+from pyredis_cluster.node.storage.types.base import type_of
+from pyredis_cluster.node.storage.types.hash.value import Hash
+from pyredis_cluster.node.storage.types.module import OpaqueValue, describe_type_id, read_parts
+from pyredis_cluster.node.storage.types.packed import unpacked
+from pyredis_cluster.node.storage.types.payload import load_value
+from pyredis_cluster.node.storage.types.stream.value import Stream
 
 from ..admin.connections import NodeLink
 from ..backup.layout import Layout

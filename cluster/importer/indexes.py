@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from pyredis_cluster.node.resp.quoting import quote
+from pyredis_cluster.node.protocol.quoting import quote
 
 from ..admin.connections import NodeLink
 from ..admin.topology import Member

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, NoReturn
 
-from pyredis_cluster.node.dispatch.command import FLAGS, Command, CommandTable, KeySpec
+from pyredis_cluster.node.execution.command import FLAGS, Command, CommandTable, KeySpec
 
 from ..backup.layout import Servers
 from ..backup.restore import try_restore

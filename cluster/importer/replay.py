@@ -8,10 +8,10 @@ from itertools import product
 from pyredis_cluster.client.protocol.multi_slot import split_by_slot
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.commands.generic.sort import SortOptions, pattern_slot
-from pyredis_cluster.node.dispatch.command import Command
-from pyredis_cluster.node.dispatch.database_rules import databases_used, names_databases
-from pyredis_cluster.node.journal.open_slots import is_setslot
-from pyredis_cluster.node.journal.optional import unwrap_optional
+from pyredis_cluster.node.execution.acl.database_rules import databases_used, names_databases
+from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.storage.journal.open_slots import is_setslot
+from pyredis_cluster.node.storage.journal.optional import unwrap_optional
 
 from ..admin.connections import command_text
 from ..errors import OperatorError

@@ -8,9 +8,9 @@ from contextlib import ExitStack
 from typing import IO, Any, NamedTuple
 
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.datatypes.payload import payload_version, unseal
-from pyredis_cluster.node.encodings import rdb
-from pyredis_cluster.node.encodings.errors import RdbFormatError
+from pyredis_cluster.node.storage.codecs import rdb
+from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
+from pyredis_cluster.node.storage.types.payload import payload_version, unseal
 
 from ..admin.connections import NodeLink, command_text, in_parallel
 from ..admin.topology import Member

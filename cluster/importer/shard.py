@@ -13,7 +13,7 @@ from functools import cache, partial
 from operator import itemgetter
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
-from pyredis_cluster.node.dispatch.command import CommandTable
+from pyredis_cluster.node.execution.command import CommandTable
 
 from .._util.terminal import counted
 from ..admin.connections import NodeLink

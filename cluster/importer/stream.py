@@ -10,7 +10,7 @@ from contextlib import suppress
 from types import TracebackType
 
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.resp.parser import RequestParser
+from pyredis_cluster.node.protocol.parser import RequestParser
 
 from ..backup.fetch_rdb import SILENCE_MAX_S, SnapshotLink
 from ..errors import NodeUnreachable, OperatorError

@@ -22,8 +22,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, NoReturn, Self
 
+from pyredis_cluster.node.host import platform
+
 from ..errors import LaunchError
-from ..node import platform
 from . import processes
 from .processes import ProcessHandle
 
@@ -165,9 +166,9 @@ def _import_node() -> str:
     try:
         import encodings.idna  # noqa: F401  # otherwise imported by a node's first hostname lookup
 
-        from ..node import main  # noqa: F401
-        from ..node.commands.table import prebuild_table
-        from ..node.modules.importing import BUILT_IN, import_module
+        from pyredis_cluster.node import main  # noqa: F401
+        from pyredis_cluster.node.commands.table import prebuild_table
+        from pyredis_cluster.node.modules.sources import BUILT_IN, import_module
 
         for source in BUILT_IN:
             import_module(source)
@@ -237,7 +238,7 @@ def _run_node(arguments: list[str], server_pid: int) -> None:
     """Run `pyredis-node ARGUMENTS`. Unless `server_pid` is 0, it dies with that process."""
     if server_pid:
         platform.die_with_parent(server_pid)
-    from ..node import main
+    from pyredis_cluster.node import main
 
     sys.argv = [str(Path(main.__file__).with_name("__main__.py")), *arguments]
     main.main()

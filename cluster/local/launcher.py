@@ -27,7 +27,7 @@ from pyredis_cluster.gossip.model.nodes_conf import initial_text
 from pyredis_cluster.gossip.model.slot_set import range_mask
 from pyredis_cluster.node.config.kinds import quote_argument
 from pyredis_cluster.node.config.table import PATH_LINES
-from pyredis_cluster.node.resp.quoting import split_args
+from pyredis_cluster.node.protocol.quoting import split_args
 
 from .._util import interrupts
 from .._util.files import write_atomically

@@ -14,8 +14,9 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import Self
 
+from pyredis_cluster.node.host import platform
+
 from ..errors import LaunchError
-from ..node import platform
 
 # The cluster bus port is the client port plus this offset, as in Redis.
 BUS_PORT_OFFSET = 10_000

@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
-
-from ..node.platform import is_cwd_deleted, read_start_ticks
+from pyredis_cluster.node.host.platform import is_cwd_deleted, read_start_ticks
 
 STOP_TIMEOUT_S = 10.0
 KILL_TIMEOUT_S = 5.0

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 
 import click
-from pyredis_cluster.node.resp.quoting import split_args
+from pyredis_cluster.node.protocol.quoting import split_args
 
 from ..admin.plan import Address
 from ..errors import NodeRefused, NodeUnreachable

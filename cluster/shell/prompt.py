@@ -15,7 +15,7 @@ from prompt_toolkit.document import Document
 from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 from prompt_toolkit.layout.processors import AfterInput
-from pyredis_cluster.node.resp.quoting import split_args
+from pyredis_cluster.node.protocol.quoting import split_args
 
 from ..local.registry import state_home
 from .docs import CommandDoc

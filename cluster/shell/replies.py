@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from io import BufferedIOBase
 
-from pyredis_cluster.node.resp.quoting import quote
+from pyredis_cluster.node.protocol.quoting import quote
 
 _LINES = b"+-:,#("
 _STRINGS = b"$=!"

@@ -61,7 +61,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "allow_internal_errors(pattern=''): pyredis nodes may have internal errors whose traceback matches"
     )
-    # The first node creates the file. See node/process/internal_errors.py.
+    # The first node creates the file. See node/host/internal_errors.py.
     config.stash[_error_record] = path = Path(tempfile.gettempdir(), f"pyredis_errors_{os.urandom(12).hex()}")
     patch = pytest.MonkeyPatch()
     patch.setenv("PYREDIS_INTERNAL_ERRORS_FILE", str(path))

@@ -9,9 +9,10 @@ import threading
 from itertools import count
 from pathlib import Path
 
+from pyredis_cluster.node.host.platform import find_memory_directory
+
 from ..local import processes
 from ..local.fork_server import ForkServer
-from ..node.platform import find_memory_directory
 
 
 class _Workspace:

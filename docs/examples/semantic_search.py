@@ -1,4 +1,4 @@
-"""Find words by their meaning, among the definitions of WordNet. See docs/semantic-search.md."""
+"""Find words by their meaning, among the definitions of WordNet. See docs/guides/semantic-search.md."""
 
 import argparse
 from collections.abc import Iterator

@@ -1,1 +1,1 @@
-"""The choice of the copy of a shard that survives a failure. docs/recovery.md explains the rule."""
+"""The choice of the copy of a shard that survives a failure. docs/guides/recovery.md explains the rule."""

@@ -28,19 +28,20 @@ from pyredis_cluster.gossip.model.messages import PROTOCOL_VERSION, Keyring, dec
 from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET
 from pyredis_cluster.gossip.model.stats import Failover
 
-from ..arguments.numbers import INT_MAX
 from ..config.kinds import ConfigError
-from ..dispatch.client import Client
-from ..dispatch.dispatcher import Dispatcher
-from ..dispatch.pausing import FOREVER_MS, PausePurpose
-from ..errors import CommandError
+from ..execution.client import Client
+from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.pausing import FOREVER_MS, PausePurpose
+from ..execution.pubsub.channels import PubSub
+from ..execution.pubsub.tracking import Tracking
+from ..host.logging import VERBOSE
 from ..modules.listeners import KeyspaceListeners
 from ..networking.listeners import ListenError
 from ..networking.reactor import Reactor
+from ..networking.resolver import Resolver
 from ..networking.tls import Tls
-from ..process.logging import VERBOSE
-from ..pubsub.channels import PubSub
-from ..pubsub.tracking import Tracking
+from ..protocol.arguments.numbers import INT_MAX
+from ..protocol.errors import CommandError
 from ..replication.replication import Replication
 from ..scripting.scripting import Scripting
 from .bus_report import FirstWrite, failover_text
@@ -52,7 +53,6 @@ from .fence import Fence
 from .heartbeat import BusyHeartbeat, Schedule
 from .loaded_slots import adopt_loaded_slots
 from .nodes_file import NodesFile, NodesFileError
-from .resolver import Resolver
 from .routing import ClusterRouter
 from .secret_file import read_secrets
 from .streams import BusStreams

@@ -12,7 +12,7 @@ from pyredis_cluster.gossip.model.member import NEVER
 from pyredis_cluster.gossip.model.messages import KIND_NAMES
 from pyredis_cluster.gossip.model.stats import BusStats, ElectionRecord, Failover
 
-from ..journal.journal import Journal
+from ..storage.journal.journal import Journal
 
 if TYPE_CHECKING:
     from .bus import Bus

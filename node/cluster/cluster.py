@@ -13,11 +13,11 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError, Dropped
 from pyredis_cluster.gossip.model.member import unpack_record
 
-from ..dispatch.client import Client
-from ..dispatch.pausing import PausePurpose
-from ..errors import CommandError
+from ..execution.client import Client
+from ..execution.pausing import PausePurpose
 from ..persistence.checkpoints import CHECKPOINT_TIMEOUT_MS, NOT_SAVED, Checkpoint
-from ..resp.reply import OK
+from ..protocol.errors import CommandError
+from ..protocol.reply import OK
 from .bus import Bus
 from .critical import CORE_INPUT, CORE_SECTION
 

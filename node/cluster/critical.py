@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pyredis_cluster.gossip.model.errors import ClusterError, Dropped
 
-from ..errors import CommandError
-from ..process.internal_errors import CriticalSection
+from ..host.internal_errors import CriticalSection
+from ..protocol.errors import CommandError
 
 CORE_SECTION = CriticalSection("the cluster state")
 CORE_INPUT = CriticalSection("the cluster state", ClusterError, CommandError, Dropped)

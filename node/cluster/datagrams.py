@@ -15,7 +15,7 @@ from collections.abc import Iterator
 
 from pyredis_cluster.gossip.model.member import Address
 
-from .. import platform
+from ..host import platform
 
 DRAIN_MAX = 1024
 """The most datagrams read from a socket at a time: about 3 ms of work if all are forged."""

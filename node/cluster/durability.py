@@ -12,16 +12,16 @@ from pyredis_cluster.gossip.model.member import unpack_record
 from pyredis_cluster.gossip.model.position import FLAG_NAMES
 
 from ..config.kinds import ConfigError
-from ..dispatch.admission import Admission
-from ..dispatch.client import CLIENT_JOINING, CLIENT_PRIMARY, Client
-from ..dispatch.command import CHECK_ANY, CHECK_WRITE, Command
-from ..dispatch.connection import close_unanswered
-from ..dispatch.replay import RECORD
-from ..encodings.errors import LoadError
-from ..errors import CommandError
-from ..journal.epoch import DataEpoch
+from ..execution.admission import Admission
+from ..execution.client import CLIENT_JOINING, CLIENT_PRIMARY, Client
+from ..execution.command import CHECK_ANY, CHECK_WRITE, Command
+from ..execution.connection import close_unanswered
+from ..execution.dispatch.replay import RECORD
 from ..persistence.set_aside import SetAsideFiles
-from ..resp.reply import OK
+from ..protocol.errors import CommandError
+from ..protocol.reply import OK
+from ..storage.codecs.errors import LoadError
+from ..storage.journal.epoch import DataEpoch
 from .critical import CORE_INPUT, CORE_SECTION
 from .held_output import HeldOutput
 from .routing import DOWN

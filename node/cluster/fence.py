@@ -7,13 +7,13 @@ from collections.abc import Callable
 
 from pyredis_cluster.gossip.core import ClusterCore
 
-from ..dispatch.admission import Admission
-from ..dispatch.client import CLIENT_PRIMARY, Client
-from ..dispatch.command import CHECK_WRITE, Command
-from ..dispatch.connection import Connection
-from ..dispatch.dispatcher import Dispatcher
-from ..errors import CommandError
+from ..execution.admission import Admission
+from ..execution.client import CLIENT_PRIMARY, Client
+from ..execution.command import CHECK_WRITE, Command
+from ..execution.connection import Connection
+from ..execution.dispatch.dispatcher import Dispatcher
 from ..networking.reactor import Reactor
+from ..protocol.errors import CommandError
 from .routing import DOWN
 
 log = logging.getLogger("pyredis")

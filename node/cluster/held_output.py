@@ -13,15 +13,15 @@ from typing import Final, NamedTuple
 
 from pyredis_cluster.gossip.durability.leadership import Leadership
 
-from ..dispatch.admission import Admission
-from ..dispatch.client import CLIENT_JOINING, CLIENT_RECEIVES_PUSHES, CLIENT_REPLICA, Client
-from ..dispatch.command import CHECK_STATUS, Command
-from ..dispatch.connection import Connection
-from ..dispatch.dispatcher import Dispatcher
-from ..journal.journal import Journal
-from ..keyspace.keyspace import Keyspace
+from ..execution.admission import Admission
+from ..execution.client import CLIENT_JOINING, CLIENT_RECEIVES_PUSHES, CLIENT_REPLICA, Client
+from ..execution.command import CHECK_STATUS, Command
+from ..execution.connection import Connection
+from ..execution.dispatch.dispatcher import Dispatcher
 from ..networking.reactor import Flushable, Reactor
 from ..scripting.running import ScriptRunner
+from ..storage.journal.journal import Journal
+from ..storage.keyspace.keyspace import Keyspace
 
 CONNECTION_MAX_BYTES: Final = 1 << 20
 """A client's commands wait while more of its output than this is held."""

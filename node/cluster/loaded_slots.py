@@ -6,7 +6,7 @@ import logging
 
 from pyredis_cluster.gossip.core import ClusterCore
 
-from ..keyspace.keyspace import Keyspace
+from ..storage.keyspace.keyspace import Keyspace
 
 log = logging.getLogger("pyredis")
 

@@ -14,12 +14,12 @@ from typing import Final
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.member import Node
 
-from ..dispatch.dispatcher import Dispatcher
-from ..errors import CommandError
-from ..keyspace.database import Database
-from ..keyspace.metadata import offer_command
+from ..execution.dispatch.dispatcher import Dispatcher
 from ..modules.shard_functions import RETRIED_CODES
 from ..networking.reactor import Reactor
+from ..protocol.errors import CommandError
+from ..storage.keyspace.database import Database
+from ..storage.keyspace.metadata import offer_command
 from .shard_links import ShardLinks
 
 log = logging.getLogger("pyredis")

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 
-from ..files import TrackedPath, write_atomically
+from ..host.files import TrackedPath, write_atomically
 
 log = logging.getLogger("pyredis")
 

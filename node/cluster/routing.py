@@ -13,16 +13,16 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import Node
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
-from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRUSTED, Client, Transaction
-from ..dispatch.command import CHECK_KEYS, Command
-from ..dispatch.database_rules import databases_used
-from ..dispatch.dispatcher import Dispatcher
-from ..dispatch.links import linked_names
-from ..errors import SLOT_UNRELEASED, RedirectError
-from ..keyspace.database import Database
+from ..execution.acl.database_rules import databases_used
+from ..execution.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRUSTED, Client, Transaction
+from ..execution.command import CHECK_KEYS, Command
+from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.pubsub.channels import PubSub
+from ..execution.pubsub.tracking import Tracking
+from ..modules.linked_keys import linked_names
 from ..modules.listeners import KeyspaceListeners
-from ..pubsub.channels import PubSub
-from ..pubsub.tracking import Tracking
+from ..protocol.errors import SLOT_UNRELEASED, RedirectError
+from ..storage.keyspace.database import Database
 
 CROSSSLOT = RedirectError("Keys in request don't hash to the same slot", "CROSSSLOT")
 TRYAGAIN = RedirectError("Multiple keys request during rehashing of slot", "TRYAGAIN")

@@ -12,12 +12,12 @@ import hiredis
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.member import Node
 
-from ..errors import CommandError
 from ..modules.replies import parse_error
 from ..modules.services import OnReply
 from ..modules.shard_functions import RETRIED_CODES
 from ..networking.outgoing import Connector, DisconnectReason
-from ..resp.reply import bulk_array
+from ..protocol.errors import CommandError
+from ..protocol.reply import bulk_array
 
 UNSENT_MAX_BYTES: Final = 64 << 20
 

@@ -18,7 +18,7 @@ import trio
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import Address
 
-from ..process.internal_errors import report, restart_on_error
+from ..host.internal_errors import report, restart_on_error
 
 if TYPE_CHECKING:
     from .bus import Bus

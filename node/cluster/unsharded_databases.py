@@ -12,12 +12,12 @@ from pyredis_cluster.gossip.model.effects import KeepEmpty, UnshardedDatabasesDe
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..config.kinds import ConfigError
-from ..dispatch.admission import Admission
-from ..dispatch.client import Client
-from ..dispatch.command import CHECK_WRITE, Command
-from ..dispatch.database_rules import databases_used
-from ..errors import CommandError, as_text
-from ..resp.reply import OK
+from ..execution.acl.database_rules import databases_used
+from ..execution.admission import Admission
+from ..execution.client import Client
+from ..execution.command import CHECK_WRITE, Command
+from ..protocol.errors import CommandError, as_text
+from ..protocol.reply import OK
 
 if TYPE_CHECKING:
     from .bus import Bus

@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from functools import lru_cache
 from math import inf
 
-from ..arguments.numbers import UINT64_MAX, integer_or_none, parse_integer
-from ..dispatch.client import CLIENT_TRUSTED, Client
-from ..dispatch.command import KeySpec, command, key, keys
-from ..errors import CommandError, SyntaxError_
-from ..operations import strings
-from ..resp.reply import MINUS_ONE, ONE, ZERO, array, integer
-from ..values.bits import OPERATIONS, combine_bits, count_ones, find_bit, read_field, write_field
+from ..execution.client import CLIENT_TRUSTED, Client
+from ..execution.command import KeySpec, command, key, keys
+from ..protocol.arguments.numbers import UINT64_MAX, integer_or_none, parse_integer
+from ..protocol.errors import CommandError, SyntaxError_
+from ..protocol.reply import MINUS_ONE, ONE, ZERO, array, integer
+from ..storage.types.string import operations as strings
+from ..storage.types.string.bits import OPERATIONS, combine_bits, count_ones, find_bit, read_field, write_field
 from .string.basic import make_writable
 
 BAD_OFFSET = "bit offset is not an integer or out of range"

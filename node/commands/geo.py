@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from operator import itemgetter
 
-from ..arguments.numbers import parse_float, parse_integer
-from ..arguments.options import Options, choice, flag, option
-from ..dispatch.client import Client
-from ..dispatch.command import KeySpec, command, key
-from ..errors import CommandError, SyntaxError_, as_text
-from ..operations import sorted_sets
-from ..resp.doubles import format_double
-from ..resp.reply import array, bulk, bulk_array, integer
-from ..values.geohash import (
+from ..execution.client import Client
+from ..execution.command import KeySpec, command, key
+from ..protocol.arguments.numbers import parse_float, parse_integer
+from ..protocol.arguments.options import Options, choice, flag, option
+from ..protocol.doubles import format_double
+from ..protocol.errors import CommandError, SyntaxError_, as_text
+from ..protocol.reply import array, bulk, bulk_array, integer
+from ..storage.types.sorted_set import operations as sorted_sets
+from ..storage.types.sorted_set.geohash import (
     CIRCLE,
     LATITUDE_MAX,
     LONGITUDE_MAX,
@@ -28,7 +28,7 @@ from ..values.geohash import (
     distance_m,
     encode,
 )
-from .zset.basic import AddOptions
+from .sorted_set.basic import AddOptions
 
 _ALPHABET = b"0123456789bcdefghjkmnpqrstuvwxyz"
 _DISTANCE, _MEMBER = itemgetter(0), itemgetter(1)

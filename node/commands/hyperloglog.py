@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..dispatch.client import CLIENT_PRIMARY, Client
-from ..dispatch.command import command, key, keys
-from ..errors import CommandError, as_text
-from ..operations import hyperloglogs
-from ..resp.reply import OK, ONE, ZERO, array, bulk, integer, simple
-from ..values import hyperloglog as hll
+from ..execution.client import CLIENT_PRIMARY, Client
+from ..execution.command import command, key, keys
+from ..protocol.errors import CommandError, as_text
+from ..protocol.reply import OK, ONE, ZERO, array, bulk, integer, simple
+from ..storage.types.hyperloglog import operations as hyperloglogs
+from ..storage.types.hyperloglog import value as hll
 
 _SELF_TEST_ELEMENTS = 100_000
 _SELF_TEST_ERRORS = 6

@@ -9,16 +9,16 @@ from __future__ import annotations
 from functools import partial
 from itertools import islice
 
-from ..arguments.multi_key import parse_multi_pop, parse_side
-from ..arguments.numbers import INT64_MAX, parse_integer, parse_integer_between, parse_non_negative
-from ..arguments.options import Options, option
-from ..arguments.timeout import parse_timeout_ms
-from ..dispatch.client import Client
-from ..dispatch.command import KeySpec, command, key, keys, numkeys
-from ..errors import CommandError, NoSuchKeyError
-from ..operations import lists
-from ..resp.reply import EMPTY_ARRAY, OK, ZERO, array, bulk, bulk_array, integer
-from ..values.list import List
+from ..execution.client import Client
+from ..execution.command import KeySpec, command, key, keys, numkeys
+from ..protocol.arguments.multi_key import parse_multi_pop, parse_side
+from ..protocol.arguments.numbers import INT64_MAX, parse_integer, parse_integer_between, parse_non_negative
+from ..protocol.arguments.options import Options, option
+from ..protocol.arguments.timeout import parse_timeout_ms
+from ..protocol.errors import CommandError, NoSuchKeyError
+from ..protocol.reply import EMPTY_ARRAY, OK, ZERO, array, bulk, bulk_array, integer
+from ..storage.types.list import operations as lists
+from ..storage.types.list.value import List
 
 MOVE_KEYS = key("RW access delete") + key("RW insert", 2)
 

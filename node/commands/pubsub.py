@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from ..arguments.glob import matcher
-from ..arguments.numbers import parse_integer
-from ..dispatch.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
-from ..dispatch.command import command, keys
-from ..dispatch.docs import container_help
-from ..errors import CommandError, as_text, subcommand_error
-from ..pubsub.channels import PubSub, Topic
+from ..execution.acl.users import Users
+from ..execution.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
+from ..execution.command import command, keys
+from ..execution.pubsub.channels import PubSub, Topic
+from ..protocol.arguments.glob import matcher
+from ..protocol.arguments.numbers import parse_integer
+from ..protocol.errors import CommandError, as_text, subcommand_error
+from ..protocol.reply import ZERO, array, bulk, bulk_array, integer
 from ..replication.restart_guard import HELLO_CHANNEL
-from ..resp.reply import ZERO, array, bulk, bulk_array, integer
-from ..security.users import Users
+from .docs import container_help
 
 SUBSCRIBER = "pubsub noscript loading stale"
 PUBLISHER = "pubsub loading stale fast may_replicate"

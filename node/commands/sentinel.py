@@ -10,17 +10,16 @@ from itertools import islice
 
 from pyredis_cluster.client.protocol.resp import to_args, to_bytes
 
-from ..arguments.glob import matches
-from ..arguments.numbers import parse_integer_between
-from ..cluster.resolver import look_up
 from ..config.kinds import LONG_MAX, ConfigError
-from ..dispatch.client import Client
-from ..dispatch.command import command
-from ..dispatch.docs import container_help
-from ..errors import CommandError, NotIntegerError, as_text
+from ..execution.acl.users import Users
+from ..execution.client import Client
+from ..execution.command import command
+from ..networking.resolver import look_up
+from ..protocol.arguments.glob import matches
+from ..protocol.arguments.numbers import parse_integer_between
+from ..protocol.errors import CommandError, NotIntegerError, as_text
+from ..protocol.reply import OK, array, bulk, bulk_array, integer, simple
 from ..replication.restart_guard import HELLO_CHANNEL
-from ..resp.reply import OK, array, bulk, bulk_array, integer, simple
-from ..security.users import Users
 from ..sentinel.core.hosts import parse_ip
 from ..sentinel.core.instances import Instance, Node, Vote
 from ..sentinel.core.messages import EPOCH_MAX, Address
@@ -29,6 +28,7 @@ from ..sentinel.core.settings import Options, Settings
 from ..sentinel.scripts import SCRIPT_OPTIONS, Job, find_script_problem
 from ..sentinel.service import CRASH_POINTS, SentinelService
 from ..sentinel.status import describe, report_age_ms
+from .docs import container_help
 from .table import SENTINEL_GROUP
 
 Handler = Callable[[Client, SentinelService, list[str]], bytes]

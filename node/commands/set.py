@@ -6,15 +6,15 @@ another type is always an error.
 
 from __future__ import annotations
 
-from ..arguments.multi_key import CardinalityOptions
-from ..arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, parse_non_negative
-from ..arguments.scan_options import ScanOptions, scan_reply
-from ..dispatch.client import Client
-from ..dispatch.command import command, key, keys, numkeys
-from ..dispatch.scope import scan_collection
-from ..errors import CommandError, SyntaxError_
-from ..operations import sets
-from ..resp.reply import ONE, ZERO, array, bulk, bulk_array, integer
+from ..execution.client import Client
+from ..execution.command import command, key, keys, numkeys
+from ..execution.scope import scan_collection
+from ..protocol.arguments.multi_key import CardinalityOptions
+from ..protocol.arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, parse_non_negative
+from ..protocol.arguments.scan_options import ScanOptions, scan_reply
+from ..protocol.errors import CommandError, SyntaxError_
+from ..protocol.reply import ONE, ZERO, array, bulk, bulk_array, integer
+from ..storage.types.set import operations as sets
 
 POP_BATCH_MEMBERS = 1024
 """SPOP with a count is propagated as SREMs of no more members than this."""

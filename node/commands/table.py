@@ -4,7 +4,7 @@ import importlib
 import pkgutil
 from functools import cache
 
-from ..dispatch.command import CommandTable, registered
+from ..execution.command import CommandTable, registered
 
 SENTINEL_GROUP = "sentinel"
 """The group of the commands that only a Sentinel has."""

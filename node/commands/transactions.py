@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ..dispatch.client import Client, Transaction
-from ..dispatch.command import command, keys
-from ..dispatch.permits import find_permit
-from ..errors import READONLY, CommandError
+from ..execution.client import Client, Transaction
+from ..execution.command import command, keys
+from ..execution.dispatch.permits import find_permit
 from ..persistence.aof.manager import AppendOnlyFile
-from ..resp.reply import OK, array
+from ..protocol.errors import READONLY, CommandError
+from ..protocol.reply import OK, array
 
 _NOT_DURABLE = CommandError("The append-only file is not ready after the promotion. Repeat the write later.")
 

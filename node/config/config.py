@@ -14,10 +14,10 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ..arguments.glob import matches
-from ..errors import CommandError, SyntaxError_, as_text
-from ..files import TrackedPath
-from ..resp.quoting import split_args
+from ..host.files import TrackedPath
+from ..protocol.arguments.glob import matches
+from ..protocol.errors import CommandError, SyntaxError_, as_text
+from ..protocol.quoting import split_args
 from ..version import REDIS_VERSION
 from .kinds import ConfigError, Directive, Flags, quote_argument
 from .table import DEPRECATED, DIRECTIVES, SECRET_LINES, by_name

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from enum import Flag, auto
 from typing import Any, NamedTuple
 
-from ..arguments.numbers import integer_or_none
-from ..resp.quoting import quote
+from ..protocol.arguments.numbers import integer_or_none
+from ..protocol.quoting import quote
 
 LONG_MAX = (1 << 63) - 1
 ULONG_MAX = (1 << 64) - 1

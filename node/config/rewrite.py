@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..files import write_atomically
-from ..resp.quoting import split_args
+from ..host.files import write_atomically
+from ..protocol.quoting import split_args
 from .kinds import Directive, quote_text
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import Any
 
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
-from ..arguments.numbers import INT_MAX
+from ..protocol.arguments.numbers import INT_MAX
 from .kinds import (
     BufferLimit,
     ConfigError,

@@ -15,9 +15,9 @@ from collections.abc import Callable
 from pyredis_cluster.gossip.model.member import is_valid_host, is_valid_text
 from pyredis_cluster.gossip.model.sync_set import MEMBERS_MAX as SYNC_MEMBERS_MAX
 
-from ..arguments.numbers import INT_MAX
+from ..host.platform import IS_LINUX
 from ..native.binding import native
-from ..platform import IS_LINUX
+from ..protocol.arguments.numbers import INT_MAX
 from .kinds import (
     LONG_MAX,
     ULONG_MAX,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..resp.quoting import quote, split_args
+from ..protocol.quoting import quote, split_args
 
 
 def argv_to_lines(args: Sequence[str]) -> tuple[list[bytes], bool]:

@@ -6,14 +6,14 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from ..dispatch.acl_rules import Reason
-from ..dispatch.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRACKING, CLIENT_TRUSTED, Client
-from ..dispatch.command import CHECK_DENYOOM, Command
-from ..dispatch.links import find_linked
-from ..dispatch.scope import served_slots, serves_database
-from ..errors import CommandError
-from ..resp.doubles import format_double
-from ..resp.reply import RESP3
+from ..execution.acl.rules import Reason
+from ..execution.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRACKING, CLIENT_TRUSTED, Client
+from ..execution.command import CHECK_DENYOOM, Command
+from ..execution.scope import served_slots, serves_database
+from ..protocol.doubles import format_double
+from ..protocol.errors import CommandError
+from ..protocol.reply import RESP3
+from .linked_keys import find_linked
 from .replies import decode_reply, encode_text
 from .services import Services
 from .tasks import Task

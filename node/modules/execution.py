@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from ..dispatch.client import Client
-from ..dispatch.command import Command, Function
-from ..dispatch.partial_writes import journal_written_keys
-from ..errors import TEMPORARY_CODES, CommandError, InternalError
-from ..process.internal_errors import report
+from ..execution.client import Client
+from ..execution.command import Command, Function
+from ..execution.dispatch.partial_writes import journal_written_keys
+from ..host.internal_errors import report
+from ..protocol.errors import TEMPORARY_CODES, CommandError, InternalError
 from .replies import encode_reply
 from .signature import Signature
 

@@ -17,12 +17,12 @@ import msgpack
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..dispatch.client import Client
-from ..dispatch.command import Command
-from ..dispatch.scope import SPANS_SHARDS, database_slots, served_slots, serves_database
-from ..errors import CommandError
-from ..keyspace.metadata import Changes
-from ..resp.reply import NO_REPLY
+from ..execution.client import Client
+from ..execution.command import Command
+from ..execution.scope import SPANS_SHARDS, database_slots, served_slots, serves_database
+from ..protocol.errors import CommandError
+from ..protocol.reply import NO_REPLY
+from ..storage.keyspace.metadata import Changes
 from . import shard_functions
 from .context import Context, services_of
 from .execution import reply_to_exception

@@ -9,15 +9,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from ..arguments.glob import matches
-from ..dispatch.client import CLIENT_NO_LISTENERS, CLIENT_TRUSTED, Client
-from ..dispatch.command import Command
-from ..dispatch.dispatcher import Dispatcher
-from ..dispatch.user import User
-from ..keyspace.database import Database
-from ..keyspace.observer import Event
-from ..process.internal_errors import report
+from ..execution.acl.user import User
+from ..execution.client import CLIENT_NO_LISTENERS, CLIENT_TRUSTED, Client
+from ..execution.command import Command
+from ..execution.dispatch.dispatcher import Dispatcher
+from ..host.internal_errors import report
+from ..protocol.arguments.glob import matches
 from ..scripting.functions import CHECKPOINT_PREFIX
+from ..storage.keyspace.database import Database
+from ..storage.keyspace.observer import Event
 from .context import Context
 from .loader import Modules
 from .module import Listener

@@ -10,17 +10,17 @@ from typing import Any, NamedTuple
 
 from ..config.config import Config, ConfigFileError
 from ..config.kinds import ConfigError
-from ..dispatch.categories import add_category
-from ..dispatch.client import Client
-from ..dispatch.command import Command, CommandTable
-from ..errors import CommandError
-from ..keyspace.metadata import Changes, Entries
+from ..execution.acl.categories import add_category
+from ..execution.client import Client
+from ..execution.command import Command, CommandTable
+from ..protocol.errors import CommandError
+from ..storage.keyspace.metadata import Changes, Entries
 from . import shard_functions
-from .importing import BUILT_IN, ModuleError, forget, import_module
 from .module import Directive, Listener, Module
 from .observers import ObserverType
 from .replies import encode_reply
 from .shard_functions import ShardFunction
+from .sources import BUILT_IN, ModuleError, forget, import_module
 
 log = logging.getLogger("pyredis")
 

@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from ..config import kinds
-from ..datatypes.module import GROUP, ModuleType
-from ..dispatch.command import WRITING_KEY_FLAGS, Command, Function
-from ..dispatch.syntax import format_syntax, parse_syntax
+from ..execution.command import WRITING_KEY_FLAGS, Command, Function
+from ..execution.syntax import format_syntax, parse_syntax
+from ..storage.types.module import GROUP, ModuleType
 from .context import Context
 from .execution import in_place as run_in_place
 from .execution import replicating_effects
@@ -144,7 +144,7 @@ class Module:
 
         def register(function: F) -> F:
             # The dot tells a replica that an unknown command is a module's. No replica lacks a built-in module.
-            if in_place and not function.__module__.startswith("pyredis_cluster.modules."):
+            if in_place and not function.__module__.startswith(f"{__package__}.builtin."):
                 _check_name(name.partition(" ")[0], _DOTTED_NAME, "in-place command", "a name with a dot")
             try:
                 signature = Signature(function, full_name, is_in_place=in_place, precheck=precheck)

@@ -10,11 +10,11 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from ..keyspace import database as stored
-from ..keyspace.keyspace import Keyspace
-from ..keyspace.observer import Event
-from ..operations import hashes
-from ..process.internal_errors import report
+from ..host.internal_errors import report
+from ..storage.keyspace import database as stored
+from ..storage.keyspace.keyspace import Keyspace
+from ..storage.keyspace.observer import Event
+from ..storage.types.hash import operations as hashes
 from .tasks import Task, Tasks
 from .values import Value
 

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import hiredis
 
-from ..errors import CommandError
-from ..resp.reply import Resp2, array, bulk, integer, simple
+from ..protocol.errors import CommandError
+from ..protocol.reply import Resp2, array, bulk, integer, simple
 
 _INT64_LIMIT: Final = 1 << 63
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from ..security.acl_log import AclLog
+from ..execution.acl.log import AclLog
 from .observers import Observers
 from .tasks import Tasks
 

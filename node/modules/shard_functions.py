@@ -6,11 +6,11 @@ import enum
 from collections.abc import Callable
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from ..dispatch.client import Client
-from ..dispatch.command import Command
-from ..dispatch.scope import served_slots
-from ..errors import READONLY, TEMPORARY_CODES, CommandError
-from ..keyspace import metadata
+from ..execution.client import Client
+from ..execution.command import Command
+from ..execution.scope import served_slots
+from ..protocol.errors import READONLY, TEMPORARY_CODES, CommandError
+from ..storage.keyspace import metadata
 from .context import Context
 
 A = TypeVar("A")

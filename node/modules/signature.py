@@ -10,11 +10,11 @@ from functools import partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
-from ..arguments.numbers import parse_float, parse_integer
-from ..dispatch.client import Client
-from ..dispatch.command import KeySpec
-from ..dispatch.syntax import Argument
-from ..errors import CommandError, SyntaxError_, as_text
+from ..execution.client import Client
+from ..execution.command import KeySpec
+from ..execution.syntax import Argument
+from ..protocol.arguments.numbers import parse_float, parse_integer
+from ..protocol.errors import CommandError, SyntaxError_, as_text
 from .context import Context
 from .values import InPlaceKey, InPlaceWritableKey, Key, Value, WritableKey
 

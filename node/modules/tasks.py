@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 from time import perf_counter_ns
 from typing import Final
 
-from ..journal.journal import Journal
+from ..host.internal_errors import report
 from ..networking.reactor import Reactor
-from ..process.internal_errors import report
+from ..storage.journal.journal import Journal
 
 TIME_SLICE_NS: Final = 2_000_000
 

@@ -6,10 +6,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator
 from typing import ClassVar, Generic, Self, TypeVar
 
-from ..datatypes.module import Box, ModuleType
-from ..dispatch.client import Client
-from ..dispatch.partial_writes import store_as_restored
-from ..errors import WrongTypeError
+from ..execution.client import Client
+from ..execution.dispatch.partial_writes import store_as_restored
+from ..protocol.errors import WrongTypeError
+from ..storage.types.module import Box, ModuleType
 
 
 class Value(ABC):

@@ -17,7 +17,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, TypeVar
 
-from ..platform import IS_LINUX
+from ..host.platform import IS_LINUX
 from ..version import VERSION
 from .sources import sources_digest
 

@@ -14,7 +14,7 @@ from time import perf_counter_ns
 
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
-from ..process.internal_errors import report
+from ..host.internal_errors import report
 from .reactor import READABLE, WRITABLE, Reactor
 from .tls import Tls
 from .traffic import Stats

@@ -14,9 +14,9 @@ import socket
 from collections.abc import Callable, Sized
 from dataclasses import dataclass
 
-from .. import platform
 from ..config.config import Config
 from ..config.kinds import ConfigError
+from ..host import platform
 from .handshakes import Handshakes, Serve
 from .reactor import READABLE, Reactor
 from .traffic import Stats

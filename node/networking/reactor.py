@@ -16,10 +16,10 @@ from typing import Protocol, TypeVar
 
 import trio
 
-from .. import platform
-from ..clock import Clock
+from ..host import platform
+from ..host.clock import Clock
+from ..host.internal_errors import panic, report, run_logging_errors
 from ..native.binding import overridden_in_c
-from ..process.internal_errors import panic, report, run_logging_errors
 
 T = TypeVar("T")
 

@@ -10,9 +10,9 @@ import logging
 import ssl
 import warnings
 
-from ..clock import Clock
 from ..config.config import Config, ConfigFileError
 from ..config.kinds import ConfigError
+from ..host.clock import Clock
 from .certificates import expires_ms
 
 log = logging.getLogger("pyredis")

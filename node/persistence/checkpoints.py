@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from ..errors import CommandError
+from ..protocol.errors import CommandError
 from .aof.manager import AppendOnlyFile
 from .snapshots import Persistence
 

@@ -15,10 +15,10 @@ import warnings
 from collections.abc import Callable, Iterable
 from time import perf_counter_ns
 
+from ..host import internal_errors
+from ..host.logging import log_descriptors
+from ..host.platform import private_dirty_bytes
 from ..networking.reactor import Reactor
-from ..platform import private_dirty_bytes
-from ..process import internal_errors
-from ..process.logging import log_descriptors
 
 KILL_SIGNAL = signal.SIGUSR1
 """Cancels a child. The result counts as neither success nor failure (Redis: killRDBChild)."""

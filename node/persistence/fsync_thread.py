@@ -9,7 +9,7 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Lock, Thread
 
-from ..process.internal_errors import report
+from ..host.internal_errors import report
 
 
 class DiskJob:

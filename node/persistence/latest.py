@@ -14,8 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from ..encodings import rdb
-from ..encodings.errors import RdbFormatError
+from ..storage.codecs import rdb
+from ..storage.codecs.errors import RdbFormatError
 from .aof.directory import AofFiles
 from .rdb.reader import HEADER_BYTES
 

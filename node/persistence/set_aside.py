@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from ..files import write_snapshot_file
+from ..host.files import write_snapshot_file
 
 log = logging.getLogger("pyredis")
 

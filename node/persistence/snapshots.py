@@ -18,24 +18,24 @@ from types import MappingProxyType
 from typing import Final, Protocol
 
 from ..config.kinds import ConfigError
-from ..dispatch.admission import Admission
-from ..dispatch.client import CLIENT_PRIMARY, Client
-from ..dispatch.command import CHECK_ANY, Command
-from ..dispatch.dispatcher import Dispatcher
-from ..encodings import lzf
-from ..errors import CommandError
-from ..files import temporary_rdb_path, write_all, write_snapshot_file
-from ..keyspace import metadata
+from ..execution.admission import Admission
+from ..execution.client import CLIENT_PRIMARY, Client
+from ..execution.command import CHECK_ANY, Command
+from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.observability.latency import LatencyMonitor
+from ..host.files import temporary_rdb_path, write_all, write_snapshot_file
+from ..host.logging import CHILD, set_role
+from ..host.memory import used_bytes
+from ..host.platform import IS_FORK_SAFE
 from ..networking.reactor import Reactor
-from ..platform import IS_FORK_SAFE
-from ..process import oom_score
-from ..process.affinity import set_cpu_affinity
-from ..process.latency import LatencyMonitor
-from ..process.logging import CHILD, set_role
-from ..process.memory import used_bytes
-from ..process.oom_score import OomScore
-from ..process.title import ProcessTitle
+from ..protocol.errors import CommandError
 from ..scripting.functions import Functions
+from ..server.process import oom_score
+from ..server.process.affinity import set_cpu_affinity
+from ..server.process.oom_score import OomScore
+from ..server.process.title import ProcessTitle
+from ..storage.codecs import lzf
+from ..storage.keyspace import metadata
 from .fork import Child, Report, fork
 from .lock import FileInUseError, FileLock
 from .rdb.writer import Progress, aux_fields, write_snapshot

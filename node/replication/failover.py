@@ -11,8 +11,8 @@ import enum
 import logging
 from typing import TYPE_CHECKING
 
-from ..dispatch.pausing import FOREVER_MS, PausePurpose
-from ..errors import CommandError
+from ..execution.pausing import FOREVER_MS, PausePurpose
+from ..protocol.errors import CommandError
 from .replica_link import ReplicaLink
 
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ The primary sends no DEL for them. All other keys wait for the primary's DEL.
 
 from __future__ import annotations
 
-from ..keyspace.expiry_rule import ExpiryPolicy
-from ..keyspace.keyspace import Keyspace
+from ..storage.keyspace.expiry_rule import ExpiryPolicy
+from ..storage.keyspace.keyspace import Keyspace
 
 CHECKED_MAX_KEYS = 1000
 """The most keys checked per call."""

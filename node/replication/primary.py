@@ -10,15 +10,15 @@ import secrets
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ..dispatch.admission import Admission
-from ..dispatch.client import Client
-from ..dispatch.command import CHECK_WRITE, Command
-from ..errors import CommandError
-from ..journal.backlog import Backlog
+from ..execution.admission import Admission
+from ..execution.client import Client
+from ..execution.command import CHECK_WRITE, Command
+from ..host.allocated import buffer_bytes
+from ..host.logging import user_data
 from ..native.binding import overridden_in_c
-from ..process.allocated import buffer_bytes
-from ..process.logging import user_data
-from ..resp.reply import NO_REPLY
+from ..protocol.errors import CommandError
+from ..protocol.reply import NO_REPLY
+from ..storage.journal.backlog import Backlog
 from .full_sync import FullSync
 from .identity import ID_LENGTH
 from .replica_link import ReplicaLink, SyncState

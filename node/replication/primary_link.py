@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ..dispatch.pausing import PausePurpose
-from ..dispatch.replay import PartialTransactionError, Replayer, ReplayError
-from ..errors import CommandError, is_internal_error, is_missing_dependency
+from ..execution.dispatch.replay import PartialTransactionError, Replayer, ReplayError
+from ..execution.pausing import PausePurpose
+from ..host.logging import user_data
 from ..networking.outgoing import DisconnectReason, Outgoing
-from ..process.logging import user_data
-from ..resp.parser import RequestParser
+from ..protocol.errors import CommandError, is_internal_error, is_missing_dependency
+from ..protocol.parser import RequestParser
 from .identity import ID_LENGTH
 from .restart_guard import SYNCED
 from .transfer import Transfer, TransferError

@@ -10,9 +10,9 @@ import contextlib
 import enum
 import socket
 
-from ..dispatch.client import CLIENT_REPLICA, Client
-from ..journal.backlog import Backlog
+from ..execution.client import CLIENT_REPLICA, Client
 from ..native.binding import overridden_in_c
+from ..storage.journal.backlog import Backlog
 
 SNAPSHOT_OUTPUT_HIGH_BYTES = 1 << 20
 """Reading the snapshot stops while a replica's output buffer is larger than this."""

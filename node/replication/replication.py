@@ -11,20 +11,20 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from ..dispatch.admission import Admission
-from ..dispatch.client import CLIENT_PRIMARY, Client
-from ..dispatch.command import CHECK_ANY, CHECK_NOT_STALE, CHECK_WRITE, Command
-from ..dispatch.dispatcher import Dispatcher
-from ..dispatch.output_limits import OutputLimits
-from ..errors import READONLY, CommandError
+from ..execution.admission import Admission
+from ..execution.client import CLIENT_PRIMARY, Client
+from ..execution.command import CHECK_ANY, CHECK_NOT_STALE, CHECK_WRITE, Command
+from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.output_limits import OutputLimits
+from ..execution.pubsub.channels import PubSub
+from ..host.logging import PRIMARY, REPLICA, set_role
 from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
 from ..persistence.aof.manager import AppendOnlyFile
 from ..persistence.snapshots import Persistence
-from ..process import oom_score
-from ..process.logging import PRIMARY, REPLICA, set_role
-from ..pubsub.channels import PubSub
+from ..protocol.errors import READONLY, CommandError
+from ..server.process import oom_score
 from .failover import Failover
 from .identity import Identity
 from .local_expiry import expire_local_keys

@@ -9,13 +9,13 @@ from __future__ import annotations
 import logging
 from typing import Final, NamedTuple
 
-from ..clock import Clock
-from ..dispatch.admission import Admission
-from ..dispatch.client import Client
-from ..dispatch.command import CHECK_ANY, Command
-from ..dispatch.dispatcher import Dispatcher
-from ..errors import CommandError
-from ..pubsub.channels import PubSub
+from ..execution.admission import Admission
+from ..execution.client import Client
+from ..execution.command import CHECK_ANY, Command
+from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.pubsub.channels import PubSub
+from ..host.clock import Clock
+from ..protocol.errors import CommandError
 
 log = logging.getLogger("pyredis")
 

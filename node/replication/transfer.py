@@ -8,11 +8,11 @@ from __future__ import annotations
 import logging
 
 from ..config.config import Config
-from ..encodings.errors import RdbFormatError
-from ..keyspace import metadata
-from ..keyspace.keyspace import Keyspace
 from ..persistence.rdb.load import load_entries
 from ..persistence.rdb.reader import SnapshotReader
+from ..storage.codecs.errors import RdbFormatError
+from ..storage.keyspace import metadata
+from ..storage.keyspace.keyspace import Keyspace
 from .identity import ID_LENGTH
 
 log = logging.getLogger("pyredis")

@@ -21,11 +21,11 @@ from weakref import WeakMethod
 from lupa import lua51
 from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
+from ..host.internal_errors import report
 from ..native import binding
 from ..native.binding import overridden_in_c
-from ..process.internal_errors import report
-from ..resp.doubles import format_double
-from ..resp.reply import bulk, integer
+from ..protocol.doubles import format_double
+from ..protocol.reply import bulk, integer
 from . import bits, packing
 
 LUA_DIRECTORY = Path(__file__).parent / "lua"

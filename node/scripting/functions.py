@@ -15,11 +15,11 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
-from ..datatypes.payload import seal, unseal
-from ..encodings import rdb
-from ..encodings.errors import RdbFormatError
-from ..errors import CommandError, as_text
-from ..resp.quoting import split_args
+from ..protocol.errors import CommandError, as_text
+from ..protocol.quoting import split_args
+from ..storage.codecs import rdb
+from ..storage.codecs.errors import RdbFormatError
+from ..storage.types.payload import seal, unseal
 from .engine import FAILED, CallResult, CompileError, ScriptError
 from .flags import ScriptFlags, parse_flags
 from .running import ScriptRunner

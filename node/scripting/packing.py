@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator
 
-from ..arguments.numbers import INT_MAX
+from ..protocol.arguments.numbers import INT_MAX
 
 FORMAT_MAX_BYTES = 1 << 16
 RESULTS_MAX = 7000

@@ -16,9 +16,9 @@ from typing import Any
 
 import hiredis
 
-from ..arguments.numbers import integer_or_none
-from ..dispatch.admission import Admission
-from ..dispatch.client import (
+from ..execution.acl.user import User
+from ..execution.admission import Admission
+from ..execution.client import (
     CLIENT_ASKING,
     CLIENT_NO_WRITES,
     CLIENT_READONLY,
@@ -27,17 +27,17 @@ from ..dispatch.client import (
     CLIENT_TRUSTED,
     Client,
 )
-from ..dispatch.command import CHECK_ANY, CHECK_DENYOOM, CHECK_KEYS, Command
-from ..dispatch.dispatcher import Dispatcher
-from ..dispatch.permits import find_permit, grant_permit
-from ..dispatch.user import User
-from ..errors import CommandError, InternalError, NotIntegerError, RedirectError
-from ..keyspace.slots import key_slot
-from ..memory.eviction import LARGE_BYTES
+from ..execution.command import CHECK_ANY, CHECK_DENYOOM, CHECK_KEYS, Command
+from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.dispatch.permits import find_permit, grant_permit
+from ..execution.memory.eviction import LARGE_BYTES
+from ..host.internal_errors import report
 from ..networking.outgoing import Outgoing
 from ..networking.reactor import Handler, Reactor
-from ..process.internal_errors import report
-from ..resp.reply import RESP2, RESP3
+from ..protocol.arguments.numbers import integer_or_none
+from ..protocol.errors import CommandError, InternalError, NotIntegerError, RedirectError
+from ..protocol.reply import RESP2, RESP3
+from ..storage.keyspace.slots import key_slot
 from ..version import REDIS_VERSION, REDIS_VERSION_NUMBER
 from .engine import (
     ENCODED,

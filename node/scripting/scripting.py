@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ..dispatch.command import Command
-from ..errors import CommandError
+from ..execution.command import Command
+from ..protocol.errors import CommandError
 from .flags import ScriptFlags
 from .functions import Functions
 from .running import ScriptRunner

@@ -11,8 +11,8 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Any
 
-from ..errors import CommandError, as_text
-from ..resp.quoting import split_args
+from ..protocol.errors import CommandError, as_text
+from ..protocol.quoting import split_args
 from .engine import CompileError, ScriptError
 from .flags import ScriptFlags, parse_flags
 from .running import ScriptRunner

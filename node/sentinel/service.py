@@ -13,11 +13,11 @@ import trio
 from pyredis_cluster.client.protocol.errors import ProtocolViolationError
 from pyredis_cluster.client.protocol.resp import INCOMPLETE, ReplyDecoder, encode_command, to_args, to_bytes
 
-from ..cluster.resolver import LOOKUPS_MAX, Resolver
 from ..config.config import Config, ConfigFileError
 from ..config.rewrite import rewrite
+from ..execution.pubsub.channels import PubSub
 from ..networking.outgoing import Connector, DisconnectReason, Outgoing
-from ..pubsub.channels import PubSub
+from ..networking.resolver import LOOKUPS_MAX, Resolver
 from .core import conf
 from .core.context import NEVER, Context
 from .core.effects import Close, Connect, Effect, Event, Link, Resolve, RunScript, Send

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.local.launcher import NodeCommand
-from pyredis_cluster.node.platform import IS_LINUX
+from pyredis_cluster.node.host.platform import IS_LINUX
 
 from . import bulk, indexes, report
 from .durability import measure_pauses, measure_throughput

@@ -17,8 +17,8 @@ from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.local.ports import PortClaims
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.main import create_server
-from pyredis_cluster.node.resp.reply import bulk, integer
-from pyredis_cluster.node.server import Server
+from pyredis_cluster.node.protocol.reply import bulk, integer
+from pyredis_cluster.node.server.data_node import Server
 
 RECEIVE_BYTES = 1 << 20
 STORED_ELEMENTS = 300

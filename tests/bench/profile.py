@@ -18,10 +18,10 @@ from time import perf_counter_ns
 
 import click
 from pyredis_cluster._util.terminal import make_console
+from pyredis_cluster.node.host.platform import Poller
 from pyredis_cluster.node.native.binding import extension_status
 from pyredis_cluster.node.networking.reactor import READABLE
-from pyredis_cluster.node.platform import Poller
-from pyredis_cluster.node.resp.parser import RequestParser
+from pyredis_cluster.node.protocol.parser import RequestParser
 from rich.table import Table
 
 from .inprocess import RECEIVE_BYTES, REQUESTS, STORED_ELEMENTS, InProcessNode, Request, in_process_node

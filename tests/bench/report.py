@@ -1,4 +1,4 @@
-"""Render measurements as the sections of docs/benchmarks.md."""
+"""Render measurements as the sections of docs/reference/benchmarks.md."""
 
 from __future__ import annotations
 

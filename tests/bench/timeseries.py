@@ -9,7 +9,7 @@ from itertools import count, islice
 from typing import NamedTuple
 
 import numpy as np
-from pyredis_cluster.modules.timeseries.engine.series import Series, Settings
+from pyredis_cluster.node.modules.builtin.timeseries.engine.series import Series, Settings
 
 from .resources import WORKLOAD_COMMANDS, load_commands
 from .servers import Samples, Server, run_server

@@ -19,10 +19,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import hiredis
+from pyredis_cluster.node.commands.docs import arguments_of
 from pyredis_cluster.node.commands.table import discover
-from pyredis_cluster.node.dispatch.command import Command
-from pyredis_cluster.node.dispatch.docs import arguments_of
-from pyredis_cluster.node.dispatch.syntax import Argument
+from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.execution.syntax import Argument
 
 from tests.support.processes import free_port
 

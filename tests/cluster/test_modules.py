@@ -12,8 +12,8 @@ import pytest
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.errors import LaunchError
 from pyredis_cluster.local.launcher import LaunchedCluster
-from pyredis_cluster.node.datatypes.module import encode_type_id
-from pyredis_cluster.node.encodings import rdb
+from pyredis_cluster.node.storage.codecs import rdb
+from pyredis_cluster.node.storage.types.module import encode_type_id
 from pyredis_cluster.testing import LocalCluster, LocalNode
 from redis.exceptions import ClusterCrossSlotError
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 import redis
-from pyredis_cluster.node.pubsub.peers import SUBSCRIBE_WAIT_MS, WITHDRAW_DELAY_MS
+from pyredis_cluster.node.execution.pubsub.peers import SUBSCRIBE_WAIT_MS, WITHDRAW_DELAY_MS
 from redis.cluster import RedisCluster
 
 from tests.support.clusters import RunningNodes

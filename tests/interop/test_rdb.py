@@ -10,22 +10,22 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.datatypes.base import DefaultLimits
-from pyredis_cluster.node.datatypes.payload import dump_value, load_value
-from pyredis_cluster.node.files import write_snapshot_file
-from pyredis_cluster.node.keyspace.digest import hexadecimal, value_digest
-from pyredis_cluster.node.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.host.clock import Clock
+from pyredis_cluster.node.host.files import write_snapshot_file
 from pyredis_cluster.node.persistence.rdb.load import FileLoad
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
-from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list import List
-from pyredis_cluster.node.values.packed import unpacked
-from pyredis_cluster.node.values.set import Set
-from pyredis_cluster.node.values.sorted_set import SortedSet
-from pyredis_cluster.node.values.stream.groups import Group
-from pyredis_cluster.node.values.stream.stream import Stream
+from pyredis_cluster.node.storage.keyspace.digest import hexadecimal, value_digest
+from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.storage.types.base import DefaultLimits
+from pyredis_cluster.node.storage.types.hash.value import Hash
+from pyredis_cluster.node.storage.types.list.value import List
+from pyredis_cluster.node.storage.types.packed import unpacked
+from pyredis_cluster.node.storage.types.payload import dump_value, load_value
+from pyredis_cluster.node.storage.types.set.value import Set
+from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet
+from pyredis_cluster.node.storage.types.stream.groups import Group
+from pyredis_cluster.node.storage.types.stream.value import Stream
 
 from tests.support.processes import Processes, ServerProcess, wait_until
 

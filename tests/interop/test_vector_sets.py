@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.node.datatypes.payload import seal, unseal
+from pyredis_cluster.node.storage.types.payload import seal, unseal
 
-from tests.cluster.modules.vectors.generator import KEYS, generate_attributes, generate_command, generate_filter
+from tests.node.modules.builtin.vectors.generator import KEYS, generate_attributes, generate_command, generate_filter
 from tests.support.processes import Processes
 
 pytestmark = pytest.mark.requires("redis-8")

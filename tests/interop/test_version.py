@@ -36,7 +36,7 @@ CONFIG SET maxmemory 1000 | SUBSCRIBE a | PSUBSCRIBE a | SSUBSCRIBE a | CONFIG S
 """
 
 OTHER_METADATA = re.compile(rb"cluster\|.*")
-"""CLUSTER's subcommands differ in the `loading` flag; see docs/compatibility.md."""
+"""CLUSTER's subcommands differ in the `loading` flag; see docs/reference/compatibility.md."""
 
 
 @pytest.fixture(scope="module")

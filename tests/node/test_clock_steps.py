@@ -11,15 +11,15 @@ from unittest.mock import Mock
 
 import pytest
 from pyredis_cluster.gossip.model.effects import PauseWrites
-from pyredis_cluster.node import clock
-from pyredis_cluster.node.migration.export import SILENCE_TIMEOUT_MS
-from pyredis_cluster.node.security.auth import login_delay_ms
-from pyredis_cluster.node.security.failed_logins import FREE_FAILURES, RECORD_TTL_MS
+from pyredis_cluster.node.cluster.migration.outgoing import SILENCE_TIMEOUT_MS
+from pyredis_cluster.node.execution.acl.auth import login_delay_ms
+from pyredis_cluster.node.execution.acl.failed_logins import FREE_FAILURES, RECORD_TTL_MS
+from pyredis_cluster.node.host import clock
 
 from tests.support.node import START_MS, Node, wait
 
+from .cluster.migration.fakes import ME, ScriptedTarget, with_cluster
 from .cluster.test_routing import ClusterNode
-from .migration.fakes import ME, ScriptedTarget, with_cluster
 from .replication.test_primary import Wire, follow
 
 HOUR_MS = 3_600_000

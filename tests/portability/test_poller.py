@@ -10,9 +10,9 @@ from contextlib import ExitStack, closing
 from typing import Any
 
 import pytest
-from pyredis_cluster.node import platform
+from pyredis_cluster.node.host import platform
+from pyredis_cluster.node.host.platform import _posix
 from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
-from pyredis_cluster.node.platform import _posix
 
 
 @pytest.fixture(params=[platform, _posix], ids=["native", "portable"])

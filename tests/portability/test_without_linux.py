@@ -9,7 +9,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from pyredis_cluster.node.platform import IS_LINUX, _posix
+from pyredis_cluster.node.host.platform import IS_LINUX, _posix
 
 HERE = Path(__file__).parent
 RUN_TIMEOUT_S = 400
@@ -49,7 +49,7 @@ def test_linux_only_calls_fail(code: str, error: str) -> None:
 
 
 def test_backends_define_the_same_names() -> None:
-    from pyredis_cluster.node.platform import _linux
+    from pyredis_cluster.node.host.platform import _linux
 
     def list_names(backend: ModuleType) -> set[str]:
         public = {name: value for name, value in vars(backend).items() if not name.startswith("_")}

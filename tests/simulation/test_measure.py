@@ -15,7 +15,7 @@ from tests.simulator.measure.figures import plot
 
 pytestmark = pytest.mark.exhaustive
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+DOCS = Path(__file__).resolve().parents[2] / "docs/reference"
 
 
 def test_small_run_writes_data_page_and_plot(tmp_path: Path) -> None:

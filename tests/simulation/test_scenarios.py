@@ -26,7 +26,7 @@ def test_scenario(path: Path) -> None:
 
 
 def test_protocol_page_links_exactly_the_existing_scenarios() -> None:
-    page = (SCENARIO_DIR.parents[1] / "docs" / "protocol.md").read_text()
+    page = (SCENARIO_DIR.parents[1] / "docs/internals/protocol.md").read_text()
     assert set(re.findall(r"\(\.\./tests/scenarios/([a-z-]+\.txt)\)", page)) == {path.name for path in SCENARIOS}
 
 

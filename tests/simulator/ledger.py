@@ -1,4 +1,4 @@
-"""Check that async mode loses acknowledged writes only where docs/consistency.md allows it.
+"""Check that async mode loses acknowledged writes only where docs/guides/consistency.md allows it.
 
 A *permitted loss* is a damaged disk or an unplanned failover, for which `choices` checks that the best copy won. Each
 has a number, and data carries the set of those that it has been through. Every write must find the last acknowledged

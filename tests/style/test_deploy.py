@@ -167,12 +167,16 @@ def test_pods_meet_restricted_pod_security_standard() -> None:
 
 
 def test_docs_do_not_install_the_unpublished_pypi_name() -> None:
-    pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md"), *(path for path in DEPLOY.rglob("*") if path.is_file())]
+    pages = [
+        ROOT / "README.md",
+        *(ROOT / "docs").rglob("*.md"),
+        *(path for path in DEPLOY.rglob("*") if path.is_file()),
+    ]
     assert not [page.name for page in pages if re.search(r"pip install (-\S+ )*'?pyredis-cluster", page.read_text())]
 
 
 def test_relative_links_in_docs_resolve() -> None:
-    for page in (*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")):
+    for page in (*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")):
         for link in re.findall(r"\]\(([^)#:]+)\)", page.read_text()):
             assert (page.parent / link).exists(), f"{page.name}: {link}"
 

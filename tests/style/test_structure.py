@@ -89,7 +89,7 @@ def test_only_the_platform_layer_uses_linux_only_calls() -> None:
     found = set()
     for path in MODULES:
         name = path.relative_to(ROOT).as_posix()
-        if name.startswith("node/platform/"):
+        if name.startswith("node/host/platform/"):
             continue
         for node in ast.walk(ast.parse(path.read_text())):
             match node:

@@ -7,10 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY
-from pyredis_cluster.node.dispatch.replay import Replayer
-from pyredis_cluster.node.keyspace.digest import value_digest
+from pyredis_cluster.node.execution.client import CLIENT_PRIMARY
+from pyredis_cluster.node.execution.dispatch.replay import Replayer
 from pyredis_cluster.node.persistence.rdb.batch import encode_batches
+from pyredis_cluster.node.storage.keyspace.digest import value_digest
 
 from .node import Node
 

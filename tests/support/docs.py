@@ -31,7 +31,7 @@ class Runner(Enum):
     PYTEST = auto()
     """tests/interop/test_testing_page.py runs it as a file of an otherwise empty project."""
     RECIPES = auto()
-    """tests/cluster/recipes/test_docs.py runs all such blocks as one program."""
+    """tests/client/recipes/test_docs.py runs all such blocks as one program."""
     IMPORT = auto()
     """tests/cluster/importer/test_docs.py runs it against Redis."""
     MODULE = auto()
@@ -59,20 +59,20 @@ class Block:
         if self.excuse or self.language == "text":
             return Runner.NONE
         match self.language, self.page:
-            case "python", "docs/recipes.md":
+            case "python", "docs/guides/recipes.md":
                 return Runner.RECIPES
-            case "python" | "redis", "docs/modules.md" | "docs/cluster-wide-modules.md":
+            case "python" | "redis", "docs/guides/modules.md" | "docs/guides/cluster-wide-modules.md":
                 return Runner.MODULE
-            case "redis", page if page != "docs/importing.md":
+            case "redis", page if page != "docs/guides/importing.md":
                 return Runner.MODULE
             case "python", _:
                 return Runner.PYTEST if "def test_" in self.code else Runner.PROGRAM
-            case "ini", "docs/testing.md":
+            case "ini", "docs/guides/testing.md":
                 return Runner.PYTEST
-            case "sh" | "redis", "docs/importing.md":
+            case "sh" | "redis", "docs/guides/importing.md":
                 return Runner.IMPORT
             case "sh" | "console", page:
-                return Runner.SLOW_SHELL if page == "docs/verify.md" else Runner.SHELL
+                return Runner.SLOW_SHELL if page == "docs/guides/verify.md" else Runner.SHELL
             case "conf", _:
                 return Runner.CONFIG
         return None

@@ -12,9 +12,9 @@ from typing import Any, ClassVar
 
 import hiredis
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.dispatch.client import Client
+from pyredis_cluster.node.execution.client import Client
+from pyredis_cluster.node.host.platform import Poller
 from pyredis_cluster.node.main import create_server
-from pyredis_cluster.node.platform import Poller
 
 START_MS = 1_700_000_000_000
 SEED = 20240611

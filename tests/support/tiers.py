@@ -23,8 +23,8 @@ from typing import NoReturn
 
 import pytest
 from pyredis_cluster.local.fork_server import ForkServer
+from pyredis_cluster.node.host.internal_errors import RECORD_VARIABLE
 from pyredis_cluster.node.native import binding
-from pyredis_cluster.node.process.internal_errors import RECORD_VARIABLE
 
 from . import requirements
 

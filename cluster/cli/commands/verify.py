@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 from click.core import ParameterSource
+from pyredis_cluster.node.host.platform import IS_LINUX
 from rich.console import Console
 
 from ..._util.terminal import counted
@@ -25,7 +26,6 @@ from ...chaos.verify import VerifyOptions, run_verify
 from ...chaos.workloads import WORKLOAD_NAMES, LargeKey
 from ...errors import OperatorError
 from ...local.sentinel import REPLICAS
-from ...node.platform import IS_LINUX
 from ..options import FiniteRange, Operator
 from .create import durability_option, setting_value
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from ...arguments.numbers import INT64_MAX, UINT64_MAX, integer_or_none, parse_integer
-from ...dispatch.client import Client
-from ...errors import CommandError
-from ...resp.reply import array, bulk, integer
-from ...values.array import INDEX_MAX
+from ...execution.client import Client
+from ...protocol.arguments.numbers import INT64_MAX, UINT64_MAX, integer_or_none, parse_integer
+from ...protocol.errors import CommandError
+from ...protocol.reply import array, bulk, integer
+from ...storage.types.array.value import INDEX_MAX
 
 _UNSIGNED = re.compile(rb"\s*+([+-]?)(?=\d)0*+(\d{0,20})(?:\0|\Z)")
 

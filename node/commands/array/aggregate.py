@@ -10,14 +10,14 @@ from functools import partial, reduce
 from math import inf
 from typing import Any, Final
 
-from ...arguments import long_double
-from ...arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none
-from ...datatypes.array import inline_double_or_none
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, NotFloatError
-from ...operations import arrays
-from ...resp.reply import bulk, integer
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.arguments import long_double
+from ...protocol.arguments.numbers import INT64_MAX, INT64_MIN, integer_or_none
+from ...protocol.errors import CommandError, NotFloatError
+from ...protocol.reply import bulk, integer
+from ...storage.types.array import operations as arrays
+from ...storage.types.array.format import inline_double_or_none
 from ._common import parse_index
 
 _Number = int | Fraction | float

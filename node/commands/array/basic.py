@@ -5,13 +5,13 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from ...arguments.numbers import parse_integer
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, SyntaxError_
-from ...operations import arrays
-from ...resp.reply import EMPTY_ARRAY, ONE, ZERO, bulk, integer
-from ...values.array import INDEX_MAX
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import EMPTY_ARRAY, ONE, ZERO, bulk, integer
+from ...storage.types.array import operations as arrays
+from ...storage.types.array.value import INDEX_MAX
 from ._common import index_reply, items_reply, parse_index, parse_limit
 
 RANGE_MAX_INDEXES: Final = 1_000_000

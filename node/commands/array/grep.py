@@ -7,13 +7,13 @@ from itertools import islice
 from operator import methodcaller
 from typing import Final
 
-from ...arguments.glob import Matcher, matcher
-from ...arguments.regex import PATTERN_MAX_BYTES, Budget, Regex
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, SyntaxError_
-from ...operations import arrays
-from ...resp.reply import array
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.arguments.glob import Matcher, matcher
+from ...protocol.arguments.regex import PATTERN_MAX_BYTES, Budget, Regex
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import array
+from ...storage.types.array import operations as arrays
 from ._common import index_reply, items_reply, parse_index, parse_limit
 
 PREDICATES_MAX: Final = 250

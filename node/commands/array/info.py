@@ -5,12 +5,12 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Final
 
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...errors import NoSuchKeyError, SyntaxError_
-from ...operations import arrays
-from ...resp.reply import integer
-from ...values.array import INDEX_MAX, Array
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.errors import NoSuchKeyError, SyntaxError_
+from ...protocol.reply import integer
+from ...storage.types.array import operations as arrays
+from ...storage.types.array.value import INDEX_MAX, Array
 from ._common import index_reply
 
 _SLICE_INDEXES: Final = 4096

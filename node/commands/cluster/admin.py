@@ -11,15 +11,15 @@ from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ...arguments.numbers import integer_or_none, parse_integer
 from ...cluster.cluster import Cluster
-from ...dispatch.client import CLIENT_ASKING, CLIENT_READONLY, Client
-from ...dispatch.command import command
-from ...dispatch.docs import container_help
-from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...keyspace import metadata
-from ...resp.reply import OK, bulk_array, integer, simple
-from ...server import Server
+from ...execution.client import CLIENT_ASKING, CLIENT_READONLY, Client
+from ...execution.command import command
+from ...protocol.arguments.numbers import integer_or_none, parse_integer
+from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
+from ...protocol.reply import OK, bulk_array, integer, simple
+from ...server.data_node import Server
+from ...storage.keyspace import metadata
+from ..docs import container_help
 
 GROUP = "cluster"
 ADMIN = "no_async_loading admin stale"

@@ -7,16 +7,16 @@ import hmac
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import Dropped
 
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...errors import CommandError
-from ...gateway.identity import require_node
+from ...cluster.gateway.identity import require_node
+from ...execution.client import Client
+from ...execution.command import command
 from ...modules import shard_functions
 from ...modules.execution import to_command_error
 from ...modules.fan_out import Request, encode_answer, unpack
 from ...modules.shard_functions import Answer, Outcome
-from ...resp.reply import RESP2, RESP3, bulk
-from ...server import Server
+from ...protocol.errors import CommandError
+from ...protocol.reply import RESP2, RESP3, bulk
+from ...server.data_node import Server
 from .admin import require_cluster
 
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_
-from ...gateway import identity
-from ...gateway.backend import Backend
-from ...resp.reply import NO_REPLY, OK, simple
-from ...security.auth import block_if_throttled, reset_to_default_user
-from ...security.certificate_login import log_in_by_certificate
-from ...server import Server
+from ...cluster.gateway import identity
+from ...cluster.gateway.backend import Backend
+from ...execution.acl.auth import block_if_throttled, reset_to_default_user
+from ...execution.acl.certificate_login import log_in_by_certificate
+from ...execution.client import Client
+from ...execution.command import command
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import NO_REPLY, OK, simple
+from ...server.data_node import Server
 from .admin import require_cluster
 
 _FLAGS = "admin noscript loading stale no_auth no_multi allow_busy"

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from ...arguments.numbers import integer_or_none
-from ...dispatch.client import CLIENT_IMPORT, Client
-from ...dispatch.command import Command, command, key
-from ...errors import CommandError, as_text
-from ...keyspace.database import Database
-from ...resp.parser import RequestParser
-from ...resp.reply import OK
-from ...server import Server
+from ...execution.client import CLIENT_IMPORT, Client
+from ...execution.command import Command, command, key
+from ...protocol.arguments.numbers import integer_or_none
+from ...protocol.errors import CommandError, as_text
+from ...protocol.parser import RequestParser
+from ...protocol.reply import OK
+from ...server.data_node import Server
+from ...storage.keyspace.database import Database
 from .admin import require_cluster
 from .restore_batch import NOT_SERVED, RESTORE_BATCH
 

@@ -8,14 +8,14 @@ from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import NEVER, Node
 
-from ...arguments.numbers import parse_integer
 from ...cluster.bus_report import info_fields
 from ...cluster.cluster import Cluster
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_, as_text
-from ...resp.reply import array, bulk, bulk_array, integer
-from ...server import Server
+from ...execution.client import Client
+from ...execution.command import command
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.errors import CommandError, SyntaxError_, as_text
+from ...protocol.reply import array, bulk, bulk_array, integer
+from ...server.data_node import Server
 
 GROUP = "cluster"
 NONDETERMINISTIC = ("nondeterministic_output",)

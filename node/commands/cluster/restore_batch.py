@@ -9,19 +9,19 @@ from collections import defaultdict
 from collections.abc import Collection
 from typing import Final
 
-from ...datatypes.rewrite import rewrite_key
-from ...dispatch.client import CLIENT_IMPORT, Client
-from ...dispatch.command import command
-from ...dispatch.partial_writes import journal_keys
-from ...encodings.errors import RdbFormatError
-from ...errors import CommandError
-from ...keyspace.expiry_rule import ExpiryPolicy
-from ...keyspace.slots import key_slot
+from ...execution.client import CLIENT_IMPORT, Client
+from ...execution.command import command
+from ...execution.dispatch.partial_writes import journal_keys
 from ...persistence.rdb.batch import decode_batch
 from ...persistence.rdb.load import load_entries
 from ...persistence.rdb.reader import Entry
-from ...resp.reply import OK
-from ...server import Server
+from ...protocol.errors import CommandError
+from ...protocol.reply import OK
+from ...server.data_node import Server
+from ...storage.codecs.errors import RdbFormatError
+from ...storage.keyspace.expiry_rule import ExpiryPolicy
+from ...storage.keyspace.slots import key_slot
+from ...storage.types.rewrite import rewrite_key
 from .admin import require_cluster
 
 RESTORE_BATCH: Final = "cluster|restorebatch"

@@ -11,12 +11,12 @@ from typing import Final
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, key_slot
 
-from ...arguments.options import option
-from ...dispatch.client import Client
-from ...dispatch.command import KeySpec, command
-from ...errors import CommandError
-from ...resp.reply import array, bulk, bulk_array
-from ...server import Server
+from ...execution.client import Client
+from ...execution.command import KeySpec, command
+from ...protocol.arguments.options import option
+from ...protocol.errors import CommandError
+from ...protocol.reply import array, bulk, bulk_array
+from ...server.data_node import Server
 from ..server.databases import KeyScanOptions
 from .admin import parse_slot
 

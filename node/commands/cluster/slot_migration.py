@@ -10,14 +10,14 @@ from collections.abc import Sequence
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
-from ...arguments.numbers import integer_or_none, parse_integer
-from ...arguments.options import Options, option, repeated
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_
-from ...migration.job import Job, JobState
-from ...resp.reply import OK, array, bulk, integer
-from ...server import Server
+from ...cluster.migration.job import Job, JobState
+from ...execution.client import Client
+from ...execution.command import command
+from ...protocol.arguments.numbers import integer_or_none, parse_integer
+from ...protocol.arguments.options import Options, option, repeated
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import OK, array, bulk, integer
+from ...server.data_node import Server
 from .admin import parse_slot, require_cluster
 
 FLAGS = "admin stale no_async_loading noscript"

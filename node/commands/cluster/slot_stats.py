@@ -8,15 +8,15 @@ from functools import cache
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ...arguments.numbers import parse_integer_between
-from ...arguments.options import Options, choice, option
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_, subcommand_error
-from ...keyspace.sizes import slot_bytes
-from ...observability.slot_stats import SlotCost
-from ...resp.reply import OK, array, bulk, integer
-from ...server import Server
+from ...execution.client import Client
+from ...execution.command import command
+from ...execution.observability.slot_stats import SlotCost
+from ...protocol.arguments.numbers import parse_integer_between
+from ...protocol.arguments.options import Options, choice, option
+from ...protocol.errors import CommandError, SyntaxError_, subcommand_error
+from ...protocol.reply import OK, array, bulk, integer
+from ...server.data_node import Server
+from ...storage.keyspace.sizes import slot_bytes
 from .admin import parse_slot, require_cluster
 
 Measure = Callable[[int], int]

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ...arguments.numbers import INT_MAX, parse_integer, parse_integer_between
-from ...arguments.options import Options, option
-from ...dispatch.client import (
+from ...execution.acl.auth import authenticate, block_if_throttled, reset_to_default_user
+from ...execution.acl.users import DEFAULT_USER, Users
+from ...execution.client import (
     CLIENT_ASKING,
     CLIENT_NO_LISTENERS,
     CLIENT_NO_TOUCH,
@@ -13,16 +13,16 @@ from ...dispatch.client import (
     CLIENT_REPLY,
     Client,
 )
-from ...dispatch.client_info import check_client_name
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_, as_text
+from ...execution.client_info import check_client_name
+from ...execution.command import command
+from ...execution.observability.observation import Observation
+from ...execution.pubsub.channels import PubSub
+from ...execution.pubsub.tracking import Tracking
 from ...modules.loader import Modules, list_modules
-from ...observability.observation import Observation
-from ...pubsub.channels import PubSub
-from ...pubsub.tracking import Tracking
-from ...resp.reply import NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
-from ...security.auth import authenticate, block_if_throttled, reset_to_default_user
-from ...security.users import DEFAULT_USER, Users
+from ...protocol.arguments.numbers import INT_MAX, parse_integer, parse_integer_between
+from ...protocol.arguments.options import Options, option
+from ...protocol.errors import CommandError, SyntaxError_, as_text
+from ...protocol.reply import NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
 from ...version import REDIS_VERSION
 
 HANDSHAKE = "noscript loading stale fast no_auth allow_busy"

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from ...arguments.numbers import INT64_MAX, parse_integer
-from ...dispatch.client import CLIENT_NO_LISTENERS, CLIENT_NO_TOUCH, CLIENT_REPLY, Client
-from ...dispatch.client_info import check_client_name, info_line, is_valid_attribute
-from ...dispatch.command import command
-from ...dispatch.docs import container_help
-from ...dispatch.pausing import PausePurpose
-from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...observability.client_filters import ClientFilters, KillFilters, visible_clients
-from ...resp.reply import NO_REPLY, OK, ONE, ZERO, integer
-from ...server import Server
+from ...execution.client import CLIENT_NO_LISTENERS, CLIENT_NO_TOUCH, CLIENT_REPLY, Client
+from ...execution.client_info import check_client_name, info_line, is_valid_attribute
+from ...execution.command import command
+from ...execution.observability.client_filters import ClientFilters, KillFilters, visible_clients
+from ...execution.pausing import PausePurpose
+from ...protocol.arguments.numbers import INT64_MAX, parse_integer
+from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
+from ...protocol.reply import NO_REPLY, OK, ONE, ZERO, integer
+from ...server.data_node import Server
+from ..docs import container_help
 
 QUERY = "noscript loading stale"
 ADMIN = "admin noscript loading stale"

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ...arguments.numbers import parse_integer
-from ...arguments.options import Options, flag, repeated
-from ...dispatch.client import CLIENT_CACHING, Client, TrackingState
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_
-from ...pubsub.tracking import Tracking, check_prefixes
-from ...resp.reply import MINUS_ONE, OK, bulk, bulk_array, integer
+from ...execution.client import CLIENT_CACHING, Client, TrackingState
+from ...execution.command import command
+from ...execution.pubsub.tracking import Tracking, check_prefixes
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.arguments.options import Options, flag, repeated
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import MINUS_ONE, OK, bulk, bulk_array, integer
 
 QUERY = "noscript loading stale"
 GROUP = "connection"

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import logging
 
-from ...arguments.numbers import INT64_MAX, parse_integer
-from ...arguments.options import Options, flag, option
-from ...datatypes.module import MissingModuleError
-from ...datatypes.payload import PayloadFooterError, dump_value, load_value
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...encodings.errors import RdbFormatError
-from ...encodings.rdb import ENCODING_NAMES
-from ...errors import CommandError
-from ...keyspace.accesses import AccessMetric
-from ...keyspace.sizes import value_bytes
-from ...memory.eviction import Eviction
-from ...process.logging import VERBOSE
-from ...resp.reply import OK, bulk
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...execution.memory.eviction import Eviction
+from ...host.logging import VERBOSE
+from ...protocol.arguments.numbers import INT64_MAX, parse_integer
+from ...protocol.arguments.options import Options, flag, option
+from ...protocol.errors import CommandError
+from ...protocol.reply import OK, bulk
+from ...storage.codecs.errors import RdbFormatError
+from ...storage.codecs.rdb import ENCODING_NAMES
+from ...storage.keyspace.accesses import AccessMetric
+from ...storage.keyspace.sizes import value_bytes
+from ...storage.types.module import MissingModuleError
+from ...storage.types.payload import PayloadFooterError, dump_value, load_value
 
 log = logging.getLogger("pyredis")
 

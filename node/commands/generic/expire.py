@@ -5,12 +5,12 @@ Expiry times are propagated as PEXPIREAT, or as a deletion if they are in the pa
 
 from __future__ import annotations
 
-from ...arguments.numbers import INT64_MAX, INT64_MIN, format_integer, integer_or_none
-from ...arguments.options import Options, flag
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, NotIntegerError, as_text
-from ...resp.reply import MINUS_ONE, MINUS_TWO, ONE, ZERO, integer
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.arguments.numbers import INT64_MAX, INT64_MIN, format_integer, integer_or_none
+from ...protocol.arguments.options import Options, flag
+from ...protocol.errors import CommandError, NotIntegerError, as_text
+from ...protocol.reply import MINUS_ONE, MINUS_TWO, ONE, ZERO, integer
 
 TimeUnit = tuple[int, bool]
 """The milliseconds per unit, and whether the time is relative to now."""

@@ -8,17 +8,17 @@ from __future__ import annotations
 from functools import partial
 from itertools import repeat
 
-from ...arguments.numbers import INT_MAX, parse_integer_between
-from ...arguments.options import Options, flag, option
-from ...datatypes.base import copy_value, type_of
-from ...dispatch.client import CLIENT_TRUSTED, Client
-from ...dispatch.command import KeySpec, command, key, keys
-from ...dispatch.links import rename_links
-from ...dispatch.scope import visible_slots
-from ...errors import CommandError, NoSuchKeyError, RedirectError
-from ...keyspace.database import Database
-from ...keyspace.slots import random_key
-from ...resp.reply import OK, ONE, ZERO, bulk, integer, simple
+from ...execution.client import CLIENT_TRUSTED, Client
+from ...execution.command import KeySpec, command, key, keys
+from ...execution.scope import visible_slots
+from ...modules.linked_keys import rename_links
+from ...protocol.arguments.numbers import INT_MAX, parse_integer_between
+from ...protocol.arguments.options import Options, flag, option
+from ...protocol.errors import CommandError, NoSuchKeyError, RedirectError
+from ...protocol.reply import OK, ONE, ZERO, bulk, integer, simple
+from ...storage.keyspace.database import Database
+from ...storage.keyspace.slots import random_key
+from ...storage.types.base import copy_value, type_of
 
 RANDOM_KEY_TRIES_MAX = 100
 """The limit on retries after RANDOMKEY draws an expired key (Redis: dbRandomKey)."""

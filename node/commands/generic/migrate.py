@@ -8,16 +8,16 @@ from dataclasses import dataclass
 import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ...arguments.numbers import parse_integer
-from ...arguments.options import Options, as_given, everything, flag, option
-from ...datatypes.payload import dump_value
-from ...dispatch.client import Client
-from ...dispatch.command import KeySpec, command
-from ...errors import CommandError
-from ...keyspace.database import Database
+from ...execution.client import Client
+from ...execution.command import KeySpec, command
 from ...networking.migrate_links import Link, LinkError, MigrateLinks
 from ...networking.outgoing import Address, DisconnectReason
-from ...resp.reply import OK, simple
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.arguments.options import Options, as_given, everything, flag, option
+from ...protocol.errors import CommandError
+from ...protocol.reply import OK, simple
+from ...storage.keyspace.database import Database
+from ...storage.types.payload import dump_value
 
 _KEY = 3
 _FIRST_OPTION = 6

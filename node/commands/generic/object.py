@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from ...datatypes.string import encoding_under
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...dispatch.docs import container_help
-from ...errors import CommandError
-from ...keyspace.accesses import AccessMetric
-from ...memory.eviction import Eviction
-from ...resp.reply import ONE, bulk, integer
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...execution.memory.eviction import Eviction
+from ...protocol.errors import CommandError
+from ...protocol.reply import ONE, bulk, integer
+from ...storage.keyspace.accesses import AccessMetric
+from ...storage.types.string.format import encoding_under
+from ..docs import container_help
 
 
 @command("object", arity=-2, flags="", since="2.2.3", group="generic")

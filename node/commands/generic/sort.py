@@ -7,17 +7,18 @@ from collections.abc import Sequence
 
 from pyredis_cluster.gossip.model.slots import hash_tag, key_slot
 
-from ...arguments.numbers import float_or_none, parse_integer
-from ...arguments.options import Options, choice, flag, option, repeated
-from ...datatypes.rewrite import batched_commands
-from ...dispatch.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
-from ...dispatch.command import KeySpec, command, key
-from ...errors import CommandError
-from ...keyspace.database import Database
+from ...execution.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
+from ...execution.command import KeySpec, command, key
 from ...native.binding import native
-from ...operations import hashes, lists
-from ...operations.elements import elements_of, is_unordered
-from ...resp.reply import integer
+from ...protocol.arguments.numbers import float_or_none, parse_integer
+from ...protocol.arguments.options import Options, choice, flag, option, repeated
+from ...protocol.errors import CommandError
+from ...protocol.reply import integer
+from ...storage.keyspace.database import Database
+from ...storage.types.elements import elements_of, is_unordered
+from ...storage.types.hash import operations as hashes
+from ...storage.types.list import operations as lists
+from ...storage.types.rewrite import batched_commands
 
 _ELEMENT_PATTERN = b"#"
 """The GET pattern for the element itself."""

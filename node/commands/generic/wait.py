@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ...arguments.numbers import integer_or_none, parse_integer, parse_integer_between, parse_non_negative
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...errors import CommandError
+from ...execution.client import Client
+from ...execution.command import command
 from ...persistence.aof.manager import AppendOnlyFile
+from ...protocol.arguments.numbers import integer_or_none, parse_integer, parse_integer_between, parse_non_negative
+from ...protocol.errors import CommandError
+from ...protocol.reply import NO_REPLY, array, integer
 from ...replication.replication import Replication
-from ...resp.reply import NO_REPLY, array, integer
 
 _WAIT_TIMEOUT_MAX_MS = 1 << 53
 

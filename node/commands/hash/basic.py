@@ -6,8 +6,11 @@ HINCRBYFLOAT is propagated as its result. HRANDFIELD picks fields uniformly.
 
 from __future__ import annotations
 
-from ...arguments.long_double import add_decimals, parse_long_double
-from ...arguments.numbers import (
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...execution.scope import scan_collection
+from ...protocol.arguments.long_double import add_decimals, parse_long_double
+from ...protocol.arguments.numbers import (
     INT64_MAX,
     INT64_MIN,
     format_integer,
@@ -17,15 +20,12 @@ from ...arguments.numbers import (
     parse_integer_between,
     parse_short_float,
 )
-from ...arguments.options import flag
-from ...arguments.scan_options import ScanOptions, scan_reply
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...dispatch.scope import scan_collection
-from ...errors import CommandError, NotFloatError, SyntaxError_
-from ...operations import hashes
-from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
-from ...values.hash import KEEP_TTL, NO_TTL
+from ...protocol.arguments.options import flag
+from ...protocol.arguments.scan_options import ScanOptions, scan_reply
+from ...protocol.errors import CommandError, NotFloatError, SyntaxError_
+from ...protocol.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
+from ...storage.types.hash import operations as hashes
+from ...storage.types.hash.value import KEEP_TTL, NO_TTL
 
 
 @command("hset", arity=-4, flags="write denyoom fast", keys=key("RW update"), since="2.0.0", group="hash")

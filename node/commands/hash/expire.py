@@ -9,15 +9,15 @@ from __future__ import annotations
 from functools import partial
 from typing import ClassVar
 
-from ...arguments.numbers import INT_MAX, format_integer, integer_or_none
-from ...arguments.options import Options, choice, flag, one_of, option
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, NotIntegerError, as_text
-from ...keyspace.observer import SubkeyEvent
-from ...operations import hashes
-from ...resp.reply import ONE, ZERO, array, integer
-from ...values.hash import KEEP_TTL, NO_FIELD, NO_TTL
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.arguments.numbers import INT_MAX, format_integer, integer_or_none
+from ...protocol.arguments.options import Options, choice, flag, one_of, option
+from ...protocol.errors import CommandError, NotIntegerError, as_text
+from ...protocol.reply import ONE, ZERO, array, integer
+from ...storage.keyspace.observer import SubkeyEvent
+from ...storage.types.hash import operations as hashes
+from ...storage.types.hash.value import KEEP_TTL, NO_FIELD, NO_TTL
 from ..generic.expire import TIME_UNITS, Conditions, TimeUnit, invalid_time
 
 TIME_MAX_MS = (1 << 46) - 1

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ...dispatch.client import Client
-from ...dispatch.command import Command, command, numkeys
-from ...dispatch.docs import container_help
-from ...errors import CommandError
-from ...resp.reply import OK, ONE, ZERO, array, bulk
+from ...execution.client import Client
+from ...execution.command import Command, command, numkeys
+from ...protocol.errors import CommandError
+from ...protocol.reply import OK, ONE, ZERO, array, bulk
 from ...scripting.running import number_of_keys
 from ...scripting.scripting import Scripting
+from ..docs import container_help
 
 GROUP = "scripting"
 SHA1_CHARS = 40

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from ...arguments.glob import matches
-from ...arguments.options import Options, flag, option
-from ...dispatch.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
-from ...dispatch.command import Command, command, numkeys
-from ...dispatch.docs import container_help
-from ...errors import CommandError, as_text, subcommand_error
-from ...resp.reply import OK, array, bulk, integer, simple
+from ...execution.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
+from ...execution.command import Command, command, numkeys
+from ...protocol.arguments.glob import matches
+from ...protocol.arguments.options import Options, flag, option
+from ...protocol.errors import CommandError, as_text, subcommand_error
+from ...protocol.reply import OK, array, bulk, integer, simple
 from ...scripting.functions import ENGINE, IMPORT_LIBRARY, Function, Library, Policy, parse_dump, parse_shebang
 from ...scripting.scripting import Scripting
+from ..docs import container_help
 
 GROUP = "scripting"
 FLAGS = "noscript stale skip_monitor no_mandatory_keys"

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import secrets
 
-from ...arguments.numbers import parse_integer
-from ...dispatch.acl_rules import Reason, Selector
-from ...dispatch.categories import acl_categories, all_categories
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...dispatch.docs import container_help
-from ...errors import CommandError, as_text, subcommand_error
-from ...resp.reply import OK, array, bulk, bulk_array, integer
-from ...security.acl_log import Entry
-from ...security.users import Users
+from ...execution.acl.categories import acl_categories, all_categories
+from ...execution.acl.log import Entry
+from ...execution.acl.rules import Reason, Selector
+from ...execution.acl.users import Users
+from ...execution.client import Client
+from ...execution.command import command
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.errors import CommandError, as_text, subcommand_error
+from ...protocol.reply import OK, array, bulk, bulk_array, integer
+from ..docs import container_help
 
 ADMIN = "admin noscript loading stale"
 UNPRIVILEGED = "noscript loading stale"

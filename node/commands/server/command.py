@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ...arguments.glob import matches
-from ...dispatch.categories import acl_categories
-from ...dispatch.client import Client
-from ...dispatch.command import Command, CommandTable, command, subcommands_of
-from ...dispatch.docs import container_help, docs_entry, info_entry, key_flags
-from ...errors import CommandError, SyntaxError_
-from ...resp.reply import array, bulk, bulk_array, integer
+from ...execution.acl.categories import acl_categories
+from ...execution.client import Client
+from ...execution.command import Command, CommandTable, command, subcommands_of
+from ...protocol.arguments.glob import matches
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import array, bulk, bulk_array, integer
+from ..docs import container_help, docs_entry, info_entry, key_flags
 
 FLAGS = "loading stale"
 GROUP = "server"

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from ...arguments.numbers import INT64_MAX, parse_integer_between
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...dispatch.docs import container_help
-from ...errors import CommandError, subcommand_error
-from ...observability.command_log import CommandLog, Entry
-from ...observability.observation import Observation
-from ...resp.reply import OK, array, bulk, bulk_array, integer
+from ...execution.client import Client
+from ...execution.command import command
+from ...execution.observability.command_log import CommandLog, Entry
+from ...execution.observability.observation import Observation
+from ...protocol.arguments.numbers import INT64_MAX, parse_integer_between
+from ...protocol.errors import CommandError, subcommand_error
+from ...protocol.reply import OK, array, bulk, bulk_array, integer
+from ..docs import container_help
 
 ADMIN = "admin loading stale"
 GROUP = "server"

@@ -6,13 +6,13 @@ import logging
 
 from ...cluster.unsharded_databases import DIRECTIVE as UNSHARDED_DATABASES
 from ...config.rewrite import rewrite
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...dispatch.docs import container_help
-from ...errors import CommandError, as_text
-from ...resp.reply import OK
-from ...security.protected import is_allowed
-from ...server import Server
+from ...execution.acl.protected import is_allowed
+from ...execution.client import Client
+from ...execution.command import command
+from ...protocol.errors import CommandError, as_text
+from ...protocol.reply import OK
+from ...server.data_node import Server
+from ..docs import container_help
 
 log = logging.getLogger("pyredis")
 

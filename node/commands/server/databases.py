@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from itertools import chain
 
-from ...arguments.glob import literal_prefix, matcher
-from ...arguments.numbers import INT_MAX, parse_cursor, parse_integer_between
-from ...arguments.options import option
-from ...arguments.scan_options import ScanOptions, scan_reply
-from ...datatypes.base import type_of
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...dispatch.scope import check_script_scope, scan_database, visible_slots
-from ...errors import CommandError, SyntaxError_
-from ...keyspace.database import Database
+from ...execution.client import Client
+from ...execution.command import command
+from ...execution.scope import check_script_scope, scan_database, visible_slots
 from ...persistence.snapshots import Persistence
-from ...resp.reply import OK, bulk_array, integer
+from ...protocol.arguments.glob import literal_prefix, matcher
+from ...protocol.arguments.numbers import INT_MAX, parse_cursor, parse_integer_between
+from ...protocol.arguments.options import option
+from ...protocol.arguments.scan_options import ScanOptions, scan_reply
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import OK, bulk_array, integer
+from ...storage.keyspace.database import Database
+from ...storage.types.base import type_of
 from .metadata import clear_metadata
 
 

@@ -13,25 +13,25 @@ from collections.abc import Callable
 
 from pyredis_cluster.gossip.model.messages import Kind
 
-from ...arguments.glob import matches
-from ...arguments.numbers import parse_integer, parse_non_negative
-from ...arguments.options import Options, flag
 from ...config.kinds import parse_memory
 from ...config.rewrite import rewrite
-from ...datatypes.base import encoding
-from ...datatypes.payload import dump_value
-from ...datatypes.string import encoding_under
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
-from ...keyspace.accesses import AccessMetric
-from ...keyspace.digest import dataset_digest, hexadecimal, value_digest
-from ...operations.elements import listpack_entries
-from ...operations.hashes import shift_expiry_times
-from ...reporting.sections import LRU_CLOCK_MASK
-from ...resp.reply import OK, array, bulk, help_lines, integer, simple
-from ...security.protected import NOT_ALLOWED, is_allowed
-from ...server import Server
+from ...execution.acl.protected import NOT_ALLOWED, is_allowed
+from ...execution.client import Client
+from ...execution.command import command
+from ...protocol.arguments.glob import matches
+from ...protocol.arguments.numbers import parse_integer, parse_non_negative
+from ...protocol.arguments.options import Options, flag
+from ...protocol.errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
+from ...protocol.reply import OK, array, bulk, help_lines, integer, simple
+from ...server.data_node import Server
+from ...server.info.sections import LRU_CLOCK_MASK
+from ...storage.keyspace.accesses import AccessMetric
+from ...storage.keyspace.digest import dataset_digest, hexadecimal, value_digest
+from ...storage.types.base import encoding
+from ...storage.types.elements import listpack_entries
+from ...storage.types.hash.operations import shift_expiry_times
+from ...storage.types.payload import dump_value
+from ...storage.types.string.format import encoding_under
 from .metadata import clear_metadata
 
 log = logging.getLogger("pyredis")

@@ -7,16 +7,16 @@ from collections.abc import Callable, Sequence
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ...arguments.numbers import integer_or_none, parse_integer_between
-from ...arguments.options import Options, option, repeated
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...dispatch.docs import container_help
-from ...errors import CommandError
-from ...observability.heavy_hitters import HeavyHitters
-from ...observability.hot_keys import HotKeys, Plan
-from ...resp.reply import OK, array, bulk, integer
-from ...server import Server
+from ...execution.client import Client
+from ...execution.command import command
+from ...execution.observability.heavy_hitters import HeavyHitters
+from ...execution.observability.hot_keys import HotKeys, Plan
+from ...protocol.arguments.numbers import integer_or_none, parse_integer_between
+from ...protocol.arguments.options import Options, option, repeated
+from ...protocol.errors import CommandError
+from ...protocol.reply import OK, array, bulk, integer
+from ...server.data_node import Server
+from ..docs import container_help
 
 SPECIAL_REQUEST = "request_policy:special"
 FLAGS = "admin noscript"

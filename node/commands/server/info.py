@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ...dispatch.client import CLIENT_SCRIPT, Client
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_
-from ...lifecycle.shutdown import FAILED, ShutdownOptions
-from ...reporting.info import info_text
-from ...resp.reply import OK, bulk_array
-from ...server import Server
+from ...execution.client import CLIENT_SCRIPT, Client
+from ...execution.command import command
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import OK, bulk_array
+from ...server.data_node import Server
+from ...server.info.info import info_text
+from ...server.shutdown import FAILED, ShutdownOptions
 
 GROUP = "server"
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from ...dispatch.client import Client
-from ...dispatch.command import Command, command, subcommands_of
-from ...dispatch.docs import container_help
-from ...dispatch.histogram import cumulative_us
-from ...errors import CommandError, as_text
-from ...process.latency import LatencyMonitor
-from ...reporting.latency_report import doctor_report, graph
-from ...resp.reply import array, bulk, integer
+from ...execution.client import Client
+from ...execution.command import Command, command, subcommands_of
+from ...execution.histogram import cumulative_us
+from ...execution.observability.latency import LatencyMonitor
+from ...protocol.errors import CommandError, as_text
+from ...protocol.reply import array, bulk, integer
+from ...server.info.latency_report import doctor_report, graph
+from ..docs import container_help
 
 ADMIN = "admin noscript loading stale"
 GROUP = "server"

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ...arguments.numbers import parse_integer, parse_integer_between
-from ...dispatch.client import Client
-from ...dispatch.command import command
+from ...execution.client import Client
+from ...execution.command import command
+from ...protocol.arguments.numbers import parse_integer, parse_integer_between
 from ...version import REDIS_VERSION, VERSION
 
 WIDTH_MAX = 512

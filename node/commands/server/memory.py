@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from ...arguments.numbers import parse_integer
-from ...arguments.options import Options, option
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...dispatch.docs import container_help
-from ...errors import SyntaxError_
-from ...keyspace.sizes import key_bytes
-from ...process.allocated import allocator_stats, malloc_stats
-from ...process.memory import resident_bytes
-from ...reporting.memory_report import doctor_report
-from ...reporting.sections import memory_overhead
-from ...resp.reply import OK, bulk, integer
-from ...server import Server
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...host.allocated import allocator_stats, malloc_stats
+from ...host.memory import resident_bytes
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.arguments.options import Options, option
+from ...protocol.errors import SyntaxError_
+from ...protocol.reply import OK, bulk, integer
+from ...server.data_node import Server
+from ...server.info.memory_report import doctor_report
+from ...server.info.sections import memory_overhead
+from ...storage.keyspace.sizes import key_bytes
+from ..docs import container_help
 
 GROUP = "server"
 SAMPLES_DEFAULT = 5

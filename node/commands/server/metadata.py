@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ...arguments.numbers import INT64_MAX, parse_integer_between
-from ...dispatch.client import CLIENT_PRIMARY, Client
-from ...dispatch.command import command
-from ...dispatch.docs import container_help
-from ...errors import READONLY, CommandError, SyntaxError_, as_text
-from ...gateway.identity import require_node
-from ...keyspace import metadata
-from ...keyspace.database import Database
-from ...keyspace.metadata import Changes, Metadata
+from ...cluster.gateway.identity import require_node
+from ...execution.client import CLIENT_PRIMARY, Client
+from ...execution.command import command
 from ...modules import replies
 from ...modules.fan_out import Coordinator, run_cluster_wide
-from ...resp.reply import OK, array, integer
-from ...server import Server
+from ...protocol.arguments.numbers import INT64_MAX, parse_integer_between
+from ...protocol.errors import READONLY, CommandError, SyntaxError_, as_text
+from ...protocol.reply import OK, array, integer
+from ...server.data_node import Server
+from ...storage.keyspace import metadata
+from ...storage.keyspace.database import Database
+from ...storage.keyspace.metadata import Changes, Metadata
+from ..docs import container_help
 
 _WRITE = "write admin noscript no_multi"
 

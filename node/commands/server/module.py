@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from ...arguments.options import Options, repeated
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...dispatch.docs import container_help
-from ...errors import CommandError, as_text
-from ...modules.importing import ModuleError
+from ...execution.acl.protected import NOT_ALLOWED, is_allowed
+from ...execution.client import Client
+from ...execution.command import command
 from ...modules.loader import list_modules
-from ...resp.reply import OK
-from ...security.protected import NOT_ALLOWED, is_allowed
-from ...server import Server
+from ...modules.sources import ModuleError
+from ...protocol.arguments.options import Options, repeated
+from ...protocol.errors import CommandError, as_text
+from ...protocol.reply import OK
+from ...server.data_node import Server
+from ..docs import container_help
 
 LOADING = "admin noscript no_async_loading"
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from ...dispatch.client import CLIENT_MONITOR, CLIENT_REPLICA, Client
-from ...dispatch.command import command
-from ...errors import CommandError
-from ...observability.observation import Observation
-from ...resp.reply import NO_REPLY, OK
+from ...execution.client import CLIENT_MONITOR, CLIENT_REPLICA, Client
+from ...execution.command import command
+from ...execution.observability.observation import Observation
+from ...protocol.errors import CommandError
+from ...protocol.reply import NO_REPLY, OK
 
 
 @command("monitor", arity=1, flags="admin noscript loading stale", since="1.0.0", group="server")

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ...dispatch.client import Client
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_
+from ...execution.client import Client
+from ...execution.command import command
 from ...persistence.snapshots import ChildActiveError
-from ...resp.reply import OK, integer, simple
-from ...server import Server
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import OK, integer, simple
+from ...server.data_node import Server
 
 _IN_PROGRESS = CommandError("Background save already in progress")
 _FAILED = CommandError("Failed to write the RDB file. Check the server log for details.")

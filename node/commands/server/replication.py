@@ -8,18 +8,18 @@ from functools import partial
 
 from pyredis_cluster.gossip.model.member import COUNTER_MAX
 
-from ...arguments.numbers import parse_integer, parse_integer_between
-from ...arguments.options import Options, as_given, everything, flag, option, repeated
-from ...dispatch.client import CLIENT_PRIMARY, CLIENT_REPLICA, Client
-from ...dispatch.command import command
-from ...errors import CommandError, SyntaxError_
+from ...execution.client import CLIENT_PRIMARY, CLIENT_REPLICA, Client
+from ...execution.command import command
+from ...protocol.arguments.numbers import parse_integer, parse_integer_between
+from ...protocol.arguments.options import Options, as_given, everything, flag, option, repeated
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.quoting import split_args
+from ...protocol.reply import NO_REPLY, OK, array, bulk, integer, simple
 from ...replication.failover import FailoverState
 from ...replication.primary_link import LACKS, SAVING, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
 from ...replication.restart_guard import ASSIGNED, SYNCED
-from ...resp.quoting import split_args
-from ...resp.reply import NO_REPLY, OK, array, bulk, integer, simple
-from ...server import Server
+from ...server.data_node import Server
 
 log = logging.getLogger("pyredis")
 

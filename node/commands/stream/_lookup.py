@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ...dispatch.client import Client
-from ...keyspace.database import Database
-from ...keyspace.observer import Event
+from ...execution.client import Client
+from ...storage.keyspace.database import Database
+from ...storage.keyspace.observer import Event
 
 
 def mark_metadata_modified(client: Client, name: bytes, event: Event) -> None:

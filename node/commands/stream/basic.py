@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from ...arguments.numbers import parse_integer
-from ...arguments.options import Options, option
-from ...dispatch.client import CLIENT_TRUSTED, Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, NoSuchKeyError
-from ...operations import streams
-from ...resp.reply import EMPTY_ARRAY, OK, ZERO, bulk, integer
-from ...values.stream.block import ID_MAX, SEQUENCE_BITS, UINT64_MAX
-from ...values.stream.ids import format_entries, format_id, parse_end, parse_id, parse_start
+from ...execution.client import CLIENT_TRUSTED, Client
+from ...execution.command import command, key
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.arguments.options import Options, option
+from ...protocol.errors import CommandError, NoSuchKeyError
+from ...protocol.reply import EMPTY_ARRAY, OK, ZERO, bulk, integer
+from ...storage.types.stream import operations as streams
+from ...storage.types.stream.block import ID_MAX, SEQUENCE_BITS, UINT64_MAX
+from ...storage.types.stream.ids import format_entries, format_id, parse_end, parse_id, parse_start
 from ._lookup import mark_metadata_modified
 from .delete import Trimming
 from .idempotency import Idempotence, idempotence_end, record

@@ -8,17 +8,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from ...arguments.numbers import INT64_MAX, INT_MAX, parse_integer, parse_integer_between
-from ...arguments.options import Options, as_given, flag, option
-from ...dispatch.client import CLIENT_TRUSTED, Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, as_text
-from ...journal.optional import wrap_optional
-from ...operations import streams
-from ...resp.reply import array, bulk, bulk_array, integer
-from ...values.stream.block import Entry
-from ...values.stream.groups import DELIVERIES_MAX, Group
-from ...values.stream.ids import (
+from ...execution.client import CLIENT_TRUSTED, Client
+from ...execution.command import command, key
+from ...protocol.arguments.numbers import INT64_MAX, INT_MAX, parse_integer, parse_integer_between
+from ...protocol.arguments.options import Options, as_given, flag, option
+from ...protocol.errors import CommandError, as_text
+from ...protocol.reply import array, bulk, bulk_array, integer
+from ...storage.journal.optional import wrap_optional
+from ...storage.types.stream import operations as streams
+from ...storage.types.stream.block import Entry
+from ...storage.types.stream.groups import DELIVERIES_MAX, Group
+from ...storage.types.stream.ids import (
     claim_command,
     format_entries,
     format_id,

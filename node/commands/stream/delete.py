@@ -9,16 +9,16 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from ...arguments.numbers import INT64_MAX, parse_integer, parse_integer_between
-from ...arguments.options import Options, as_given, choice, option
-from ...dispatch.client import CLIENT_TRUSTED, Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, SyntaxError_
-from ...operations import streams
-from ...resp.reply import ZERO, array, integer
-from ...values.stream.block import ID_MAX
-from ...values.stream.ids import format_id, parse_id, parse_ids
-from ...values.stream.stream import Stream
+from ...execution.client import CLIENT_TRUSTED, Client
+from ...execution.command import command, key
+from ...protocol.arguments.numbers import INT64_MAX, parse_integer, parse_integer_between
+from ...protocol.arguments.options import Options, as_given, choice, option
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import ZERO, array, integer
+from ...storage.types.stream import operations as streams
+from ...storage.types.stream.block import ID_MAX
+from ...storage.types.stream.ids import format_id, parse_id, parse_ids
+from ...storage.types.stream.value import Stream
 
 BLOCKS_TRIMMED_MAX: Final = 100
 """Without LIMIT, approximate trimming stops after this many blocks."""

@@ -5,24 +5,17 @@ As in Redis, changes that only affect consumer groups do not fail WATCH.
 
 from __future__ import annotations
 
-from ...arguments.numbers import parse_integer
-from ...arguments.options import Options, flag, option
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...dispatch.docs import container_help
-from ...errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...operations import streams
-from ...resp.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
-from ...values.stream.groups import READ_UNKNOWN, Group
-from ...values.stream.ids import (
-    format_id,
-    parse_any_id,
-    parse_end,
-    parse_id,
-    parse_ids,
-    parse_start,
-)
-from ...values.stream.stream import Stream
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.arguments.options import Options, flag, option
+from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
+from ...protocol.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
+from ...storage.types.stream import operations as streams
+from ...storage.types.stream.groups import READ_UNKNOWN, Group
+from ...storage.types.stream.ids import format_id, parse_any_id, parse_end, parse_id, parse_ids, parse_start
+from ...storage.types.stream.value import Stream
+from ..docs import container_help
 from ._lookup import mark_metadata_modified
 from .read import create_consumer
 

@@ -11,18 +11,19 @@ from typing import Final
 
 import xxhash
 
-from ...arguments.numbers import parse_integer
-from ...arguments.options import Options, repeated
-from ...dispatch.client import CLIENT_TRUSTED, Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, NoSuchKeyError
-from ...journal.optional import configuration_entry, wrap_optional
-from ...operations import streams
-from ...resp.reply import OK
-from ...values.stream.block import UINT64_MAX
-from ...values.stream.idempotency import DURATION_MAX_SECONDS, ENTRIES_MAX, Producers
-from ...values.stream.ids import format_id, parse_id
-from ...values.stream.stream import Stream
+from ...execution.client import CLIENT_TRUSTED, Client
+from ...execution.command import command, key
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.arguments.options import Options, repeated
+from ...protocol.errors import CommandError, NoSuchKeyError
+from ...protocol.reply import OK
+from ...storage.journal.optional import wrap_optional
+from ...storage.types.stream import operations as streams
+from ...storage.types.stream.block import UINT64_MAX
+from ...storage.types.stream.format import configuration_entry
+from ...storage.types.stream.idempotency import DURATION_MAX_SECONDS, ENTRIES_MAX, Producers
+from ...storage.types.stream.ids import format_id, parse_id
+from ...storage.types.stream.value import Stream
 from ._lookup import mark_metadata_modified
 
 _ARGUMENT_COUNTS: Final = {b"IDMPAUTO": 1, b"IDMP": 2}

@@ -5,17 +5,17 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from ...arguments.numbers import parse_integer
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...dispatch.docs import container_help
-from ...errors import NoSuchKeyError, subcommand_error
-from ...operations import streams
-from ...resp.reply import ZERO, array, bulk, integer
-from ...values.stream.block import ID_MAX
-from ...values.stream.groups import NEVER, READ_UNKNOWN, Consumer, Group
-from ...values.stream.ids import format_entries, format_entry, format_id
-from ...values.stream.stream import Stream
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.errors import NoSuchKeyError, subcommand_error
+from ...protocol.reply import ZERO, array, bulk, integer
+from ...storage.types.stream import operations as streams
+from ...storage.types.stream.block import ID_MAX
+from ...storage.types.stream.groups import NEVER, READ_UNKNOWN, Consumer, Group
+from ...storage.types.stream.ids import format_entries, format_entry, format_id
+from ...storage.types.stream.value import Stream
+from ..docs import container_help
 from .groups import no_group_for_key
 
 FULL_DEFAULT_COUNT: Final = 10

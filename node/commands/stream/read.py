@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from ...arguments.numbers import INT64_MAX, parse_integer
-from ...dispatch.client import Client
-from ...dispatch.command import KeySpec, command
-from ...errors import CommandError, SyntaxError_, as_text
-from ...operations import streams
-from ...resp.reply import NO_REPLY, array, bulk, integer
-from ...values.stream.block import ID_MAX, Entry
-from ...values.stream.groups import DELIVERIES_MAX, Consumer, Group
-from ...values.stream.ids import claim_command, format_entries, format_entry, format_id, parse_id
-from ...values.stream.stream import Stream
+from ...execution.client import Client
+from ...execution.command import KeySpec, command
+from ...protocol.arguments.numbers import INT64_MAX, parse_integer
+from ...protocol.errors import CommandError, SyntaxError_, as_text
+from ...protocol.reply import NO_REPLY, array, bulk, integer
+from ...storage.types.stream import operations as streams
+from ...storage.types.stream.block import ID_MAX, Entry
+from ...storage.types.stream.groups import DELIVERIES_MAX, Consumer, Group
+from ...storage.types.stream.ids import claim_command, format_entries, format_entry, format_id, parse_id
+from ...storage.types.stream.value import Stream
 from ._lookup import mark_metadata_modified
 from .delete import Effects
 

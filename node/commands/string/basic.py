@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ...arguments.numbers import format_integer, parse_integer
-from ...dispatch.client import CLIENT_TRUSTED, Client
-from ...dispatch.command import command, key, keys
-from ...errors import CommandError, WrongTypeError
-from ...operations import strings
-from ...resp.reply import EMPTY_BULK, OK, ONE, ZERO, bulk, integer
+from ...execution.client import CLIENT_TRUSTED, Client
+from ...execution.command import command, key, keys
+from ...protocol.arguments.numbers import format_integer, parse_integer
+from ...protocol.errors import CommandError, WrongTypeError
+from ...protocol.reply import EMPTY_BULK, OK, ONE, ZERO, bulk, integer
+from ...storage.types.string import operations as strings
 from ..generic.expire import TIME_UNITS, expiry_ms
 
 

@@ -9,12 +9,12 @@ from collections.abc import Sequence
 
 from xxhash import xxh3_64_hexdigest
 
-from ...arguments.options import Options, one_of
-from ...dispatch.client import Client
-from ...dispatch.command import KeySpec, command, key
-from ...errors import CommandError
-from ...operations import strings
-from ...resp.reply import ONE, ZERO, bulk
+from ...execution.client import Client
+from ...execution.command import KeySpec, command, key
+from ...protocol.arguments.options import Options, one_of
+from ...protocol.errors import CommandError
+from ...protocol.reply import ONE, ZERO, bulk
+from ...storage.types.string import operations as strings
 
 DIGEST_CHARS = 16
 

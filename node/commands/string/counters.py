@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ...arguments.long_double import add_decimals
-from ...arguments.numbers import INT64_MIN, parse_integer
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...errors import CommandError
-from ...operations import strings
-from ...resp.reply import bulk, integer
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.arguments.long_double import add_decimals
+from ...protocol.arguments.numbers import INT64_MIN, parse_integer
+from ...protocol.errors import CommandError
+from ...protocol.reply import bulk, integer
+from ...storage.types.string import operations as strings
 
 
 @command(

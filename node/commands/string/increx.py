@@ -12,14 +12,14 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from ...arguments.long_double import BITS_MAX, format_long_double, from_ratio, parse_long_double
-from ...arguments.numbers import INT64_MAX, INT64_MIN, format_integer, parse_integer
-from ...arguments.options import Options, flag, one_of, option
-from ...dispatch.client import Client
-from ...dispatch.command import command, key
-from ...errors import CommandError, SyntaxError_
-from ...operations import strings
-from ...resp.reply import array
+from ...execution.client import Client
+from ...execution.command import command, key
+from ...protocol.arguments.long_double import BITS_MAX, format_long_double, from_ratio, parse_long_double
+from ...protocol.arguments.numbers import INT64_MAX, INT64_MIN, format_integer, parse_integer
+from ...protocol.arguments.options import Options, flag, one_of, option
+from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.reply import array
+from ...storage.types.string import operations as strings
 from ..generic.expire import TIME_UNITS, Time, expire_at, expiry_ms
 
 Number = int | Fraction | float

@@ -6,14 +6,14 @@ Redis does, so the reported ranges are the same.
 
 from __future__ import annotations
 
-from ...arguments.numbers import parse_integer
-from ...arguments.options import Options, flag, option
-from ...dispatch.client import Client
-from ...dispatch.command import command, keys
-from ...errors import CommandError
+from ...execution.client import Client
+from ...execution.command import command, keys
 from ...native.binding import overridden_in_c
-from ...operations import strings
-from ...resp.reply import array, bulk, integer
+from ...protocol.arguments.numbers import parse_integer
+from ...protocol.arguments.options import Options, flag, option
+from ...protocol.errors import CommandError
+from ...protocol.reply import array, bulk, integer
+from ...storage.types.string import operations as strings
 
 CELL_BYTES = 4
 """The size of a cell in Redis's table. As in Redis, the table's size is limited by proto-max-bulk-len."""

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ...arguments.numbers import INT_MAX, integer_or_none
-from ...arguments.options import Options, flag, one_of
-from ...dispatch.client import Client
-from ...dispatch.command import KeySpec, command, key
-from ...errors import CommandError
-from ...operations import strings
-from ...resp.reply import OK, ONE, ZERO, bulk
+from ...execution.client import Client
+from ...execution.command import KeySpec, command, key
+from ...protocol.arguments.numbers import INT_MAX, integer_or_none
+from ...protocol.arguments.options import Options, flag, one_of
+from ...protocol.errors import CommandError
+from ...protocol.reply import OK, ONE, ZERO, bulk
+from ...storage.types.string import operations as strings
 from ..generic.expire import TIME_UNITS, Time, expire_at, expiry_ms
 from .basic import get, set_expiring
 from .compare_and_set import ComparisonOptions, has_comparison_word, is_met

@@ -1,5 +1,5 @@
 /* Log `crashed by signal: N` on a fatal signal, as Redis does, then chain to the previous handler (faulthandler's). See
-   node/process/crash_log.py. */
+   node/server/process/crash_log.py. */
 
 #include "native.h"
 #include <signal.h>

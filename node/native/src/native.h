@@ -305,7 +305,7 @@ static inline int compare_scored(Scored one, Scored other) {
     return order != 0 || other.member.data == NULL ? order : compare_slices(one.member, other.member);
 }
 
-/* Convert a `Bound` (node/values/score_index.py). Returns false, without an exception, for unexpected types. */
+/* Convert a `Bound` (node/storage/types/sorted_set/score_index.py). Returns false, without an exception, for unexpected types. */
 bool native_read_bound(PyObject *tuple, Scored *bound, bool *inclusive);
 
 /* -- Keys of a database */
@@ -466,7 +466,7 @@ static inline Py_ssize_t native_parse_count(PyObject *argument) {
     return number;
 }
 
-/* `Options.leading` and `Options.parse` (node/arguments/options.py). */
+/* `Options.leading` and `Options.parse` (node/protocol/arguments/options.py). */
 PyObject *native_parse_leading_options(PyObject *module, PyObject *const *args, Py_ssize_t count);
 PyObject *native_parse_options(PyObject *module, PyObject *const *args, Py_ssize_t count);
 

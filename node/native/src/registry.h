@@ -6,41 +6,41 @@
 
 /* X(module, class, alias in C, slots used). Slot offsets are resolved once, so FIELD is as fast as a struct access. */
 #define EACH_CLASS(X) \
-    X("keyspace.accesses", Accesses, accesses, ACCESSES_SLOTS) \
-    X("journal.backlog", Backlog, backlog, BACKLOG_SLOTS) \
-    X("dispatch.client", Client, client, CLIENT_SLOTS) \
-    X("clock", Clock, clock, CLOCK_SLOTS) \
-    X("dispatch.command", Command, command, COMMAND_SLOTS) \
-    X("dispatch.connection", Connection, connection, CONNECTION_SLOTS) \
-    X("keyspace.database", Database, database, DATABASE_SLOTS) \
-    X("dispatch.dispatcher", Dispatcher, dispatcher, DISPATCHER_SLOTS) \
+    X("storage.keyspace.accesses", Accesses, accesses, ACCESSES_SLOTS) \
+    X("storage.journal.backlog", Backlog, backlog, BACKLOG_SLOTS) \
+    X("execution.client", Client, client, CLIENT_SLOTS) \
+    X("host.clock", Clock, clock, CLOCK_SLOTS) \
+    X("execution.command", Command, command, COMMAND_SLOTS) \
+    X("execution.connection", Connection, connection, CONNECTION_SLOTS) \
+    X("storage.keyspace.database", Database, database, DATABASE_SLOTS) \
+    X("execution.dispatch.dispatcher", Dispatcher, dispatcher, DISPATCHER_SLOTS) \
     X("scripting.engine", Engine, engine, ENGINE_SLOTS) \
     X("persistence.rdb.writer", EntryWriter, entry_writer, ENTRY_WRITER_SLOTS) \
-    X("values.expiry_index", ExpiryIndex, expiry, EXPIRY_SLOTS) \
-    X("values.hash", Hash, hash, HASH_SLOTS) \
-    X("journal.journal", Journal, journal, JOURNAL_SLOTS) \
-    X("keyspace.keyspace", Keyspace, keyspace, KEYSPACE_SLOTS) \
-    X("values.list", List, list, LIST_SLOTS) \
+    X("storage.expiry_index", ExpiryIndex, expiry, EXPIRY_SLOTS) \
+    X("storage.types.hash.value", Hash, hash, HASH_SLOTS) \
+    X("storage.journal.journal", Journal, journal, JOURNAL_SLOTS) \
+    X("storage.keyspace.keyspace", Keyspace, keyspace, KEYSPACE_SLOTS) \
+    X("storage.types.list.value", List, list, LIST_SLOTS) \
     X("replication.primary", PrimarySide, primary_side, PRIMARY_SIDE_SLOTS) \
-    X("pubsub.channels", PubSub, pubsub, NO_SLOTS) \
-    X("resp.parser", RequestParser, parser, PARSER_SLOTS) \
+    X("execution.pubsub.channels", PubSub, pubsub, NO_SLOTS) \
+    X("protocol.parser", RequestParser, parser, PARSER_SLOTS) \
     X("persistence.rdb.writer", Progress, progress, PROGRESS_SLOTS) \
     X("networking.reactor", Reactor, reactor, REACTOR_SLOTS) \
     X("replication.replica_link", ReplicaLink, replica_link, REPLICA_LINK_SLOTS) \
-    X("resp.reply", Resp3, resp3, NO_SLOTS) \
+    X("protocol.reply", Resp3, resp3, NO_SLOTS) \
     X("scripting.running", ScriptRunner, runner, RUNNER_SLOTS) \
-    X("values.score_index", ScoreIndex, score_index, SCORE_INDEX_SLOTS) \
-    X("values.stream.block", OpenBlock, open_block, OPEN_BLOCK_SLOTS) \
-    X("values.stream.stream", Stream, stream_value, STREAM_VALUE_SLOTS) \
-    X("values.set", Set, set, SET_SLOTS) \
-    X("values.sorted_set", SortedSet, sorted_set, SORTED_SET_SLOTS) \
+    X("storage.types.sorted_set.score_index", ScoreIndex, score_index, SCORE_INDEX_SLOTS) \
+    X("storage.types.stream.block", OpenBlock, open_block, OPEN_BLOCK_SLOTS) \
+    X("storage.types.stream.value", Stream, stream_value, STREAM_VALUE_SLOTS) \
+    X("storage.types.set.value", Set, set, SET_SLOTS) \
+    X("storage.types.sorted_set.value", SortedSet, sorted_set, SORTED_SET_SLOTS) \
     X("persistence.rdb.reader", SnapshotReader, snapshot_reader, SNAPSHOT_READER_SLOTS) \
     X("networking.traffic", Stats, stats, STATS_SLOTS) \
-    X("values.table", Table, table, TABLE_SLOTS) \
-    X("dispatch.user", User, user, USER_SLOTS) \
-    X("dispatch.client", Transaction, transaction, TRANSACTION_SLOTS) \
-    X("dispatch.blocking", Blocking, blocking, NO_SLOTS) \
-    X("dispatch.permits", Permit, permit, PERMIT_SLOTS)
+    X("storage.table", Table, table, TABLE_SLOTS) \
+    X("execution.acl.user", User, user, USER_SLOTS) \
+    X("execution.client", Transaction, transaction, TRANSACTION_SLOTS) \
+    X("execution.blocking", Blocking, blocking, NO_SLOTS) \
+    X("execution.dispatch.permits", Permit, permit, PERMIT_SLOTS)
 
 #define ACCESSES_SLOTS(X) X(_since_ms) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
@@ -194,91 +194,91 @@
 
 /* X(module, name): integers, available as `constants.NAME`. */
 #define EACH_CONSTANT(X) \
-    X("dispatch.dispatcher", FINISH_FLAGS) \
-    X("dispatch.permits", DATABASE_SHIFT) \
-    X("dispatch.connection", DIRECT_READ_FLAGS) \
-    X("dispatch.command", CHECK_CHANNELS) \
-    X("keyspace.accesses", AHEAD_SHARE) \
-    X("keyspace.accesses", FREQUENCY_BITS) \
-    X("keyspace.accesses", FREQUENCY_INITIAL) \
-    X("keyspace.accesses", FREQUENCY_MAX) \
-    X("keyspace.accesses", MINUTE_MAX) \
-    X("keyspace.accesses", MINUTE_MS) \
-    X("keyspace.accesses", METADATA_BITS) \
-    X("keyspace.accesses", METADATA_MAX) \
-    X("keyspace.accesses", TICK_SHIFT) \
-    X("memory.eviction", LARGE_BYTES) \
-    X("keyspace.database", SLOT_COUNT) \
-    X("keyspace.database", SLOT_DICT_MAX_ENTRIES) \
-    X("values.expiry_index", BUCKET_SHIFT) \
-    X("values.expiry_index", LAG_BITS) \
-    X("values.expiry_index", SHARDS) \
-    X("dispatch.client", CLIENT_CLOSING) \
-    X("dispatch.client", CLIENT_BLOCKED) \
-    X("dispatch.client", CLIENT_RECEIVES_PUSHES) \
-    X("dispatch.connection", MESSAGE_COPIED_MAX_BYTES) \
-    X("dispatch.connection", READ_CHUNK_BYTES) \
-    X("dispatch.connection", READ_CHUNK_LARGE_BYTES) \
-    X("dispatch.connection", BATCH_COMMANDS_MAX) \
-    X("dispatch.connection", BATCH_NS) \
+    X("execution.dispatch.dispatcher", FINISH_FLAGS) \
+    X("execution.dispatch.permits", DATABASE_SHIFT) \
+    X("execution.connection", DIRECT_READ_FLAGS) \
+    X("execution.command", CHECK_CHANNELS) \
+    X("storage.keyspace.accesses", AHEAD_SHARE) \
+    X("storage.keyspace.accesses", FREQUENCY_BITS) \
+    X("storage.keyspace.accesses", FREQUENCY_INITIAL) \
+    X("storage.keyspace.accesses", FREQUENCY_MAX) \
+    X("storage.keyspace.accesses", MINUTE_MAX) \
+    X("storage.keyspace.accesses", MINUTE_MS) \
+    X("storage.keyspace.accesses", METADATA_BITS) \
+    X("storage.keyspace.accesses", METADATA_MAX) \
+    X("storage.keyspace.accesses", TICK_SHIFT) \
+    X("execution.memory.eviction", LARGE_BYTES) \
+    X("storage.keyspace.database", SLOT_COUNT) \
+    X("storage.keyspace.database", SLOT_DICT_MAX_ENTRIES) \
+    X("storage.expiry_index", BUCKET_SHIFT) \
+    X("storage.expiry_index", LAG_BITS) \
+    X("storage.expiry_index", SHARDS) \
+    X("execution.client", CLIENT_CLOSING) \
+    X("execution.client", CLIENT_BLOCKED) \
+    X("execution.client", CLIENT_RECEIVES_PUSHES) \
+    X("execution.connection", MESSAGE_COPIED_MAX_BYTES) \
+    X("execution.connection", READ_CHUNK_BYTES) \
+    X("execution.connection", READ_CHUNK_LARGE_BYTES) \
+    X("execution.connection", BATCH_COMMANDS_MAX) \
+    X("execution.connection", BATCH_NS) \
     X("networking.reactor", DRAIN_TARGET_NS) \
     X("networking.reactor", STALL_NS) \
     X("networking.reactor", EVENTS_PER_POLL) \
     X("networking.reactor", EVENTS_PER_POLL_MIN) \
-    X("dispatch.histogram", BUCKETS) \
-    X("dispatch.histogram", STEP_BITS) \
-    X("dispatch.histogram", TIME_MAX_NS) \
-    X("datatypes.list", NODE_MAX_BYTES) \
-    X("encodings.rdb", OPCODE_EXPIRETIME_MS) \
-    X("encodings.rdb", OPCODE_RESIZEDB) \
-    X("encodings.rdb", OPCODE_SLOT_INFO) \
-    X("encodings.rdb", QUICKLIST_NODE_PACKED) \
-    X("encodings.rdb", TYPE_HASH) \
-    X("encodings.rdb", TYPE_HASH_LISTPACK) \
-    X("encodings.rdb", TYPE_LIST_QUICKLIST_2) \
-    X("encodings.rdb", TYPE_SET) \
-    X("encodings.rdb", TYPE_SET_INTSET) \
-    X("encodings.rdb", TYPE_SET_LISTPACK) \
-    X("encodings.rdb", TYPE_STRING) \
-    X("encodings.rdb", TYPE_ZSET_2) \
-    X("encodings.rdb", TYPE_ZSET_LISTPACK) \
+    X("execution.histogram", BUCKETS) \
+    X("execution.histogram", STEP_BITS) \
+    X("execution.histogram", TIME_MAX_NS) \
+    X("storage.types.list.format", NODE_MAX_BYTES) \
+    X("storage.codecs.rdb", OPCODE_EXPIRETIME_MS) \
+    X("storage.codecs.rdb", OPCODE_RESIZEDB) \
+    X("storage.codecs.rdb", OPCODE_SLOT_INFO) \
+    X("storage.codecs.rdb", QUICKLIST_NODE_PACKED) \
+    X("storage.codecs.rdb", TYPE_HASH) \
+    X("storage.codecs.rdb", TYPE_HASH_LISTPACK) \
+    X("storage.codecs.rdb", TYPE_LIST_QUICKLIST_2) \
+    X("storage.codecs.rdb", TYPE_SET) \
+    X("storage.codecs.rdb", TYPE_SET_INTSET) \
+    X("storage.codecs.rdb", TYPE_SET_LISTPACK) \
+    X("storage.codecs.rdb", TYPE_STRING) \
+    X("storage.codecs.rdb", TYPE_ZSET_2) \
+    X("storage.codecs.rdb", TYPE_ZSET_LISTPACK) \
     X("persistence.rdb.writer", CHUNK_BYTES) \
     X("replication.replica_link", STREAM_OUTPUT_HIGH_BYTES) \
-    X("resp.parser", INLINE_MAX_BYTES) \
+    X("protocol.parser", INLINE_MAX_BYTES) \
     X("scripting.engine", FAILED) \
     X("scripting.engine", UNCHECKED_STRING_BYTES) \
     X("scripting.running", LONG_CALL_NS) \
-    X("values.list", ANY_FITS_BYTES) \
-    X("values.list", HEADER_BYTES) \
-    X("values.list", LONG_MIN_BYTES) \
-    X("values.list", NODE_MAX_ELEMENTS) \
-    X("values.packed", PACKED_EXPIRING_HASH) \
-    X("values.packed", PACKED_HASH) \
-    X("values.packed", PACKED_INTSET) \
-    X("values.packed", PACKED_LIST) \
-    X("values.packed", PACKED_MAX_ELEMENTS) \
-    X("values.packed", PACKED_MAX_LIST_BYTES) \
-    X("values.packed", PACKED_QUICKLIST) \
-    X("values.packed", PACKED_SET) \
-    X("values.packed", SCANNED_MAX_BYTES) \
-    X("values.packed", PACKED_SORTED_SET) \
-    X("values.score_index", BLOCK_MAX_ENTRIES) \
-    X("values.score_index", BLOCK_MIN_ENTRIES) \
-    X("values.score_index", JOINED_MAX_ENTRIES) \
-    X("values.sorted_set", UNORDERED_MAX_ENTRIES) \
-    X("values.stream.block", ENTRY_MAX_BYTES) \
-    X("values.stream.block", LONG_OVERHEAD) \
-    X("values.stream.block", SHORT_MAX_BYTES) \
-    X("values.stream.block", SHORT_OVERHEAD) \
-    X("values.stream.block", DATA_MAX_BYTES) \
-    X("values.table", DEPTH_MAX) \
-    X("values.table", DICT_MAX_ENTRIES) \
-    X("values.table", MERGED_MAX_ENTRIES) \
-    X("values.table", MERGE_BELOW_ENTRIES) \
-    X("values.table", PARTITION_MAX_ENTRIES) \
-    X("values.table", SAMPLE_BOUND_FACTOR)
+    X("storage.types.list.value", ANY_FITS_BYTES) \
+    X("storage.types.list.value", HEADER_BYTES) \
+    X("storage.types.list.value", LONG_MIN_BYTES) \
+    X("storage.types.list.value", NODE_MAX_ELEMENTS) \
+    X("storage.types.packed", PACKED_EXPIRING_HASH) \
+    X("storage.types.packed", PACKED_HASH) \
+    X("storage.types.packed", PACKED_INTSET) \
+    X("storage.types.packed", PACKED_LIST) \
+    X("storage.types.packed", PACKED_MAX_ELEMENTS) \
+    X("storage.types.packed", PACKED_MAX_LIST_BYTES) \
+    X("storage.types.packed", PACKED_QUICKLIST) \
+    X("storage.types.packed", PACKED_SET) \
+    X("storage.types.packed", SCANNED_MAX_BYTES) \
+    X("storage.types.packed", PACKED_SORTED_SET) \
+    X("storage.types.sorted_set.score_index", BLOCK_MAX_ENTRIES) \
+    X("storage.types.sorted_set.score_index", BLOCK_MIN_ENTRIES) \
+    X("storage.types.sorted_set.score_index", JOINED_MAX_ENTRIES) \
+    X("storage.types.sorted_set.value", UNORDERED_MAX_ENTRIES) \
+    X("storage.types.stream.block", ENTRY_MAX_BYTES) \
+    X("storage.types.stream.block", LONG_OVERHEAD) \
+    X("storage.types.stream.block", SHORT_MAX_BYTES) \
+    X("storage.types.stream.block", SHORT_OVERHEAD) \
+    X("storage.types.stream.block", DATA_MAX_BYTES) \
+    X("storage.table", DEPTH_MAX) \
+    X("storage.table", DICT_MAX_ENTRIES) \
+    X("storage.table", MERGED_MAX_ENTRIES) \
+    X("storage.table", MERGE_BELOW_ENTRIES) \
+    X("storage.table", PARTITION_MAX_ENTRIES) \
+    X("storage.table", SAMPLE_BOUND_FACTOR)
 
 /* X(module, name): tuples, available as global variables. */
-#define EACH_TUPLE(X) X("datatypes.string", SHARED_INTEGERS)
+#define EACH_TUPLE(X) X("storage.types.string.format", SHARED_INTEGERS)
 
 #endif

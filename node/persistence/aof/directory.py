@@ -8,8 +8,8 @@ import shutil
 from pathlib import Path
 
 from ...config.config import Config
-from ...encodings.errors import LoadError
-from ...files import sync_directory, write_atomically
+from ...host.files import sync_directory, write_atomically
+from ...storage.codecs.errors import LoadError
 from ..lock import FileLock
 from .manifest import BASE, FileEntry, Manifest, ManifestError
 

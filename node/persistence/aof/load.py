@@ -14,13 +14,13 @@ from pathlib import Path
 from time import perf_counter
 from typing import BinaryIO, Final
 
-from ...dispatch.client import Client
-from ...dispatch.dispatcher import Dispatcher
-from ...dispatch.replay import UNKNOWN, Replayer, ReplayError
-from ...encodings.errors import LoadError, RdbFormatError
-from ...errors import is_internal_error, is_missing_dependency
-from ...process.logging import user_data
-from ...resp.parser import RequestParser
+from ...execution.client import Client
+from ...execution.dispatch.dispatcher import Dispatcher
+from ...execution.dispatch.replay import UNKNOWN, Replayer, ReplayError
+from ...host.logging import user_data
+from ...protocol.errors import is_internal_error, is_missing_dependency
+from ...protocol.parser import RequestParser
+from ...storage.codecs.errors import LoadError, RdbFormatError
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
 from .directory import AofFiles
 from .manifest import BASE, FileEntry

@@ -18,18 +18,18 @@ from typing import Final, Protocol
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...config.kinds import ConfigError
-from ...dispatch.admission import Admission
-from ...dispatch.client import CLIENT_PRIMARY, Client
-from ...dispatch.command import CHECK_ANY, CHECK_WRITE, Command
-from ...dispatch.connection import close_unanswered
-from ...dispatch.dispatcher import Dispatcher
-from ...encodings.errors import LoadError
-from ...errors import CommandError
-from ...files import write_snapshot_file
-from ...journal.backlog import Backlog
+from ...execution.admission import Admission
+from ...execution.client import CLIENT_PRIMARY, Client
+from ...execution.command import CHECK_ANY, CHECK_WRITE, Command
+from ...execution.connection import close_unanswered
+from ...execution.dispatch.dispatcher import Dispatcher
+from ...execution.observability.latency import LatencyMonitor
+from ...host.files import write_snapshot_file
+from ...host.internal_errors import panic
 from ...networking.reactor import Reactor
-from ...process.internal_errors import panic
-from ...process.latency import LatencyMonitor
+from ...protocol.errors import CommandError
+from ...storage.codecs.errors import LoadError
+from ...storage.journal.backlog import Backlog
 from ..fsync_thread import Disk
 from ..latest import position_aux
 from ..snapshots import Persistence

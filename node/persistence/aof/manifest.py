@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final, Self
 
-from ...resp.quoting import quote, split_args
+from ...protocol.quoting import quote, split_args
 
 BASE, INCREMENT, HISTORY = "b", "i", "h"
 LINE_MAX_BYTES: Final = 1024

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
-from ...datatypes.rewrite import rewrite_key
-from ...files import temporary_rdb_path, write_snapshot_file
+from ...host.files import temporary_rdb_path, write_snapshot_file
+from ...storage.types.rewrite import rewrite_key
 from ..fork import Child, Report
 from ..latest import RDB_NAME_AUX
 from ..rdb.writer import Progress

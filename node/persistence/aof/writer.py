@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ...platform import sync_data
+from ...host.platform import sync_data
 from ..fsync_thread import Disk, DiskJob
 
 if TYPE_CHECKING:

@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from ...datatypes.base import Commands, Limits, encode_entry
-from ...encodings import rdb
-from ...encodings.crc64 import crc64
-from ...encodings.errors import RdbFormatError
-from ...values.hash import Hash
-from ...values.list import List
-from ...values.packed import Packed, has_field_ttls, packed
-from ...values.set import Set
-from ...values.sorted_set import SortedSet
+from ...storage.codecs import rdb
+from ...storage.codecs.crc64 import crc64
+from ...storage.codecs.errors import RdbFormatError
+from ...storage.types.base import Commands, Limits, encode_entry
+from ...storage.types.hash.value import Hash
+from ...storage.types.list.value import List
+from ...storage.types.packed import Packed, has_field_ttls, packed
+from ...storage.types.set.value import Set
+from ...storage.types.sorted_set.value import SortedSet
 from .reader import CHECKSUM_BYTES, Entry, SnapshotReader
 
 FULL_BYTES: Final = 32 * 1024

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from ...datatypes.base import Limits
-from ...encodings.errors import RdbFormatError
-from ...keyspace import metadata
-from ...keyspace.keyspace import Keyspace
+from ...host.logging import user_data
 from ...native.binding import native
-from ...process.logging import user_data
-from ...values.packed import COLLECTIONS, packed
+from ...storage.codecs.errors import RdbFormatError
+from ...storage.keyspace import metadata
+from ...storage.keyspace.keyspace import Keyspace
+from ...storage.types.base import Limits
+from ...storage.types.packed import COLLECTIONS, packed
 from .reader import Entry, SnapshotReader
 
 log = logging.getLogger("pyredis")

@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ...datatypes.base import Limits, read_value
-from ...datatypes.module import read_parts
-from ...datatypes.readers import PartsReader
-from ...encodings import rdb
-from ...encodings.crc64 import crc64
-from ...encodings.errors import RdbFormatError
-from ...keyspace.database import Value
 from ...native.binding import overridden_in_c
-from ...values.list import SAFETY_BYTES, size_class_bytes
-from ...values.packed import PACKED_MAX_ELEMENTS
-from ...values.table import DICT_MAX_ENTRIES
+from ...storage.codecs import rdb
+from ...storage.codecs.crc64 import crc64
+from ...storage.codecs.errors import RdbFormatError
+from ...storage.keyspace.database import Value
+from ...storage.table import DICT_MAX_ENTRIES
+from ...storage.types.base import Limits, read_value
+from ...storage.types.list.value import SAFETY_BYTES, size_class_bytes
+from ...storage.types.module import read_parts
+from ...storage.types.packed import PACKED_MAX_ELEMENTS
+from ...storage.types.readers import PartsReader
 
 HEADER_BYTES: Final = 9
 CHECKSUM_BYTES: Final = 8

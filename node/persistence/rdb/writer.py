@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from ...datatypes.base import encode_value
-from ...encodings import rdb
-from ...encodings.crc64 import crc64
-from ...keyspace.database import Database, Value
-from ...keyspace.keyspace import Keyspace
 from ...native.binding import overridden_in_c
-from ...values.expiry_index import ExpiryIndex
-from ...values.table import Mapping
+from ...storage.codecs import rdb
+from ...storage.codecs.crc64 import crc64
+from ...storage.expiry_index import ExpiryIndex
+from ...storage.keyspace.database import Database, Value
+from ...storage.keyspace.keyspace import Keyspace
+from ...storage.table import Mapping
+from ...storage.types.base import encode_value
 from ...version import REDIS_VERSION
 
 CHUNK_BYTES: Final = 1 << 16

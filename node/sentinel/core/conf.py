@@ -8,7 +8,7 @@ from typing import Final
 
 from ...config.config import SentinelLine, file_error
 from ...config.kinds import ConfigError, parse_integer
-from ...errors import CommandError
+from ...protocol.errors import CommandError
 from .context import ID_LENGTH, Context
 from .hosts import parse_ip
 from .instances import Instance, Vote

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ...errors import CommandError
+from ...protocol.errors import CommandError
 from .context import Context
 from .election import Election
 from .failover import FENCE_MAX_MS, FENCE_PORT, Failover

@@ -49,7 +49,7 @@ def choose_replacement(group: Group, now_ms: int) -> Node | None:
 
 
 def _choose_copy(group: Group) -> Node | None:
-    """Choose by the rule of docs/recovery.md, when the primary answers but has lost data or its role.
+    """Choose by the rule of docs/guides/recovery.md, when the primary answers but has lost data or its role.
 
     The primary is then one candidate among the others. If it has lost data, a replica that has more is intact, and any
     other copy has to wait until all have reported.

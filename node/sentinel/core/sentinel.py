@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ...errors import CommandError
+from ...protocol.errors import CommandError
 from .context import Context
 from .effects import Effect, Event
 from .group import Group

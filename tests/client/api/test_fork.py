@@ -18,7 +18,8 @@ import pytest
 import redis
 import trio
 from pyredis_cluster import AsyncioClusterClient, TrioClusterClient
-from pyredis_cluster.recipes import FixedWindow, sender
+from pyredis_cluster.client.recipes import sender
+from pyredis_cluster.recipes import FixedWindow
 from pyredis_cluster.testing import LocalCluster, LocalNode
 from redis.cache import CacheConfig
 

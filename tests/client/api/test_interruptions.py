@@ -17,7 +17,8 @@ import pytest
 from pyredis_cluster import ClusterClient
 from pyredis_cluster import client as client_package
 from pyredis_cluster.client.core.locking import call_locked
-from pyredis_cluster.recipes import FixedWindow, sender
+from pyredis_cluster.client.recipes import sender
+from pyredis_cluster.recipes import FixedWindow
 from pyredis_cluster.testing import LocalNode
 from redis.cache import CacheConfig
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from pyredis_cluster.client.transport.tls import make_context
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
-from pyredis_cluster.node import server as _bound  # noqa: F401 - binds the C extension's overrides
+from pyredis_cluster.node.server import data_node as _bound  # noqa: F401 - binds the C extension's overrides
 
 BUFFER_BYTES = 4096
 Pair = tuple[TlsSocket, TlsSocket]

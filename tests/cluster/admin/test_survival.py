@@ -1,4 +1,4 @@
-"""`create` reports what the Persistence table of docs/consistency.md promises."""
+"""`create` reports what the Persistence table of docs/guides/consistency.md promises."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ import pytest
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.dashboard.security import LOGINS_MAX, Logins
 from pyredis_cluster.dashboard.server import CONNECTIONS_MAX
-from pyredis_cluster.node.platform import IS_LINUX
+from pyredis_cluster.node.host.platform import IS_LINUX
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.dashboard import TIMEOUT_S, Api, serve_dashboard

@@ -1,4 +1,4 @@
-"""The examples of docs/importing.md."""
+"""The examples of docs/guides/importing.md."""
 
 from __future__ import annotations
 

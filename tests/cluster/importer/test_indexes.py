@@ -10,7 +10,7 @@ from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.importer.indexes import Definition, changes_definitions, deletes_documents
 from pyredis_cluster.testing import LocalCluster
 
-from tests.cluster.modules.search.support import ask
+from tests.node.modules.builtin.search.support import ask
 from tests.support.node import Node
 from tests.support.processes import Processes, ServerProcess, wait_until
 

@@ -19,7 +19,7 @@ MODULE = """
 import os, resource, signal, threading
 from pyredis_cluster.modules import Module
 from pyredis_cluster.node.persistence import fork
-from pyredis_cluster.node.process.internal_errors import panic
+from pyredis_cluster.node.host.internal_errors import panic
 
 module = Module("buggy")
 
@@ -62,7 +62,7 @@ def test_deleted_node_fails(place):
         provoke(node, place)
 
 def test_in_process_fails():
-    from pyredis_cluster.node.process.internal_errors import report
+    from pyredis_cluster.node.host.internal_errors import report
     report("here", KeyError())
 """
 

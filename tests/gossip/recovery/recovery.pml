@@ -1,4 +1,4 @@
-/* A Spin model of docs/recovery.md: one shard of three copies. test_model.py checks it.
+/* A Spin model of docs/guides/recovery.md: one shard of three copies. test_model.py checks it.
  *
  * The voters are a single register, so an election, a promise and a change of the in-sync set are atomic, and a choice
  * sees current reports. The simulator covers their messages. A replaced primary keeps running until it learns of that.

@@ -17,7 +17,7 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import NodeRecord
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY, Client
+from pyredis_cluster.node.execution.client import CLIENT_PRIMARY, Client
 from pyredis_cluster.node.main import create_server
 
 from tests.support.processes import free_port

@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass, field
 
 import pytest
-from pyredis_cluster.node.journal.epoch import ANCESTORS_MAX, DataEpoch
+from pyredis_cluster.node.storage.journal.epoch import ANCESTORS_MAX, DataEpoch
 
 SHARD_ID = "a" * 40
 

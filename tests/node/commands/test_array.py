@@ -5,10 +5,10 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from pyredis_cluster.node.arguments import regex
-from pyredis_cluster.node.datatypes.payload import seal, unseal
-from pyredis_cluster.node.datatypes.rewrite import ELEMENTS_MAX, rewrite_key
-from pyredis_cluster.node.keyspace.digest import value_digest
+from pyredis_cluster.node.protocol.arguments import regex
+from pyredis_cluster.node.storage.keyspace.digest import value_digest
+from pyredis_cluster.node.storage.types.payload import seal, unseal
+from pyredis_cluster.node.storage.types.rewrite import ELEMENTS_MAX, rewrite_key
 
 from tests.support.node import Node
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.node.values.bits import find_bit
+from pyredis_cluster.node.storage.types.string.bits import find_bit
 
 if TYPE_CHECKING:
     from tests.support.node import Node

@@ -7,10 +7,10 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from pyredis_cluster.node.keyspace.expiry_rule import ExpiryPolicy
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
-from pyredis_cluster.node.values.packed import Packed, kind_of, unpacked
+from pyredis_cluster.node.storage.keyspace.expiry_rule import ExpiryPolicy
+from pyredis_cluster.node.storage.types.packed import Packed, kind_of, unpacked
 
 from tests.node.persistence.rdb.test_snapshot import read
 from tests.support.node import Node

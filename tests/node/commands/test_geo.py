@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.node.values.geohash import decode, distance_m, encode
+from pyredis_cluster.node.storage.types.sorted_set.geohash import decode, distance_m, encode
 
 if TYPE_CHECKING:
     from tests.support.node import Node

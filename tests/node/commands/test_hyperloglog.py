@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.node.values import hyperloglog as hll
+from pyredis_cluster.node.storage.types.hyperloglog import value as hll
 
 if TYPE_CHECKING:
     from tests.support.node import Node

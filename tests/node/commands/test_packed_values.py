@@ -7,10 +7,10 @@ from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.datatypes.base import encoding, type_of
-from pyredis_cluster.node.dispatch.command import Command
-from pyredis_cluster.node.dispatch.docs import subcommands_of
-from pyredis_cluster.node.values.packed import Packed, kind_of, packed, unpacked
+from pyredis_cluster.node.commands.docs import subcommands_of
+from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.storage.types.base import encoding, type_of
+from pyredis_cluster.node.storage.types.packed import Packed, kind_of, packed, unpacked
 
 pytestmark = pytest.mark.exhaustive
 

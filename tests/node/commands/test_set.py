@@ -6,7 +6,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.values.packed import unpacked
+from pyredis_cluster.node.storage.types.packed import unpacked
 
 if TYPE_CHECKING:
     from tests.support.node import Node
@@ -71,7 +71,7 @@ def test_members_of_an_integer_set_come_in_order(node: Node) -> None:
 
 
 def test_members_are_a_set_in_resp3(node: Node) -> None:
-    from pyredis_cluster.node.resp.reply import RESP3
+    from pyredis_cluster.node.protocol.reply import RESP3
 
     node.ask("SADD", "s", 1)
     node.client.resp = RESP3

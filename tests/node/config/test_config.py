@@ -12,7 +12,7 @@ from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.kinds import BufferLimit, ConfigError, Flags
 from pyredis_cluster.node.config.rewrite import rewrite
 from pyredis_cluster.node.config.table import DIRECTIVES
-from pyredis_cluster.node.errors import CommandError
+from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.version import REDIS_VERSION
 
 

@@ -8,7 +8,7 @@ import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import DIRECTIVES
-from pyredis_cluster.node.errors import CommandError
+from pyredis_cluster.node.protocol.errors import CommandError
 
 REJECTED, HARMLESS = next((each.name, str(each.default)) for each in DIRECTIVES if Flags.REJECTED in each.flags)
 IGNORED = next(each.name for each in DIRECTIVES if Flags.IGNORED in each.flags and each.default is True)

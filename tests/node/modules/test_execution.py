@@ -8,9 +8,9 @@ from random import Random
 
 import pytest
 from pyredis_cluster.modules import Value
-from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY
-from pyredis_cluster.node.dispatch.replay import PartialTransactionError, Replayer, ReplayError
-from pyredis_cluster.node.keyspace.digest import dataset_digest
+from pyredis_cluster.node.execution.client import CLIENT_PRIMARY
+from pyredis_cluster.node.execution.dispatch.replay import PartialTransactionError, Replayer, ReplayError
+from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
 
 from tests.node.modules.conftest import SAMPLE
 from tests.support.node import Node, served, wait

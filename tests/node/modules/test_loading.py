@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.main import create_server
-from pyredis_cluster.node.server import Server
+from pyredis_cluster.node.server.data_node import Server
 
 from tests.node.modules.conftest import SAMPLE
 from tests.support.node import Node

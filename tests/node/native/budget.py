@@ -13,7 +13,8 @@ from collections import Counter
 from types import FrameType
 from typing import Any
 
-from pyredis_cluster.node.dispatch import connection, dispatcher
+from pyredis_cluster.node.execution import connection
+from pyredis_cluster.node.execution.dispatch import dispatcher
 from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.networking import reactor
 

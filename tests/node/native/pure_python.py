@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import Any
 from unittest.mock import patch
 
-import pyredis_cluster.node.server  # noqa: F401 (it binds them)
+import pyredis_cluster.node.server.data_node  # noqa: F401 (it binds them)
 from pyredis_cluster.node.native import binding
 from pyredis_cluster.node.native.binding import originals
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from pyredis_cluster.node.encodings import rdb
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
 from pyredis_cluster.node.persistence.rdb.reader import CHECKSUM_BYTES, HEADER_BYTES
+from pyredis_cluster.node.storage.codecs import rdb
 
 from tests.support.batches import assert_replica_follows, batch_of, serving_node
 from tests.support.node import START_MS, Node

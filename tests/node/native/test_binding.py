@@ -100,11 +100,19 @@ def test_log_explains_how_to_build_a_missing_extension(package: Path) -> None:
 
 
 def test_failed_bind_is_fatal_and_names_every_mismatch(package: Path) -> None:
-    edit(package / "values/score_index.py", lambda text: text.replace("JOINED_MAX_ENTRIES", "RENAMED"))
-    edit(package / "values/score_index.py", lambda text: text.replace("_max_scores", "_renamed"))
-    edit(package / "values/sorted_set.py", lambda text: text.replace("def count_before", "def renamed"))
-    edit(package / "values/score_index.py", lambda text: text.replace('"score_index_insert"', '"misspelled"'))
-    edit(package / "values/score_index.py", lambda text: text.replace("def pop_first(self", "def pop_first(self, n"))
+    edit(
+        package / "storage/types/sorted_set/score_index.py", lambda text: text.replace("JOINED_MAX_ENTRIES", "RENAMED")
+    )
+    edit(package / "storage/types/sorted_set/score_index.py", lambda text: text.replace("_max_scores", "_renamed"))
+    edit(package / "storage/types/sorted_set/value.py", lambda text: text.replace("def count_before", "def renamed"))
+    edit(
+        package / "storage/types/sorted_set/score_index.py",
+        lambda text: text.replace('"score_index_insert"', '"misspelled"'),
+    )
+    edit(
+        package / "storage/types/sorted_set/score_index.py",
+        lambda text: text.replace("def pop_first(self", "def pop_first(self, n"),
+    )
     output = start_node(package)
     assert "BindError" in output
     assert "has no attribute 'JOINED_MAX_ENTRIES'" in output

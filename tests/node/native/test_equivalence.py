@@ -19,19 +19,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.gossip.model.slots import key_slot
-from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database, ExpiryPolicy
-from pyredis_cluster.node.keyspace.digest import dataset_digest
-from pyredis_cluster.node.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.native.binding import native, originals
-from pyredis_cluster.node.resp import doubles, reply
-from pyredis_cluster.node.values.expiry_index import ExpiryIndex
-from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list import List
-from pyredis_cluster.node.values.set import HASHTABLE, Set
-from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, SortedSet
-from pyredis_cluster.node.values.table import Table, random_key, table_if_large
+from pyredis_cluster.node.protocol import doubles, reply
+from pyredis_cluster.node.storage.expiry_index import ExpiryIndex
+from pyredis_cluster.node.storage.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database, ExpiryPolicy
+from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
+from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.storage.table import Table, random_key, table_if_large
+from pyredis_cluster.node.storage.types.hash.value import Hash
+from pyredis_cluster.node.storage.types.list.value import List
+from pyredis_cluster.node.storage.types.set.value import HASHTABLE, Set
+from pyredis_cluster.node.storage.types.sorted_set.value import LISTPACK, SKIPLIST, SortedSet
 
 from tests.bench.inprocess import InProcessNode, in_process_node
 from tests.support.doubles import generate_doubles

@@ -10,13 +10,15 @@ from unittest.mock import patch
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.arguments import long_double
 from pyredis_cluster.node.commands.string import lcs
-from pyredis_cluster.node.errors import NotFloatError
-from pyredis_cluster.node.keyspace import slots
-from pyredis_cluster.node.values import bits, geohash, hyperloglog
-from pyredis_cluster.node.values.score_index import ScoreIndex
-from pyredis_cluster.node.values.table import CompactDict, Table
+from pyredis_cluster.node.protocol.arguments import long_double
+from pyredis_cluster.node.protocol.errors import NotFloatError
+from pyredis_cluster.node.storage.keyspace import slots
+from pyredis_cluster.node.storage.table import CompactDict, Table
+from pyredis_cluster.node.storage.types.hyperloglog import value as hyperloglog
+from pyredis_cluster.node.storage.types.sorted_set import geohash
+from pyredis_cluster.node.storage.types.sorted_set.score_index import ScoreIndex
+from pyredis_cluster.node.storage.types.string import bits
 
 from .pure_python import in_python
 
@@ -125,7 +127,7 @@ def test_written_bit_fields_match(offset: int, width: int, number: int) -> None:
 
 
 def test_common_subsequences_match() -> None:
-    with patch("pyredis_cluster.node.dispatch.command.command"):
+    with patch("pyredis_cluster.node.execution.command.command"):
         python_lcs = in_python(lcs)
     rng = Random(1)
     for *sizes, alphabet in product([0, 1, 64, 200], [0, 1, 63, 64, 65, 128, 300], [1, 2, 20, 256]):

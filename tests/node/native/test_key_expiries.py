@@ -8,13 +8,13 @@ from contextlib import nullcontext
 from random import Random
 
 import pytest
-from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database
-from pyredis_cluster.node.keyspace.keyspace import Keyspace
-from pyredis_cluster.node.keyspace.sizes import key_bytes, slot_bytes
+from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.persistence.rdb.load import load_entries
-from pyredis_cluster.node.values.set import Set
+from pyredis_cluster.node.storage.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database
+from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.storage.keyspace.sizes import key_bytes, slot_bytes
+from pyredis_cluster.node.storage.types.set.value import Set
 
 from .pure_python import python_methods
 

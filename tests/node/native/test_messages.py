@@ -10,7 +10,7 @@ from contextlib import contextmanager, nullcontext
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
-from pyredis_cluster.node.dispatch.connection import MESSAGE_COPIED_MAX_BYTES
+from pyredis_cluster.node.execution.connection import MESSAGE_COPIED_MAX_BYTES
 
 from tests.bench.inprocess import InProcessNode, in_process_node
 

@@ -7,9 +7,9 @@ from math import inf
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list import List
-from pyredis_cluster.node.values.packed import (
+from pyredis_cluster.node.storage.types.hash.value import Hash
+from pyredis_cluster.node.storage.types.list.value import List
+from pyredis_cluster.node.storage.types.packed import (
     PACKED_MAX_ELEMENTS,
     count_before,
     expiry_in,
@@ -22,8 +22,8 @@ from pyredis_cluster.node.values.packed import (
     strings_of,
     unpack,
 )
-from pyredis_cluster.node.values.set import LISTPACK, Set
-from pyredis_cluster.node.values.sorted_set import SortedSet
+from pyredis_cluster.node.storage.types.set.value import LISTPACK, Set
+from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet
 
 elements = st.binary(max_size=3) | st.binary(min_size=30, max_size=34)
 scores = st.integers(-3, 3).map(float) | st.sampled_from([-inf, inf]) | st.floats(allow_nan=False)

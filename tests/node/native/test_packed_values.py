@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.keyspace.digest import dataset_digest
-from pyredis_cluster.node.values.packed import Packed
+from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
+from pyredis_cluster.node.storage.types.packed import Packed
 
 from tests.bench.inprocess import in_process_node
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.dispatch.connection import Connection
+from pyredis_cluster.node.execution.connection import Connection
 
 from tests.bench.inprocess import InProcessNode, in_process_node
 

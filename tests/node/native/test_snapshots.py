@@ -11,23 +11,23 @@ from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.datatypes.base import DefaultLimits
-from pyredis_cluster.node.datatypes.hash import build_hash
-from pyredis_cluster.node.datatypes.list import build_list
-from pyredis_cluster.node.datatypes.set import build_set
-from pyredis_cluster.node.datatypes.zset import build_sorted_set
-from pyredis_cluster.node.encodings import listpack, rdb
-from pyredis_cluster.node.keyspace.digest import dataset_digest
-from pyredis_cluster.node.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.host.clock import Clock
+from pyredis_cluster.node.host.platform import private_dirty_bytes
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
-from pyredis_cluster.node.platform import private_dirty_bytes
-from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.packed import packed, ranked_in
-from pyredis_cluster.node.values.stream.stream import Stream
+from pyredis_cluster.node.storage.codecs import listpack, rdb
+from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
+from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.storage.types.base import DefaultLimits
+from pyredis_cluster.node.storage.types.hash.format import build_hash
+from pyredis_cluster.node.storage.types.hash.value import Hash
+from pyredis_cluster.node.storage.types.list.format import build_list
+from pyredis_cluster.node.storage.types.packed import packed, ranked_in
+from pyredis_cluster.node.storage.types.set.format import build_set
+from pyredis_cluster.node.storage.types.sorted_set.format import build_sorted_set
+from pyredis_cluster.node.storage.types.stream.value import Stream
 
 from tests.support.requirements import report_missing
 

@@ -10,19 +10,13 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.node.encodings.errors import RdbFormatError
 from pyredis_cluster.node.native.binding import native
-from pyredis_cluster.node.resp.reply import array, bulk, bulk_array
-from pyredis_cluster.node.values.stream import block
-from pyredis_cluster.node.values.stream import ids as stream_ids
-from pyredis_cluster.node.values.stream.block import (
-    ID_MAX,
-    UINT64_MAX,
-    Entry,
-    OpenBlock,
-    decode_entries,
-)
-from pyredis_cluster.node.values.stream.ids import id_or_none
+from pyredis_cluster.node.protocol.reply import array, bulk, bulk_array
+from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
+from pyredis_cluster.node.storage.types.stream import block
+from pyredis_cluster.node.storage.types.stream import ids as stream_ids
+from pyredis_cluster.node.storage.types.stream.block import ID_MAX, UINT64_MAX, Entry, OpenBlock, decode_entries
+from pyredis_cluster.node.storage.types.stream.ids import id_or_none
 
 from .pure_python import in_python
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.dispatch.blocking import SERVED_KEYS_MAX
+from pyredis_cluster.node.execution.blocking import SERVED_KEYS_MAX
 
 from tests.support.processes import wait_until
 

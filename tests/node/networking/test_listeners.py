@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.errors import CommandError
-from pyredis_cluster.node.process import open_files
-from pyredis_cluster.node.process.open_files import RESERVED_FDS, OpenFilesError, watch_open_files
+from pyredis_cluster.node.protocol.errors import CommandError
+from pyredis_cluster.node.server.process import open_files
+from pyredis_cluster.node.server.process.open_files import RESERVED_FDS, OpenFilesError, watch_open_files
 
 from tests.support.processes import wait_until
 

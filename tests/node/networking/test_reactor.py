@@ -14,8 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.node.clock import Clock
-from pyredis_cluster.node.encodings.errors import LoadError, RdbFormatError
+from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.networking.reactor import (
     DRAIN_TARGET_NS,
     EVENTS_PER_POLL_MIN,
@@ -25,6 +24,7 @@ from pyredis_cluster.node.networking.reactor import (
     Reactor,
 )
 from pyredis_cluster.node.persistence.rdb.load import FileLoad
+from pyredis_cluster.node.storage.codecs.errors import LoadError, RdbFormatError
 
 from tests.support.processes import wait_until
 

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
-from pyredis_cluster.node import files
-from pyredis_cluster.node.encodings.errors import LoadError, RdbFormatError
+from pyredis_cluster.node.host import files
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.snapshots import BGSAVE_RETRY_DELAY_MS, ChildActiveError
-from pyredis_cluster.node.reporting.info import section_fields
+from pyredis_cluster.node.server.info.info import section_fields
+from pyredis_cluster.node.storage.codecs.errors import LoadError, RdbFormatError
 
 CHILD_TIMEOUT_SECONDS = 60
 HOUR_MS = 3_600_000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.node.journal.backlog import BLOCK_MAX_BYTES, SIZE_MIN_BYTES, Backlog
+from pyredis_cluster.node.storage.journal.backlog import BLOCK_MAX_BYTES, SIZE_MIN_BYTES, Backlog
 
 STEP = st.one_of(
     st.tuples(st.just("append"), st.integers(1, 200)),

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.node.keyspace.database import ExpiryPolicy
 from pyredis_cluster.node.replication.primary_link import LinkState
+from pyredis_cluster.node.storage.keyspace.database import ExpiryPolicy
 
 from tests.support.processes import Processes, wait_until
 

@@ -12,12 +12,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.client.protocol.resp import encode_commands
-from pyredis_cluster.node.dispatch.client_info import info_line
-from pyredis_cluster.node.keyspace.digest import dataset_digest
+from pyredis_cluster.node.execution.client_info import info_line
+from pyredis_cluster.node.host.internal_errors import run_logging_errors
 from pyredis_cluster.node.networking.outgoing import Outgoing
-from pyredis_cluster.node.process.internal_errors import run_logging_errors
 from pyredis_cluster.node.replication.primary_link import LinkState, PrimaryLink
 from pyredis_cluster.node.scripting.functions import Library
+from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
 
 COMMANDS = [
     [b"SELECT", b"0"],

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyredis_cluster.node.keyspace.digest import dataset_digest
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
 from pyredis_cluster.node.replication.transfer import HEADER_MAX_BYTES, Transfer, TransferError
+from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
 
 REPLID = "a" * 40
 MARK = b"b" * 40

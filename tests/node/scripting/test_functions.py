@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.datatypes.payload import seal
-from pyredis_cluster.node.encodings import rdb
+from pyredis_cluster.node.storage.codecs import rdb
+from pyredis_cluster.node.storage.types.payload import seal
 
 
 def library(name: str = "lib", function: str = "f", body: str = "return 'hello'", flags: str = "") -> str:

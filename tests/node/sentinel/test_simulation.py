@@ -10,7 +10,7 @@ from random import Random
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.config.config import SentinelLine
-from pyredis_cluster.node.errors import CommandError
+from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.replication.restart_guard import HELLO_CHANNEL
 from pyredis_cluster.node.sentinel.core.messages import Address, Hello
 from pyredis_cluster.node.sentinel.core.signatures import sign

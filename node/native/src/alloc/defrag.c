@@ -1,4 +1,4 @@
-/* The dataset walk of active defragmentation (node/memory/defrag.py).
+/* The dataset walk of active defragmentation (node/execution/memory/defrag.py).
 
    Only memory that the extension owns is moved: the entry blocks and cell arrays of CompactDicts. Python objects never
    move. The walk runs between commands, when no C function holds a pointer into an entry. */

@@ -1,4 +1,4 @@
-/* A slab allocator that replaces PyObject_Malloc and PyMem_Malloc in a node (node/process/allocated.py).
+/* A slab allocator that replaces PyObject_Malloc and PyMem_Malloc in a node (node/host/allocated.py).
 
    CPython's allocator cannot report its usage in constant time, releases memory only in whole megabytes, and cannot
    tell which blocks are worth moving. Here, blocks of up to SLAB_BLOCK_MAX_BYTES share slabs by size class, and a

@@ -1,4 +1,4 @@
-/* Dispatcher.run and Dispatcher.call (node/dispatch/dispatcher.py), line by line. They only add prefetching. */
+/* Dispatcher.run and Dispatcher.call (node/execution/dispatch/dispatcher.py), line by line. They only add prefetching. */
 
 #include "../native.h"
 

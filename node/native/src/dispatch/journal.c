@@ -1,4 +1,4 @@
-/* Journal.append (node/journal/journal.py). If the backlog is the only subscriber, a command is encoded directly into its
+/* Journal.append (node/storage/journal/journal.py). If the backlog is the only subscriber, a command is encoded directly into its
    last block. */
 
 #include "../native.h"

@@ -1,4 +1,4 @@
-/* Command timing: the monotonic clock and the latency histograms of node/dispatch/histogram.py. */
+/* Command timing: the monotonic clock and the latency histograms of node/execution/histogram.py. */
 
 #include "../native.h"
 #include <time.h>

@@ -1,4 +1,4 @@
-/* Matching a request against the cached admission decisions (node/dispatch/permits.py). */
+/* Matching a request against the cached admission decisions (node/execution/dispatch/permits.py). */
 
 #include "../native.h"
 
@@ -53,7 +53,7 @@ PyObject *command_common_slot(PyObject *self, PyObject *args) {
     return PyErr_Occurred() ? NULL : PyLong_FromLong(slot);
 }
 
-/* Match a glob pattern in which only `*` and `?` are special (node/arguments/glob.py). Only the last star needs
+/* Match a glob pattern in which only `*` and `?` are special (node/protocol/arguments/glob.py). Only the last star needs
    backtracking, because everything before it has matched at its leftmost position. */
 static inline bool matches(const char *pattern, Py_ssize_t pattern_size, const char *string, Py_ssize_t size) {
     Py_ssize_t at = 0, star = -1, taken = 0;

@@ -1,4 +1,4 @@
-/* Delivery of published messages to local subscribers (node/pubsub/).
+/* Delivery of published messages to local subscribers (node/execution/pubsub/).
 
    Fast path: the message is short, the reactor is about to flush, and the subscriber has no output backlog. */
 

@@ -1,4 +1,4 @@
-/* Fast paths of ExpiryIndex (node/values/expiry_index.py). Python creates, converts and deletes buckets. */
+/* Fast paths of ExpiryIndex (node/storage/expiry_index.py). Python creates, converts and deletes buckets. */
 
 #include "../native.h"
 

@@ -1,4 +1,4 @@
-/* KeyExpiries: the expiry times of a database's keys, with the interface of ExpiryIndex (node/values/expiry_index.py).
+/* KeyExpiries: the expiry times of a database's keys, with the interface of ExpiryIndex (node/storage/expiry_index.py).
 
    Each time is stored in its key's entry, so no key is stored twice. To find keys, every CompactDict and every group of
    hash slots keeps the number of its keys that have a TTL, and a lower bound of their expiry times. Extending or

@@ -1,7 +1,7 @@
-/* Key hashing, and the fast paths of Database lookups and writes (node/keyspace/database.py).
+/* Key hashing, and the fast paths of Database lookups and writes (node/storage/keyspace/database.py).
 
    Fast path: the key has not expired, its hash slot is not about to become a Table, and any value written is a string
-   or a packed collection. Python must register unpacked collections (node/keyspace/unpacked.py). */
+   or a packed collection. Python must register unpacked collections (node/storage/keyspace/unpacked.py). */
 
 #include "../native.h"
 #include <string.h>

@@ -1,4 +1,4 @@
-/* LRU, LRM and LFU metadata (node/keyspace/accesses.py), stored in each key's entry block. */
+/* LRU, LRM and LFU metadata (node/storage/keyspace/accesses.py), stored in each key's entry block. */
 
 #include "../native.h"
 #include <stdint.h>

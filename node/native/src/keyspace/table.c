@@ -1,4 +1,4 @@
-/* Operations on mappings, and the fast paths of Table (node/values/table.py). They require bytes keys. */
+/* Operations on mappings, and the fast paths of Table (node/storage/table.py). They require bytes keys. */
 
 #include "../native.h"
 

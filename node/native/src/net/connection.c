@@ -1,4 +1,4 @@
-/* Reading from and writing to client connections (node/dispatch/connection.py).
+/* Reading from and writing to client connections (node/execution/connection.py).
 
    Fast path: the client has no queued commands and is not blocked or closing. Sockets are non-blocking, so the GIL is
    not released around system calls. */

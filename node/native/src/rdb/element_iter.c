@@ -1,5 +1,5 @@
 /* Iteration over a collection's elements in any representation: a dict or Table, a packed value
-   (node/values/packed.py), or a list's nodes (node/values/list.py). */
+   (node/storage/types/packed.py), or a list's nodes (node/storage/types/list/value.py). */
 
 #include "rdb.h"
 

@@ -1,6 +1,6 @@
 /* Loading snapshot entries (node/persistence/rdb/reader.py).
 
-   Strings and small collections are read here, the latter directly into packed form (node/values/packed.py). Python
+   Strings and small collections are read here, the latter directly into packed form (node/storage/types/packed.py). Python
    continues at the first entry that is unsupported, invalid or incomplete. */
 
 #include "rdb.h"

@@ -1,4 +1,4 @@
-/* LZF compression of long strings in RDB files. node/encodings/lzf.py describes the format. */
+/* LZF compression of long strings in RDB files. node/storage/codecs/lzf.py describes the format. */
 
 #include "../native.h"
 #include <stdint.h>

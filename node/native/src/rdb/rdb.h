@@ -98,7 +98,7 @@ typedef struct ElementIter {
 /* Iterate over a mapping's keys, or keys and values. These functions return false for an unknown type. */
 bool native_iter_mapping(ElementIter *elements, PyObject *mapping, bool has_values);
 
-/* Iterate over a packed collection (node/values/packed.py). */
+/* Iterate over a packed collection (node/storage/types/packed.py). */
 bool native_iter_packed(ElementIter *elements, Slice packed);
 
 /* Iterate over a List's nodes. */

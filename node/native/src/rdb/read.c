@@ -1,4 +1,4 @@
-/* Reading RDB lengths and strings, LZF and listpacks. It mirrors node/encodings/rdb.py.
+/* Reading RDB lengths and strings, LZF and listpacks. It mirrors node/storage/codecs/rdb.py.
 
    Truncated or invalid input is left to Python, which reports the error. */
 

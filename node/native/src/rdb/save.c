@@ -151,7 +151,7 @@ PyObject *entry_writer_chunks(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     return (PyObject *)snapshot;
 }
 
-/* Encode one string or packed value for a batch or for DUMP (node/datatypes/base.py). */
+/* Encode one string or packed value for a batch or for DUMP (node/storage/types/base.py). */
 static PyObject *rdb_entry(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 3 || !(args[0] == Py_None || PyBytes_CheckExact(args[0])) || constants.OPCODE_EXPIRETIME_MS == 0) {
         return PyErr_Format(PyExc_TypeError, "expected rdb_entry(key, value, expiry_ms), after bind()");

@@ -1,4 +1,4 @@
-/* RDB encoding of values without taking references. It mirrors the `save` methods in node/datatypes.
+/* RDB encoding of values without taking references. It mirrors the `save` methods in node/storage/types.
 
    Strings, hashes, sets, sorted sets and lists are supported. Python writes streams and hashes with field TTLs. */
 
@@ -293,7 +293,7 @@ static int begin_list(ValueWriter *writer, bool is_small) {
 
 /* -- Any value */
 
-/* See node/values/packed.py for the format. */
+/* See node/storage/types/packed.py for the format. */
 static int begin_packed(ValueWriter *writer, Slice value) {
     if (!native_iter_packed(&writer->elements, value)) {
         return -1;

@@ -1,4 +1,4 @@
-/* Writing RDB lengths and strings to a growable buffer. It mirrors node/encodings/rdb.py. */
+/* Writing RDB lengths and strings to a growable buffer. It mirrors node/storage/codecs/rdb.py. */
 
 #include "rdb.h"
 

@@ -1,4 +1,4 @@
-/* Formatting of doubles. node/resp/doubles.py explains the algorithm. */
+/* Formatting of doubles. node/protocol/doubles.py explains the algorithm. */
 
 #include "../native.h"
 #include <math.h>

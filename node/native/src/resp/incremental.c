@@ -1,4 +1,4 @@
-/* Incremental parsing of requests that arrive in several reads (node/resp/parser.py).
+/* Incremental parsing of requests that arrive in several reads (node/protocol/parser.py).
 
    State is kept in the strict parser's slots, so that it can take over at any point: for non-canonical input, or when a
    command's first line is split. big_arg.c handles large arguments. */

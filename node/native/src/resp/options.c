@@ -1,4 +1,4 @@
-/* The loop of the option parser. node/arguments/options.py builds its table of keywords. */
+/* The loop of the option parser. node/protocol/arguments/options.py builds its table of keywords. */
 
 #include "../native.h"
 

@@ -1,6 +1,6 @@
 /* The fast path of request parsing: complete RESP arrays and inline commands, starting at a command boundary.
 
-   It accepts a subset of what the strict parser (node/resp/parser.py) accepts. It stops before a command that is
+   It accepts a subset of what the strict parser (node/protocol/parser.py) accepts. It stops before a command that is
    incomplete or not in canonical form, and the strict parser continues there and reports any error. */
 
 #include "../native.h"

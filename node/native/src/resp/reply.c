@@ -1,4 +1,4 @@
-/* Encoding of RESP replies, journal entries and msgpack headers (node/resp/reply.py). */
+/* Encoding of RESP replies, journal entries and msgpack headers (node/protocol/reply.py). */
 
 #include "../native.h"
 #include <string.h>

@@ -1,6 +1,6 @@
 /* Geohashes, distances and the search of an area.
 
-   Floating-point operations are in the same order as in node/values/geohash.py and in Redis, so the results are
+   Floating-point operations are in the same order as in node/storage/types/sorted_set/geohash.py and in Redis, so the results are
    identical. */
 
 #include "../native.h"

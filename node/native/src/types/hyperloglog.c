@@ -1,4 +1,4 @@
-/* The inner loops of HyperLogLog. node/values/hyperloglog.py describes the format. */
+/* The inner loops of HyperLogLog. node/storage/types/hyperloglog/value.py describes the format. */
 
 #include "../native.h"
 

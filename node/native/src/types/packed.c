@@ -1,4 +1,4 @@
-/* Reading and writing small collections in packed form (node/values/packed.py).
+/* Reading and writing small collections in packed form (node/storage/types/packed.py).
 
    Operations scan the elements linearly, as with Redis's listpacks. */
 

@@ -1,4 +1,4 @@
-/* Fast paths of SortedSet and ScoreIndex (node/values/sorted_set.py, score_index.py).
+/* Fast paths of SortedSet and ScoreIndex (node/storage/types/sorted_set/value.py, score_index.py).
 
    They apply while the encoding, the type of mapping and the number of blocks stay the same. Python splits and merges
    blocks. */

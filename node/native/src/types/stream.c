@@ -1,4 +1,4 @@
-/* Stream IDs, replies, and conversion of blocks to and from Redis's listpacks (node/values/stream/).
+/* Stream IDs, replies, and conversion of blocks to and from Redis's listpacks (node/storage/types/stream/).
 
    The block decoder returns None for unusual or invalid input, and Python then handles it or reports the error. */
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.dispatch.client import CLIENT_AUTH
+from pyredis_cluster.node.execution.client import CLIENT_AUTH
 from pyredis_cluster.node.version import REDIS_VERSION
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.dispatch.client import Client
+from pyredis_cluster.node.execution.client import Client
 
 
 class Peers:

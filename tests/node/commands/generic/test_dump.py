@@ -11,7 +11,7 @@ from typing import Any
 import hiredis
 import pytest
 from pyredis_cluster.node.commands.generic.migrate import find_keys
-from pyredis_cluster.node.encodings.crc64 import crc64
+from pyredis_cluster.node.storage.codecs.crc64 import crc64
 
 FILL = [
     ("SET", "string", "value"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.keyspace.database import ExpiryPolicy
+from pyredis_cluster.node.storage.keyspace.database import ExpiryPolicy
 
 if TYPE_CHECKING:
     from tests.support.node import Node

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.resp.reply import RESP3
+from pyredis_cluster.node.protocol.reply import RESP3
 
 if TYPE_CHECKING:
     from tests.support.node import Node

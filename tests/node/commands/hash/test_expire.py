@@ -6,9 +6,9 @@ from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
-from pyredis_cluster.node.keyspace.expiry_rule import ExpiryPolicy
-from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.packed import Packed
+from pyredis_cluster.node.storage.keyspace.expiry_rule import ExpiryPolicy
+from pyredis_cluster.node.storage.types.hash.value import Hash
+from pyredis_cluster.node.storage.types.packed import Packed
 
 if TYPE_CHECKING:
     from tests.support.node import Node

@@ -6,7 +6,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from pyredis_cluster.node.keyspace.database import SLOT_DICT_MAX_ENTRIES, ExpiryPolicy
+from pyredis_cluster.node.storage.keyspace.database import SLOT_DICT_MAX_ENTRIES, ExpiryPolicy
 
 if TYPE_CHECKING:
     from tests.support.node import Node

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from pyredis_cluster.node.datatypes.payload import seal
-from pyredis_cluster.node.datatypes.rewrite import rewrite_key
+from pyredis_cluster.node.storage.types.payload import seal
+from pyredis_cluster.node.storage.types.rewrite import rewrite_key
 
 from tests.support.node import START_MS, Node, served, wait
 

@@ -6,10 +6,10 @@ from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.datatypes.rewrite import rewrite_key
-from pyredis_cluster.node.dispatch.client import CLIENT_PRIMARY, Client
-from pyredis_cluster.node.encodings import rdb
-from pyredis_cluster.node.memory import reclaiming
+from pyredis_cluster.node.execution.client import CLIENT_PRIMARY, Client
+from pyredis_cluster.node.execution.memory import reclaiming
+from pyredis_cluster.node.storage.codecs import rdb
+from pyredis_cluster.node.storage.types.rewrite import rewrite_key
 
 from tests.support.node import Node, served, wait
 

@@ -17,13 +17,13 @@ import pytest
 import trio
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.node.dispatch.connection import Connection
-from pyredis_cluster.node.encodings.errors import LoadError
+from pyredis_cluster.node.execution.connection import Connection
 from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
 from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer
 from pyredis_cluster.node.persistence.aof.manager import POSTPONED_MAX_MS
-from pyredis_cluster.node.reporting.info import section_fields
+from pyredis_cluster.node.server.info.info import section_fields
+from pyredis_cluster.node.storage.codecs.errors import LoadError
 
 DIRECTORY = Path("appendonlydir")
 INCREMENT = DIRECTORY / "appendonly.aof.1.incr.aof"

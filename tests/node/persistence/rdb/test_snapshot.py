@@ -11,22 +11,22 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model.slots import key_slot
-from pyredis_cluster.node.clock import Clock
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.datatypes import payload as encode
-from pyredis_cluster.node.datatypes.base import DefaultLimits, encode_value, type_of
-from pyredis_cluster.node.encodings import intset, listpack, rdb
-from pyredis_cluster.node.encodings.crc64 import crc64
-from pyredis_cluster.node.encodings.errors import RdbFormatError
-from pyredis_cluster.node.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.persistence.rdb.batch import batch_command, decode_batch
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
-from pyredis_cluster.node.values.hash import Hash
-from pyredis_cluster.node.values.list import List
-from pyredis_cluster.node.values.packed import unpacked
-from pyredis_cluster.node.values.set import Set
-from pyredis_cluster.node.values.sorted_set import LISTPACK, SKIPLIST, SortedSet
+from pyredis_cluster.node.storage.codecs import intset, listpack, rdb
+from pyredis_cluster.node.storage.codecs.crc64 import crc64
+from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
+from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace
+from pyredis_cluster.node.storage.types import payload as encode
+from pyredis_cluster.node.storage.types.base import DefaultLimits, encode_value, type_of
+from pyredis_cluster.node.storage.types.hash.value import Hash
+from pyredis_cluster.node.storage.types.list.value import List
+from pyredis_cluster.node.storage.types.packed import unpacked
+from pyredis_cluster.node.storage.types.set.value import Set
+from pyredis_cluster.node.storage.types.sorted_set.value import LISTPACK, SKIPLIST, SortedSet
 
 LIMITS = DefaultLimits()
 TEXT = st.one_of(

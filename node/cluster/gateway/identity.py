@@ -1,0 +1,82 @@
+"""How a gateway's connection to a node becomes the client's own user.
+
+The gateway presents the client's password. That is not enough for a client that logged in by certificate, or whose
+password has changed since. A gateway that has logged in as a node may therefore vouch for the client instead, provided
+that the user has the same credentials on both nodes.
+"""
+
+from __future__ import annotations
+
+import hmac
+from hashlib import sha256
+
+from ...config.config import Config
+from ...execution.acl.auth import authenticate
+from ...execution.acl.user import User
+from ...execution.acl.users import DEFAULT_USER, Users, set_authenticated
+from ...execution.client import Client
+from ...execution.client_info import is_valid_attribute
+from ...protocol.errors import CommandError
+
+
+def node_credentials(config: Config) -> tuple[bytes, bytes]:
+    """Return the user name and password with which nodes log in to each other. The password may be empty."""
+    name, password = (text.encode("utf-8", "surrogateescape") for text in (config.masteruser, config.masterauth))
+    return name or DEFAULT_USER, password
+
+
+def rules_digest(user: User) -> bytes:
+    """Return a hash of the user's permissions."""
+    return sha256(b"\n".join(selector.describe() for selector in user.selectors)).digest()
+
+
+def can_vouch(client: Client) -> bool:
+    """Return whether the client is `masteruser`, or could give itself any permission anyway."""
+    if not client.authenticated:
+        return False
+    user = client.user
+    if client.config.masteruser and user.name == node_credentials(client.config)[0]:
+        return True
+    setuser = client.dispatcher.table.original[b"acl|setuser"]
+    return user.denial(setuser, [b"ACL", b"SETUSER", user.name], client.db.index) is None
+
+
+def require_node(client: Client) -> None:
+    """Raise CommandError unless `can_vouch` holds, for commands that act on behalf of other users."""
+    if not can_vouch(client):
+        raise CommandError("Only other nodes may run this command", "NOPERM")
+
+
+def needs_password(users: Users, client: Client, name: bytes, digest: bytes, *, is_trusted: bool) -> bool:
+    """Return whether `log_in` will check the password, so that the limit on failed logins applies."""
+    user = users.get(name)
+    if user is None:
+        return True
+    return user.needs_password and not (is_trusted and hmac.compare_digest(digest, user.credentials_digest()))
+
+
+def log_in(users: Users, client: Client, name: bytes, password: bytes, digest: bytes, *, is_trusted: bool) -> None:
+    """Switch a gateway's connection to the user `name`.
+
+    Raises:
+        CommandError: WRONGPASS, if the password is wrong and the gateway cannot vouch for the client.
+    """
+    user = users.get(name)
+    if user is None or needs_password(users, client, name, digest, is_trusted=is_trusted):
+        authenticate(users, client, [b"AUTH"], name, password)
+    else:
+        client.switch_user(user)
+        set_authenticated(client, True)
+
+
+def proxied_address(client: Client, claimed: bytes, *, is_trusted: bool) -> bytes:
+    """Return the address to record for a connection that acts for the client at `claimed`.
+
+    For an untrusted gateway it is not an IP address, so it never counts as local (`enable-debug-command local`).
+
+    Raises:
+        CommandError: If the address contains spaces or control characters.
+    """
+    if not is_valid_attribute(claimed):
+        raise CommandError("Invalid client address")
+    return claimed if is_trusted else b"via-" + client.peer

@@ -1,0 +1,470 @@
+"""The registry of this node's incoming and outgoing slot migrations.
+
+A slot is in at most one active job, and a role change ends every job. The keys of slots that were handed off, or whose
+import failed, are purged.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections import deque
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import dataclass
+
+from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+
+from ...execution.acl.user import User
+from ...execution.client import Client
+from ...execution.dispatch.dispatcher import Dispatcher
+from ...execution.dispatch.replay import SAVE
+from ...execution.pausing import FOREVER_MS, PausePurpose
+from ...modules.services import Shards
+from ...networking.outgoing import Connector
+from ...networking.reactor import Reactor
+from ...networking.traffic import Stats
+from ...persistence.checkpoints import NOT_SAVED, Checkpoint, Checkpoints
+from ...protocol.errors import CommandError
+from ...protocol.reply import NO_REPLY, OK
+from ...replication.replica_link import ReplicaLink
+from ...replication.replication import Replication
+from ...scripting.scripting import Scripting
+from ...server.shutdown import Shutdown
+from ..cluster import Cluster
+from .incoming import SlotImport
+from .job import JOBS_KEPT_MAX, Job, JobState
+from .moved_keys import MovedKeys
+from .outgoing import SlotExport
+from .purge import SlotPurge
+from .requests import ImportTasks
+
+EXPORTS_ACTIVE_MAX = 4
+"""How many outgoing jobs run at a time. The others are queued."""
+
+EXPORTS_WAITING_MAX = 1024
+PURGE_TIMEOUT_MS = 5_000
+"""How long an import waits for the keys of an earlier migration to be purged from its slots."""
+
+REPLICA_SILENCE_MS = 2_500
+"""A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
+
+_NO_MEMORY = CommandError("the slots do not fit within the target's maxmemory: raise it or move fewer slots", "OOM")
+_NOT_PURGED = CommandError("Keys of the slots are still being removed")
+
+
+@dataclass(eq=False)
+class Migrations:
+    """Starts, tracks and cleans up after slot migrations."""
+
+    dispatcher: Dispatcher
+    reactor: Reactor
+    connector: Connector
+    stats: Stats
+    cluster: Cluster
+    scripting: Scripting
+    replication: Replication
+    shutdown: Shutdown
+    superuser: User
+    shards: Shards
+
+    def __post_init__(self) -> None:
+        self._keyspace = self.dispatcher.keyspace
+        self._blocking = self.dispatcher.blocking
+        self._state = self.dispatcher.state
+        self._exports: dict[str, SlotExport] = {}
+        self._waiting: deque[SlotExport] = deque()
+        self._imports: dict[Client, SlotImport] = {}
+        self._import_tasks = ImportTasks(self.dispatcher, self.cluster, self.shards)
+        self._ended: deque[Job] = deque(maxlen=JOBS_KEPT_MAX)
+        self._cleaning: list[Job] = []
+        self._pausing: dict[Job, int] = {}
+        """The jobs for which writes are paused."""
+        self._promotion_check: ConvergenceCheck | None = None
+        """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
+        self.purge = SlotPurge(self.dispatcher, self.reactor, self.cluster, self.on_purge_progress)
+        self.checkpoints = Checkpoints(self.replication.persistence, self.replication.append_only, self._on_checkpoint)
+        self._shard_saves: dict[Checkpoint, tuple[Checkpoint, int]] = {}
+        """For each running `save_shard`, this node's own checkpoint and the offset of the request to the replicas."""
+        self._tracked: dict[tuple[int, bytes], Checkpoint | None] = {}
+        """The slots and tokens of the moves whose source keeps copies until this shard has saved the keys."""
+        self.moved_keys = MovedKeys(self.dispatcher.config, self.cluster, self.shards, lambda: self.is_shard_persistent)
+        self._keyspace.is_leftover = self._is_leftover
+        self._keyspace.hidden_slots = self.hidden_slots
+        self._keyspace.on_flush.append(lambda: self._abort_imports("the database was flushed"))
+
+    # Admin commands
+
+    def start(self, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> Job:
+        """Queue an outgoing job (CLUSTER MIGRATESLOTS), or raise CommandError."""
+        unix_ms = self.dispatcher.clock.unix_ms
+        job = Job(secrets.token_hex(20), True, tuple(sorted(slots)), self.cluster.my_id, target_id, unix_ms, unix_ms)
+        job.max_bytes_per_s = max_bytes_per_s
+        self._queue(job)
+        return job
+
+    def start_requested(self, job: Job) -> None:
+        """Queue an outgoing job for the target's import task, once. Raise CommandError if that attempt has failed."""
+        known = next((each for each in self.jobs() if (each.name, each.retries) == (job.name, job.retries)), None)
+        if known is None:
+            self._queue(job)
+        elif known.state.is_final:
+            raise CommandError(f"The slot migration has ended: {known.message}")
+
+    def start_import_task(self, slots: Sequence[int]) -> Job:
+        """Ask the owner of `slots` to migrate them to this node (CLUSTER MIGRATION IMPORT), or raise CommandError."""
+        return self._import_tasks.start(slots, self._active_jobs())
+
+    def _queue(self, job: Job) -> None:
+        cluster = self.cluster
+        address = cluster.primary_address(job.target_id)
+        if job.target_id == cluster.my_id:
+            raise CommandError("Slots are already served by the target node")
+        if not cluster.owns_all(job.slots):
+            raise CommandError("Slots are not served by this node")
+        self._require_not_migrating(job.slots)
+        if len(self._waiting) >= EXPORTS_WAITING_MAX:
+            raise CommandError("Too many slot migrations are waiting")
+        self._log_event(job, "notice", "started")
+        self._waiting.append(SlotExport(self, job, address, self._export_ended))
+        self._start_waiting()
+
+    def _require_not_migrating(self, slots: Sequence[int]) -> None:
+        if self.cluster.has_open_slots(slots):
+            raise CommandError("Slots are being moved with CLUSTER SETSLOT")
+        wanted = set(slots)
+        if not wanted.isdisjoint(slot for job in self._active_jobs() for slot in job.slots):
+            raise CommandError("There is already an active migration of these slots")
+
+    def _start_waiting(self) -> None:
+        while self._waiting and len(self._exports) < EXPORTS_ACTIVE_MAX:
+            export = self._waiting.popleft()
+            self._exports[export.job.name] = export
+            export.start()
+
+    def cancel_all(self) -> None:
+        """Cancel every outgoing job whose handoff has not begun (CLUSTER CANCELSLOTMIGRATIONS)."""
+        for export in self._exports_to_end():
+            export.cancel()
+
+    def cancel(self, names: Container[str]) -> None:
+        """Cancel the named jobs and import task, unless their handoff has begun (CLUSTER MIGRATION CANCEL)."""
+        if (task := self._import_tasks.active) and task.name in names:
+            self._import_tasks.cancel("user request")
+        for found in [each for each in self._imports.values() if each.job.name in names]:
+            found.abort("cancelled by the operator", JobState.CANCELLED)
+        exports = [each for each in (*self._waiting, *self._exports.values()) if each.job.name in names]
+        self._waiting = deque(each for each in self._waiting if each.job.name not in names)
+        for export in exports:
+            export.cancel()
+
+    def _exports_to_end(self) -> list[SlotExport]:
+        """Return all outgoing jobs, and empty the queue so that ending one does not start another."""
+        waiting, self._waiting = self._waiting, deque()
+        return [*waiting, *self._exports.values()]
+
+    def _active_jobs(self) -> list[Job]:
+        exports = [export.job for export in [*self._exports.values(), *self._waiting]]
+        return exports + [item.job for item in self._imports.values()]
+
+    def jobs(self) -> list[Job]:
+        """Return the active and the recently ended jobs, newest first."""
+        every = [*self._active_jobs(), *self._cleaning, *self._ended]
+        return sorted(every, key=lambda job: job.created_unix_ms, reverse=True)
+
+    def tasks(self) -> list[Job]:
+        """Like `jobs`, but with one entry for all attempts of an import task: the task, or on its source the latest."""
+        tasks = self._import_tasks
+        tasks.update()
+        by_name: dict[str, Job] = {}
+        for job in filter(None, (tasks.active, *tasks.ended, *self.jobs())):
+            by_name.setdefault(job.name, job)
+        return sorted(by_name.values(), key=lambda job: job.created_unix_ms, reverse=True)
+
+    def hidden_slots(self) -> int:
+        """Return the bitmap of slots that KEYS, SCAN and related commands skip, because another shard has their keys.
+
+        Local keys of those slots are half imported or about to be purged. A replica cannot know when that is the case.
+        """
+        is_moving_keys = self._imports or self.purge.is_active or self._promotion_check is not None
+        return self.cluster.slots_of_other_shards() if self._state.is_replica or is_moving_keys else 0
+
+    @property
+    def is_shard_persistent(self) -> bool:
+        """Whether this node or a connected replica keeps the shard's keys on disk, or has been asked to."""
+        if self._tracked or self.replication.append_only.is_node_persistent:
+            return True
+        return any(link.is_saving is not None for link in self.replication.primary.links.values())
+
+    # Source side
+
+    def _export_ended(self, export: SlotExport) -> None:
+        self._exports.pop(export.job.name, None)
+        if export.job.state is JobState.CLEANUP:
+            self._log_event(export.job, "notice", f"moved {export.job.keys_moved} keys")
+            self._cleaning.append(export.job)
+            self.purge.add(export.job.slots)
+            self.on_purge_progress()
+        else:
+            # The job's message may quote a key, which not every reader of the events may see.
+            self._log_event(export.job, "warning", f"ended as {export.job.state.value}")
+            self._ended.append(export.job)
+        self._start_waiting()
+
+    def _log_event(self, job: Job, kind: str, outcome: str) -> None:
+        text = f"Migration of {len(job.slots)} slots (first: {job.slots[0]}) to node {job.target_id} {outcome}."
+        self.cluster.bus.events.add(kind, text)
+
+    @property
+    def has_snapshot_child(self) -> bool:
+        """Whether a forked child is writing the snapshot of an outgoing job."""
+        return any(export.is_forked for export in self._exports.values())
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The memory taken by data that outgoing jobs have not sent yet."""
+        return sum(export.buffered_bytes for export in self._exports.values())
+
+    def pause_writes(self, job: Job, duration_ms: int = FOREVER_MS) -> None:
+        """Pause client writes for `duration_ms`, or until every job that paused them has resumed them."""
+        self._pausing[job] = until_ms = self.dispatcher.clock.monotonic_ms + duration_ms
+        # A target that believes this node to have failed serves the slots without waiting for their release.
+        self._blocking.pauses_reads |= job.exporting and self._state.is_synchronous
+        self._blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)
+
+    def resume_writes(self, job: Job) -> None:
+        """End the write pause of `job`."""
+        self._pausing.pop(job, None)
+        blocking = self._blocking
+        blocking.pauses_reads &= any(other.exporting for other in self._pausing)
+        if self._pausing:
+            blocking.pauses.drop(PausePurpose.SLOT_MIGRATION)
+            blocking.pause(PausePurpose.SLOT_MIGRATION, max(self._pausing.values()), writes_only=True)
+        else:
+            blocking.unpause(PausePurpose.SLOT_MIGRATION)
+
+    @property
+    def is_handing_off(self) -> bool:
+        """Whether a target may be claiming slots of this node right now."""
+        return any(job.state is JobState.HANDOFF for job in self._pausing)
+
+    def on_slot_map_changed(self) -> None:
+        """Resume writes and waiting claims if the claimed slots have been released."""
+        self._import_tasks.update()
+        claimed = [job for job in self._pausing if not job.exporting]
+        if claimed and not self.cluster.is_awaiting_release():
+            for job in claimed:
+                self.resume_writes(job)
+            self._blocking.check_conditions()
+
+    def on_slots_lost(self, slots: Iterable[int]) -> None:
+        self.purge.add(slots)
+
+    def advance_exports(self) -> None:
+        """Advance the outgoing jobs that were waiting for the voters to reserve or confirm an epoch."""
+        for export in [*self._exports.values()]:
+            export.proceed()
+            export.continue_take_back()
+
+    def fail_overridden_handoffs(self) -> None:
+        """Fail all handoffs in progress, because this node has taken an epoch above their reserved ones."""
+        for export in [*self._exports.values()]:
+            export.fail_overridden_handoffs()
+
+    def on_purge_progress(self) -> None:
+        """Complete the jobs whose keys are gone, and wake imports that wait for empty slots."""
+        for job in [*self._cleaning]:
+            if not self.purge.has_pending(job.slots):
+                self._cleaning.remove(job)
+                job.transition(JobState.SUCCESS, self.dispatcher.clock.unix_ms)
+                self._ended.append(job)
+        self._blocking.check_conditions()
+
+    # Target side
+
+    def establish(self, client: Client, args: list[bytes], job: Job) -> bytes:
+        """Start an import, blocking the client until the slots are empty. Raises CommandError if it is not allowed."""
+        self._require_importable(client, job)
+        count = self._keyspace.count_in_slot
+        if stray := [slot for slot in job.slots if count(slot) and not self._is_purge_due(slot)]:
+            raise CommandError(f"The target holds stray keys of slot {stray[0]}. Run `pyredis-cluster fix` first")
+
+        def start_when_empty() -> bytes | None:
+            if any(map(count, job.slots)):
+                return None
+            try:
+                self._require_importable(client, job)
+                if job.is_requested:
+                    self._import_tasks.accept(job)
+            except CommandError as error:
+                return error.encode()
+            assert client.connection is not None
+            self._imports[client] = SlotImport(self, client.connection, job, self._import_ended)
+            return OK
+
+        reply = start_when_empty()
+        if reply is None:
+            self.purge.add(job.slots)
+            self._blocking.block_until(client, args, PURGE_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode())
+            return NO_REPLY
+        return reply
+
+    def require_no_leftovers(self, slot: int) -> None:
+        """Raise CommandError if `slot` has keys that await a purge. They may be stale, so no import may adopt them."""
+        if self._is_leftover(slot) and self._keyspace.count_in_slot(slot):
+            raise _NOT_PURGED
+
+    def _is_leftover(self, slot: int) -> bool:
+        return self._is_purge_due(slot) and not self.cluster.is_ours(slot)
+
+    def _is_purge_due(self, slot: int) -> bool:
+        return self._promotion_check is not None or self.purge.has_pending([slot])
+
+    def _require_importable(self, client: Client, job: Job) -> None:
+        if self._state.is_replica:
+            raise CommandError("Only a master can import slots")
+        if client.connection is None or client in self._imports or not client.may_block:
+            raise CommandError("This connection can't import slots")
+        if not self.cluster.is_owned_by(job.slots, job.source_id):
+            raise CommandError("The source does not own the slots")
+        if not self.cluster.can_hand_off():
+            raise CommandError("I can't take over slots now")
+        self._require_not_migrating(job.slots)
+
+    def find_import(self, client: Client, name: bytes) -> SlotImport:
+        """Return the import that `client` is sending, or raise CommandError."""
+        found = self._imports.get(client)
+        if found is None or found.job.name.encode() != name:
+            raise CommandError("No such slot migration")
+        return found
+
+    def save_slot(self, slot: int) -> Checkpoint | None:
+        """Start saving the keys that MIGRATE has put in a slot. Return None if there is nothing to wait for."""
+        if not self._keyspace.count_in_slot(slot):
+            return None
+        if self.is_shard_persistent:
+            return self.save_shard()
+        self.ask_replicas_to_save()
+        return None
+
+    def track_moved_keys(self, slot: int, token: bytes) -> None:
+        """Remember a source's token for as long as the keys that it sends with MIGRATE cannot have been dropped."""
+        self._tracked[slot, token] = None
+
+    def confirm_moved_keys(self, slot: int, token: bytes) -> bool:
+        """Save the keys of a tracked move and return whether that is done. Raise CommandError if it never will be."""
+        if (slot, token) not in self._tracked:
+            raise CommandError("No such slot migration")
+        if not self.cluster.owns_all([slot]):
+            return False
+        # MIGRATE may have sent further keys since CLUSTER SETSLOT NODE began its save.
+        checkpoint = self._tracked[slot, token] = self._tracked[slot, token] or self.save_shard()
+        if checkpoint.is_saved is None:
+            return False
+        del self._tracked[slot, token]
+        if not checkpoint.is_saved:
+            raise CommandError(NOT_SAVED.message, NOT_SAVED.code)
+        return True
+
+    def save_shard(self) -> Checkpoint:
+        """Return a checkpoint that also waits for the snapshots of the responsive replicas."""
+        # 1. This node claims the slots and crashes. 2. A replica takes over, and crashes before it has saved.
+        # 3. It returns first, and leads without the keys.
+        self.ask_replicas_to_save()
+        checkpoint = Checkpoint()
+        self._shard_saves[checkpoint] = self.checkpoints.request(), self.dispatcher.journal.offset
+        self._end_shard_saves()
+        return checkpoint
+
+    def _end_shard_saves(self) -> None:
+        for checkpoint, (own, offset) in [*self._shard_saves.items()]:
+            links = self.responsive_replicas()
+            if own.is_saved is not None and not any(link.is_saving or link.ack_offset < offset for link in links):
+                checkpoint.is_saved = own.is_saved
+                del self._shard_saves[checkpoint]
+
+    def responsive_replicas(self) -> list[ReplicaLink]:
+        """Return the links of the replicas that an import waits for."""
+        oldest_ms = self.dispatcher.clock.monotonic_ms - REPLICA_SILENCE_MS
+        links = self.replication.primary.links.values()
+        return [link for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
+
+    def ask_replicas_to_save(self) -> None:
+        """Make the replicas that keep snapshots take one, because the source's replicas drop the imported keys."""
+        if self.replication.primary.links:
+            self.dispatcher.journal.append_control([b"REPLCONF", b"GETACK", b"*", SAVE])
+            self.replication.primary.request_acks()
+
+    def _on_checkpoint(self) -> None:
+        self.release_replies()
+        self._blocking.check_conditions()
+
+    def slots_imported_by(self, client: Client) -> frozenset[int]:
+        """Return the slots that `client` is filling. There are none unless it is the source of a migration."""
+        return self._imports[client].slots if client in self._imports else frozenset()
+
+    def _abort_imports(self, reason: str) -> None:
+        for found in [*self._imports.values()]:
+            found.abort(reason)
+
+    def _import_ended(self, ended: SlotImport) -> None:
+        del self._imports[ended.client]
+        self._ended.append(ended.job)
+        if ended.job.state is not JobState.SUCCESS:
+            self.purge.add(ended.job.slots)
+        elif ended.job.keys_moved:
+            self.ask_replicas_to_save()
+
+    def forget(self, client: Client) -> None:
+        """Abort the import of a client that has disconnected."""
+        found = self._imports.get(client)
+        if found is not None:
+            found.abort("the source's connection was closed")
+
+    def release_replies(self) -> None:
+        """Let imports answer the commands that the replicas have now acknowledged."""
+        if self._shard_saves:
+            self._end_shard_saves()
+            self._blocking.check_conditions()
+        for found in [*self._imports.values()]:
+            found.release_replies()
+
+    def reject_imports(self) -> None:
+        """Fail all imports, because memory is over the limit and no other key can be evicted."""
+        for found in [*self._imports.values()]:
+            found.reject(_NO_MEMORY)
+            if found.job.is_requested:  # Every retry would evict this node's own keys again.
+                self._import_tasks.cancel(str(_NO_MEMORY))
+
+    # Role changes and timers
+
+    def on_promotion(self) -> None:
+        """Schedule a purge of the keys that the old primary had from unfinished or completed migrations."""
+        self._promotion_check = self.cluster.start_convergence_check()
+
+    def abort_for_role_change(self, reason: str) -> None:
+        """End all jobs that can still be ended, because this node's role is changing."""
+        for export in self._exports_to_end():
+            if export.job.state is not JobState.HANDOFF or self._state.is_replica:
+                export.fail(reason)
+        self._abort_imports(reason)
+        if self._state.is_replica:
+            self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
+            self.purge.clear()
+            self._tracked.clear()
+            self.on_purge_progress()
+
+    def cron(self) -> None:
+        """Check timeouts and slot ownership, and start a purge that is due after a promotion."""
+        for export in [*self._exports.values()]:
+            export.cron()
+        for found in [*self._imports.values()]:
+            if not self.cluster.is_owned_by(found.job.slots, found.job.source_id):
+                found.abort("the source does not own the slots any more")
+        self.checkpoints.start_waiting()
+        self.release_replies()
+        self._import_tasks.cron()
+        self.moved_keys.cron()
+        self._tracked = {move: save for move, save in self._tracked.items() if self.cluster.is_ours(move[0])}
+        if self._promotion_check is not None and self._promotion_check.is_reached():
+            self._promotion_check = None
+            self.purge.add(range(SLOT_COUNT))

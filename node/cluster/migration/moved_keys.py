@@ -1,0 +1,102 @@
+"""The source's copies of the keys that MIGRATE takes out of a migrating slot.
+
+Without them: 1. The source saves the deletions. 2. The target crashes before it has saved the keys.
+
+Before the first key leaves, the source gives the target a token (TRACK), which that keeps only in memory. Once the
+target owns the slot, the source asks it to save (CONFIRM), and then removes the file. A target that has forgotten the
+token may have lost keys too, so the file is left for the operator.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from ...config.config import Config
+from ...host.files import sync_directory, write_all
+from ...host.platform import sync_data
+from ...modules.services import Shards
+from ...protocol.errors import CommandError
+from ..cluster import Cluster
+
+log = logging.getLogger("pyredis")
+
+
+@dataclass(eq=False)
+class _Move:
+    slot: int
+    target_id: str
+    token: str
+    path: Path
+    size_bytes: int = 0
+    is_awaiting_reply: bool = False
+
+    def request(self, verb: bytes) -> list[bytes]:
+        return [b"CLUSTER", b"SYNCSLOTS", verb, b"%d" % self.slot, self.token.encode()]
+
+
+class MovedKeys:
+    """A file of RESTORE commands for each slot whose keys are leaving a shard that `is_persistent`."""
+
+    def __init__(self, config: Config, cluster: Cluster, shards: Shards, is_persistent: Callable[[], bool]) -> None:
+        self._cluster = cluster
+        self._shards = shards
+        self._is_persistent = is_persistent
+        self._suffix = f"-{config.dbfilename}.resp"
+        self._moves: dict[tuple[int, str], _Move] = {}
+        self._kept = sorted(each for each in Path.cwd().glob("moved-keys-*") if each.name.endswith(self._suffix))
+
+    def kept_paths(self) -> list[Path]:
+        """Return the files of unconfirmed moves that the operator has not removed."""
+        self._kept = [path for path in self._kept if path.exists()]
+        return self._kept
+
+    def open(self, slot: int) -> Callable[[bytes], None] | None:
+        """Return a function that appends to the slot's file or raises OSError, or None if no copies are needed."""
+        if not self._is_persistent() or not (target_id := self._cluster.migration_target_id(slot)):
+            return None
+        if (move := self._moves.get((slot, target_id))) is None:
+            token = secrets.token_hex(8)
+            path = Path(f"moved-keys-{slot}-{token}{self._suffix}").absolute()
+            move = self._moves[slot, target_id] = _Move(slot, target_id, token, path)
+            self._shards.send(target_id, move.request(b"TRACK"), lambda _: None)
+        return partial(self._append, move)
+
+    @staticmethod
+    def _append(move: _Move, commands: bytes) -> None:
+        with move.path.open("ab", buffering=0) as file:
+            file.truncate(move.size_bytes)  # A failed write may have left a part of a command.
+            write_all(file.fileno(), [commands])
+            sync_data(file.fileno())
+        if not move.size_bytes:
+            sync_directory(move.path.parent)
+        move.size_bytes += len(commands)
+
+    def cron(self) -> None:
+        """Ask for confirmation of the completed moves, and end the abandoned ones."""
+        for move in [each for each in self._moves.values() if not each.is_awaiting_reply]:
+            if self._cluster.owner_id(move.slot) == move.target_id:
+                move.is_awaiting_reply = True
+                self._shards.send(move.target_id, move.request(b"CONFIRM"), partial(self._on_reply, move))
+            elif self._cluster.migration_target_id(move.slot) != move.target_id:
+                self._end(move, is_saved=False)
+
+    def _on_reply(self, move: _Move, reply: object) -> None:
+        move.is_awaiting_reply = False
+        if reply == 1 or isinstance(reply, CommandError):
+            # If the slot has come back meanwhile, the file may have further keys.
+            self._end(move, is_saved=reply == 1 and not self._cluster.migration_target_id(move.slot))
+
+    def _end(self, move: _Move, *, is_saved: bool) -> None:
+        del self._moves[move.slot, move.target_id]
+        if is_saved or not move.size_bytes:
+            with suppress(OSError):
+                move.path.unlink()
+        else:
+            log.warning("The target may not have saved the keys of slot %d. Copies are in %s.", move.slot, move.path)
+            self._kept.append(move.path)

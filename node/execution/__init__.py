@@ -1,0 +1,1 @@
+"""Clients and the execution of their commands."""

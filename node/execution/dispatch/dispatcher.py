@@ -1,0 +1,489 @@
+"""Command execution: from parsed requests to replies, journal entries and blocked clients.
+
+`process` decides whether a request may run, and leaves a permit so that the same command can skip it next time. `call`
+runs every command, whether it comes from a client, a transaction, a script or the journal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import perf_counter_ns
+from typing import Protocol
+
+from ...config.config import Config
+from ...host.internal_errors import report
+from ...native.binding import overridden_in_c
+from ...networking.reactor import Reactor
+from ...protocol.arguments.numbers import integer_or_none
+from ...protocol.errors import SLOT_UNRELEASED, CommandError, InternalError, RedirectError
+from ...protocol.reply import NO_REPLY, RESP2
+from ...state import NodeState
+from ...storage.journal.journal import Journal
+from ...storage.keyspace.database import Database
+from ...storage.keyspace.expiry_rule import ExpiryRule
+from ...storage.keyspace.keyspace import Keyspace
+from ..admission import Admission
+from ..blocking import Blocking
+from ..client import (
+    CLIENT_ASKING,
+    CLIENT_AUTH,
+    CLIENT_BLOCKED,
+    CLIENT_CACHING,
+    CLIENT_CLOSING,
+    CLIENT_IMPORT,
+    CLIENT_JOINING,
+    CLIENT_MONITOR,
+    CLIENT_NO_TOUCH,
+    CLIENT_PUBSUB,
+    CLIENT_RECEIVES_PUSHES,
+    CLIENT_REPLICA,
+    CLIENT_REPLY,
+    CLIENT_TRACKING,
+    BlockedState,
+    Client,
+)
+from ..command import NO_MULTI, Command, CommandTable
+from ..scope import SPANS_SHARDS, serves_database
+from .cross_protocol import HTTP_WORDS, HttpRequests
+from .partial_writes import journal_written_keys
+from .permits import find_permit, grant_permit
+
+AdmissionCheck = Callable[[Client, Command, list[bytes]], CommandError | None]
+
+
+class Router(Protocol):
+    """Decides whether a command may run on this node of a cluster."""
+
+    @property
+    def served_slots(self) -> int:
+        """The bitmap of the slots whose keys are all here and may be used now."""
+
+    def is_in_shard(self, slot: int) -> bool:
+        """Return whether this node or its primary owns `slot`."""
+
+    def update_replicated_slots(self) -> None:
+        """Handle a CLUSTER SETSLOT entry that has been replayed."""
+
+    def served_in(self, database: Database) -> bytearray:
+        """Return a live array with a 1 for each slot in which single-key commands may run without `redirect`."""
+
+    def redirect(self, client: Client, command: Command, args: list[bytes]) -> RedirectError | None:
+        """Return the MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN error, or None if the command may run.
+
+        For EXEC, this covers the keys of all queued commands.
+        """
+
+
+class ReadTracker(Protocol):
+    def remember(self, client: Client, command: Command, args: list[bytes]) -> None:
+        """Track the keys that a command has read."""
+
+
+class Observer(Protocol):
+    """Receives every executed command, including those in transactions and scripts."""
+
+    def before_command(self, client: Client, command: Command, args: list[bytes]) -> None:
+        """Handle the start of a command. A blocked command starts again each time it is retried."""
+
+    def after_command(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
+        """Handle the end of a command. The reply is empty if the command blocked."""
+
+
+UNLIMITED = 1 << 59
+ERROR_CODES_MAX = 128
+ERROR_CODE_LENGTH_MAX = 31
+_KEYSPACE_FLAGS = frozenset({"readonly", "may_replicate"})
+FINISH_FLAGS = CLIENT_ASKING | CLIENT_CACHING | CLIENT_RECEIVES_PUSHES | CLIENT_REPLICA | CLIENT_REPLY
+"""The client flags that need attention after each request."""
+
+SUBSCRIPTION_COMMANDS = frozenset(
+    ("subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ssubscribe", "sunsubscribe")
+)
+ALLOWED_WHILE_SUBSCRIBED = SUBSCRIPTION_COMMANDS | {"ping", "quit", "reset"}
+"""The commands allowed to a subscribed RESP2 client, which could mistake other replies for messages."""
+
+_NO_AUTH = CommandError("Authentication required.", "NOAUTH")
+_NO_MULTI = CommandError("Command not allowed inside a transaction")
+_REPLICA_USES_KEYSPACE = CommandError("Replica can't interact with the keyspace")
+
+
+def not_while_subscribed(name: str) -> CommandError:
+    """Return the error for a command that a subscribed RESP2 client may not run."""
+    return CommandError(
+        f"Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed "
+        "in this context"
+    )
+
+
+class Dispatcher:
+    """Runs commands. `check_mask` combines the masks of all admission checks, and is normally 0."""
+
+    __slots__ = (
+        "_check_acl",
+        "_checks",
+        "_http_requests",
+        "admit_growth",
+        "blocking",
+        "caller",
+        "check_mask",
+        "clock",
+        "config",
+        "errors",
+        "expiry_rule",
+        "journal",
+        "keyspace",
+        "module_services",
+        "observers",
+        "on_exec_rejected",
+        "on_replica_reply",
+        "on_slow_command",
+        "reply_max_bytes",
+        "router",
+        "slow_ns",
+        "state",
+        "table",
+        "tracking",
+    )
+
+    def __init__(
+        self,
+        config: Config,
+        state: NodeState,
+        keyspace: Keyspace,
+        journal: Journal,
+        reactor: Reactor,
+        table: CommandTable,
+        check_acl: Callable[[Client, Command, list[bytes], bool], CommandError | None],
+    ) -> None:
+        self.config = config
+        self.state = state
+        self.clock = keyspace.clock
+        self.keyspace = keyspace
+        self.journal = journal
+        self.expiry_rule = ExpiryRule(config, keyspace, state)
+        self.blocking = Blocking(self, reactor, self.expiry_rule)
+        self._check_acl = check_acl
+        self._http_requests = HttpRequests(self.clock)
+        self.table = table
+        self.check_mask = 0
+        self.router: Router | None = None
+        self.caller: Client | None = None
+        """The client whose command is running."""
+        self.errors: dict[str, int] = {}
+        """The number of error replies by code, for INFO errorstats."""
+        self.tracking: ReadTracker | None = None
+        """Remembers the keys that clients with `CLIENT_TRACKING` read."""
+        self._checks: dict[Admission, tuple[int, AdmissionCheck]] = {}
+        self.slow_ns = self.reply_max_bytes = UNLIMITED
+        """Latency and reply-size thresholds for the command logs."""
+        self.observers: tuple[Observer, ...] = ()
+
+        # The layers above provide these.
+        self.module_services: object = None
+        self.admit_growth: Callable[[Client, int, int], None] = lambda client, size_bytes, more_bytes: None
+        """Raises OOM unless a value may grow by `more_bytes` to `size_bytes`."""
+        self.on_slow_command: Callable[[Client, Command, list[bytes], int, int], None] = lambda *_: None
+        self.on_exec_rejected: Callable[[Client, Command, list[bytes]], None] = lambda *_: None
+        self.on_replica_reply: Callable[[Client, list[bytes], bytes], None] = lambda *_: None
+
+    def route(self, router: Router) -> None:
+        """Check all further commands with `router`."""
+        self.router = router
+        for database in self.keyspace.databases:
+            database.served = router.served_in(database)
+
+    # Admission checks
+
+    def add_admission_check(self, step: Admission, bits: int, check: AdmissionCheck) -> None:
+        """Call `check` before each command whose `check_mask` has one of `bits`, until the check is removed.
+
+        The check returns an error to reject the command, or None.
+        """
+        self._checks[step] = (bits, check)
+        self._update_check_mask()
+
+    def remove_admission_check(self, step: Admission) -> None:
+        """Remove an admission check, if it exists."""
+        if self._checks.pop(step, None) is not None:
+            self._update_check_mask()
+
+    def has_admission_check(self, step: Admission) -> bool:
+        return step in self._checks
+
+    def _update_check_mask(self) -> None:
+        self._checks = dict(sorted(self._checks.items()))
+        self.check_mask = 0
+        for bits, _ in self._checks.values():
+            self.check_mask |= bits
+
+    # The loop. It makes no decisions of its own, so its C version can follow it line by line.
+
+    @overridden_in_c("dispatcher_run")
+    def run(self, client: Client, commands: list[list[bytes]]) -> int:
+        """Append the replies to `client.out` until the client blocks or closes, and return how many commands ran."""
+        done = 0
+        client.running = True
+        outer, self.caller = self.caller, client
+        try:
+            for args in commands:
+                if perf_counter_ns() >= self.clock.stale_at_ns:
+                    self.clock.update_if_stale()
+                client.command = None
+                if (permit := find_permit(client, args)) is None:
+                    reply = self.process(client, args)
+                elif permit.action is not None:
+                    reply = permit.action(client, permit.command, args)
+                else:
+                    client.command = permit.command
+                    reply = self.call(client, permit.command, args)
+                done += 1
+                if self.keyspace.ready:
+                    self.blocking.serve_after(client)
+                if client.pushed or client.flags & FINISH_FLAGS:
+                    reply = self._finish(client, args, reply)
+                if reply:
+                    client.out += reply
+                elif client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
+                    break
+        finally:
+            client.running, self.caller = False, outer
+        client.last_command = client.command or client.last_command
+        return done
+
+    @overridden_in_c("dispatcher_call")
+    def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        """Run, journal and count an admitted command, and return its reply (Redis: call)."""
+        keyspace, journal = self.keyspace, self.journal
+        dirty, began_ns = keyspace.dirty, perf_counter_ns()
+        outer_command, outer_caller = client.command, self.caller
+        client.command, self.caller = command, client
+        try:
+            is_observed = self.observers or client.tracking is not None
+            reply = self.execute(client, command, args) if is_observed else command.function(client, args)
+        except Exception as error:
+            reply = self._reply_to_exception(client, command, args, error)
+        entries, client.propagated = client.propagated, None
+        if keyspace.dirty != dirty and journal.active and not client.silent:
+            if entries is not None:
+                journal.append_all(client.db.index, entries)
+            elif command.may_write:  # CLUSTER RESET, for example, deletes keys but must not be replayed.
+                journal.append(client.db.index, args)
+            client.waiting_offset = journal.offset
+        if reply or client.blocked is None:  # A blocked command is counted when it ends.
+            command.count(took_ns := perf_counter_ns() - began_ns)
+            client.commands_processed += 1
+            if took_ns >= self.slow_ns or len(reply) >= self.reply_max_bytes:
+                self.on_slow_command(client, command, args, took_ns, len(reply))
+        client.command, self.caller = outer_command, outer_caller
+        return reply
+
+    # Admission
+
+    def process(self, client: Client, args: list[bytes]) -> bytes:
+        """Handle a request that has no permit."""
+        if client.flags & CLIENT_CLOSING:
+            return NO_REPLY
+        if client.flags & CLIENT_NO_TOUCH and args[0].lower() != b"touch":
+            with self.keyspace.without_touching():
+                return self._admit(client, args)
+        return self._admit(client, args)
+
+    def _admit(self, client: Client, args: list[bytes]) -> bytes:
+        """Check, then reject, postpone, queue or call a command (Redis: processCommand)."""
+        try:
+            client.last_command = command = self.table.resolve(args, for_replay=bool(client.flags & CLIENT_IMPORT))
+        except CommandError as unknown:
+            return self.reject_unknown(client, args, unknown)
+        rejection = self.check_admission(client, command, args) if command.takes(len(args)) else command.arity_error()
+        blocking = self.blocking
+        if blocking.may_postpone and rejection in (None, SLOT_UNRELEASED) and blocking.postpone(client, command, args):
+            return NO_REPLY
+        if rejection is not None:
+            return self.reject(client, command, rejection)
+        if client.transaction is not None and command.name not in NO_MULTI:
+            queue = self._queue_select if command.name == "select" else Client.queue
+            queue = self._queue_cluster_wide if command.is_cluster_wide else queue
+            grant_permit(client, command, args[0], queue)
+            return queue(client, command, args)
+        grant_permit(client, command, args[0], self._route_exec if command.name == "exec" and self.router else None)
+        client.command = command
+        return self.call(client, command, args)
+
+    def _queue_select(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        index, transaction = integer_or_none(args[1]), client.transaction
+        if transaction is not None and index is not None and 0 <= index < len(self.keyspace.databases):
+            client.db = transaction.selections[len(transaction.commands)] = self.keyspace.databases[index]
+        return client.queue(command, args)
+
+    def _queue_cluster_wide(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        return client.queue(command, args) if serves_database(client) else self.reject(client, command, SPANS_SHARDS)
+
+    def _route_exec(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        """Call EXEC if the keys of its queued commands, which no permit describes, are served here."""
+        assert self.router is not None
+        if (redirect := self.router.redirect(client, command, args)) is not None:
+            return self.reject(client, command, redirect)
+        client.command = command
+        return self.call(client, command, args)
+
+    def check_admission(
+        self, client: Client, command: Command, args: list[bytes], *, runs_here: bool = True
+    ) -> CommandError | None:
+        """Return the error with which to reject a command, or None if it may run.
+
+        This applies to requests, retried blocking commands and calls from scripts, in the order of Redis's
+        processCommand. With `runs_here=False`, only the client's state and permissions count, not this node's state.
+        """
+        flags = client.flags
+        if flags & CLIENT_AUTH and "no_auth" not in command.flags:
+            return _NO_AUTH
+        effective = command.with_effective_flags(client, args)
+        if client.transaction is not None and "no_multi" in effective.flags:
+            return _NO_MULTI
+        denial = self.check_permissions(client, command, args)
+        if denial is not None:
+            return denial
+        command = effective
+        if self.router is not None and runs_here:
+            redirect = self.router.redirect(client, command, args)
+            if redirect is not None:
+                return redirect
+        if self.check_mask and runs_here:
+            wanted = [(command, args)]
+            if command.name == "exec" and client.transaction is not None and not client.transaction.aborted:
+                wanted += client.queued_commands()
+            for bits, check in self._checks.values():
+                for each, each_args in wanted:
+                    error = check(client, each, each_args) if each.check_mask & bits else None
+                    if error is not None:
+                        return error
+        if flags & CLIENT_PUBSUB and client.resp is RESP2 and command.name not in ALLOWED_WHILE_SUBSCRIBED:
+            return not_while_subscribed(command.name)
+        uses_keyspace = command.is_write or not _KEYSPACE_FLAGS.isdisjoint(command.flags)
+        if flags & (CLIENT_REPLICA | CLIENT_JOINING | CLIENT_MONITOR) and uses_keyspace:
+            return _REPLICA_USES_KEYSPACE
+        return None
+
+    def check_permissions(
+        self, client: Client, command: Command, args: list[bytes], *, queued: bool = False
+    ) -> CommandError | None:
+        """Return the NOPERM error if the client's user may not run the command. `queued` is true during EXEC."""
+        if client.user.is_unrestricted:
+            return None
+        return self._check_acl(client, command, args, queued)
+
+    def reject_unknown(self, client: Client, args: list[bytes], error: CommandError) -> bytes:
+        """Return the reply to an unknown command, or disconnect a client that speaks HTTP."""
+        client.last_command = None
+        if args[0].lower() in HTTP_WORDS:
+            self._http_requests.abort(client)
+            return NO_REPLY
+        return self.reject(client, None, error)
+
+    def reject(self, client: Client, command: Command | None, error: CommandError) -> bytes:
+        """Return the reply to a rejected command, and abort the client's transaction (Redis: rejectCommand)."""
+        if client.backend is not None and client.backend.hand_back(error):
+            return NO_REPLY
+        if command is not None:
+            command.rejected += 1
+        if command is not None and command.name == "exec":
+            if client.transaction is not None:
+                # Monitors have already seen the MULTI (Redis: execCommandAbort).
+                self.on_exec_rejected(client, command, [b"EXEC"])
+            client.end_transaction()
+            if not isinstance(error, RedirectError):
+                reason = error.message if error.code == CommandError.code else str(error)
+                error = CommandError(f"Transaction discarded because of: {reason}", "EXECABORT")
+        elif client.transaction is not None:
+            client.transaction.aborted = True
+        self.count_error(error.code)
+        return error.encode()
+
+    def _finish(self, client: Client, args: list[bytes], reply: bytes) -> bytes:
+        """Reset the flags that cover one command or transaction (Redis: resetClient), and return what to send now."""
+        if client.flags & (CLIENT_ASKING | CLIENT_CACHING) and client.transaction is None and client.blocked is None:
+            if client.command is None or client.command.name != "asking":
+                client.flags &= ~CLIENT_ASKING
+            if client.command is None or client.command.parent is None:
+                client.flags &= ~CLIENT_CACHING
+        return client.answer(self.filter_reply(client, args, reply))
+
+    def filter_reply(self, client: Client, args: list[bytes], reply: bytes) -> bytes:
+        """Return what to send of a reply, given CLIENT REPLY. Replicas get no replies."""
+        if client.flags & CLIENT_REPLICA and reply:
+            self.on_replica_reply(client, args, reply)
+            return NO_REPLY
+        if client.flags & CLIENT_REPLY and client.blocked is None and client.reply_mode != b"on":
+            is_message = client.command is not None and client.command.name in SUBSCRIPTION_COMMANDS
+            if client.reply_mode == b"skipped":
+                client.reply_mode = b"on"
+                client.flags &= ~CLIENT_REPLY
+            elif client.reply_mode == b"skip":
+                client.reply_mode = b"skipped"
+            return reply if is_message else NO_REPLY
+        return reply
+
+    @property
+    def commands_processed(self) -> int:
+        """The number of executed commands, excluding rejected and queued ones."""
+        return sum(command.calls for command in self.table.original.values())
+
+    def execute(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        """Run a handler, notify the observers and track the keys that it reads. Errors are encoded as replies."""
+        observers = self.observers
+        if observers:
+            for observer in observers:
+                observer.before_command(client, command, args)
+            started_ns = perf_counter_ns()
+        try:
+            reply = command.function(client, args)
+        except Exception as error:
+            reply = self._reply_to_exception(client, command, args, error)
+        if client.flags & CLIENT_TRACKING and self.tracking is not None:
+            self.tracking.remember(client, command, args)
+        if observers:
+            took_ns = perf_counter_ns() - started_ns
+            for observer in observers:
+                try:
+                    observer.after_command(client, command, args, took_ns, reply)
+                except Exception as error:  # The command must still be journaled.
+                    report(type(observer).__name__, error)
+        return reply
+
+    def run_again(self, client: Client, command: Command, args: list[bytes]) -> bytes:
+        """Retry a blocked command, including its admission checks."""
+        rejection = self.check_admission(client, command, args)
+        return self.call(client, command, args) if rejection is None else self.reject(client, command, rejection)
+
+    def count_unblocked(self, client: Client, blocked: BlockedState, took_ns: int = 0, reply_bytes: int = 0) -> None:
+        """Count a blocked command that ends without being retried."""
+        blocked.command.count(took_ns)
+        client.commands_processed += 1
+        if took_ns >= self.slow_ns or reply_bytes > self.reply_max_bytes:
+            self.on_slow_command(client, blocked.command, blocked.args, took_ns, reply_bytes)
+
+    # Errors
+
+    def fail(self, command: Command, error: CommandError) -> bytes:
+        """Count a failed command and return its error reply."""
+        command.failed += 1
+        self.count_error(error.code)
+        return error.encode()
+
+    def count_error(self, code: str) -> None:
+        """Count an error reply. Scripts can invent codes, so long codes and those beyond the limit count as ERR."""
+        if code not in self.errors and (len(code) > ERROR_CODE_LENGTH_MAX or len(self.errors) >= ERROR_CODES_MAX):
+            code = CommandError.code
+        self.errors[code] = self.errors.get(code, 0) + 1
+
+    def _reply_to_exception(self, client: Client, command: Command, args: list[bytes], error: Exception) -> bytes:
+        """Return the reply for an exception in a handler. Report it unless it is a `CommandError`."""
+        if client.propagated:  # An empty list stays: it marks a script that has journaled its own effects.
+            client.propagated = None
+        if not isinstance(error, CommandError):
+            report(f"the command {command.name}", error)
+            error = InternalError()
+            if command.changes_data:
+                journal_written_keys(client, command, args)
+        error.__traceback__ = None  # a shared error object would otherwise accumulate frames
+        return self.fail(command, error)

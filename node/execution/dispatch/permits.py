@@ -1,0 +1,97 @@
+"""A cache of admission decisions, so that a repeated command skips `Dispatcher.process`.
+
+A permit lists the conditions under which the same decision would be made again. It can only allow a command: a request
+that does not match one gets the full checks. Permits are stored with the user, who loses them when its rules change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ...native.binding import overridden_in_c
+from ...protocol.arguments.glob import matches
+from ..acl.user import Patterns
+from ..client import (
+    CLIENT_IMPORT,
+    CLIENT_MULTI,
+    CLIENT_NO_LISTENERS,
+    CLIENT_NO_WRITES,
+    CLIENT_READONLY,
+    CLIENT_SCRIPT,
+    CLIENT_TRACKING,
+    Client,
+)
+from ..command import CHECK_CHANNELS, CHECK_KEYS, Command
+
+Action = Callable[[Client, Command, list[bytes]], bytes]
+
+DATABASE_SHIFT = 22
+"""A client's permits are filed under its flags, with the number of its database in the bits from here on."""
+
+_CACHEABLE_FLAGS = (
+    CLIENT_IMPORT
+    | CLIENT_MULTI
+    | CLIENT_NO_LISTENERS
+    | CLIENT_NO_WRITES
+    | CLIENT_READONLY
+    | CLIENT_SCRIPT
+    | CLIENT_TRACKING
+)
+"""With any other flag, every command of a client gets the full checks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Permit:
+    """Admits one command for a user, in one database and with one set of client flags.
+
+    Attributes:
+        action: What to do instead of calling the command.
+        check_mask: The permit is suspended while an admission check has one of these bits.
+        patterns: Each key must match one of them.
+        is_routed: Whether the keys must be in one slot that this node serves.
+    """
+
+    command: Command
+    action: Action | None
+    check_mask: int
+    patterns: Patterns
+    is_routed: bool
+
+
+def grant_permit(client: Client, command: Command, name: bytes, action: Action | None = None) -> None:
+    """Remember that the client's command was admitted under `name`, unless that may depend on its arguments."""
+    if client.flags & ~_CACHEABLE_FLAGS or command.parent or command.subcommands or "admin" in command.flags:
+        return
+    user, index = client.user, client.db.index
+    permits = user.permits.setdefault(client.flags | index << DATABASE_SHIFT, {})
+    if name in permits or not (name.isupper() or name.islower()):  # Mixed case has too many spellings.
+        return
+    if (patterns := user.sufficient_patterns(command, index)) != ():
+        check_mask = -1 if command.name == "exec" else command.check_mask  # Any check may apply to a queued command.
+        is_routed = bool(command.check_mask & CHECK_KEYS) and not client.flags & CLIENT_IMPORT
+        permits[name] = Permit(command, action, check_mask, patterns, is_routed)
+
+
+@overridden_in_c("find_permit")
+def find_permit(client: Client, args: list[bytes]) -> Permit | None:
+    """Return the permit that matches a request, or None."""
+    database = client.db
+    try:
+        permit = client.user.permits[client.flags | database.index << DATABASE_SHIFT][args[0]]
+    except KeyError:
+        return None
+    command = permit.command
+    if permit.check_mask & client.dispatcher.check_mask or not command.args_min <= len(args) <= command.args_max:
+        return None
+    if permit.is_routed and database.served is not None:
+        slot = command.common_slot(args)
+        if slot < 0 or not database.served[slot] or client.only_slot not in (None, slot):
+            return None
+        if database.pinned_slot is not None and permit.check_mask & CHECK_CHANNELS:
+            return None  # There, `served` describes only keys.
+    return permit if permit.patterns is None or _keys_match(command, args, permit.patterns) else None
+
+
+def _keys_match(command: Command, args: list[bytes], patterns: tuple[bytes, ...]) -> bool:
+    return all(any(matches(pattern, args[at]) for pattern in patterns) for at in command.key_positions(args))

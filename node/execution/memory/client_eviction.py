@@ -1,0 +1,136 @@
+"""Enforcement of `maxmemory-clients`: the largest clients are disconnected while all together exceed the limit.
+
+Clients are measured ten times a second, and whenever total memory has grown by the headroom that they had left. Output
+buffer limits are applied first.
+"""
+
+from __future__ import annotations
+
+import logging
+from time import perf_counter_ns
+
+from ...config.config import Config
+from ...host.allocated import Allocated
+from ...host.logging import user_data
+from ...networking.reactor import Reactor
+from ...networking.traffic import request_bytes
+from ..client import Client
+from ..client_info import client_type, info_line, memory_bytes, output_bytes
+from ..output_limits import OutputLimits
+
+log = logging.getLogger("pyredis")
+
+NEVER_NS = 1 << 62
+NEAR_SHARE = 4
+"""With less than a quarter of the limit left, clients are also measured on a timer.
+
+Memory that is freed elsewhere could otherwise hide their growth.
+"""
+
+INTERVAL_FACTOR = 4
+"""The interval of that timer, as a multiple of a measurement's duration."""
+
+
+def _held_bytes(client: Client) -> int:
+    """Return a client's memory, excluding a reply that is about to be sent."""
+    is_sending = client.connection is not None and not client.connection.writing
+    return memory_bytes(client) - (output_bytes(client) if is_sending else 0)
+
+
+class ClientEviction:
+    """Disconnects clients that use too much memory."""
+
+    def __init__(
+        self, config: Config, reactor: Reactor, clients: dict[int, Client], allocated: Allocated, limits: OutputLimits
+    ) -> None:
+        self._config = config
+        self._reactor = reactor
+        self._clients = clients
+        self._allocated = allocated
+        self._output_limits = limits
+        self._next_bytes = 0
+        """The total memory use that triggers the next measurement."""
+        self._total_bytes = 0
+        """The clients' memory at the last measurement."""
+        self._next_ns = NEVER_NS
+        """The time that triggers the next measurement."""
+        self.evicted = 0
+        for name in ("maxmemory-clients", "maxmemory"):
+            self._config.on_change(name, self._configure)
+        self._configure()
+
+    @property
+    def limit_bytes(self) -> int:
+        """The limit for all clients together, or 0 if there is none."""
+        config = self._config
+        limit: int = config.maxmemory_clients
+        return limit if limit >= 0 else config.maxmemory * -limit // 100
+
+    def _configure(self) -> None:
+        hooks = self._reactor.before_send
+        if (self._before_send in hooks) is not bool(self.limit_bytes):
+            if self.limit_bytes:
+                hooks.append(self._before_send)
+            else:
+                hooks.remove(self._before_send)
+        self._next_bytes = 0
+
+    def _before_send(self) -> None:
+        self._reactor.schedule(self)  # runs after the handlers that deliver messages to clients
+
+    def flush(self) -> None:
+        self.check_limit()
+
+    def on_fault(self) -> None:
+        """Do nothing. The cron hook still enforces the limit."""
+
+    def check_limit(self) -> None:
+        """Measure the clients if they may have exceeded the limit."""
+        if self._allocated.latest() >= self._next_bytes or perf_counter_ns() >= self._next_ns:
+            self.measure()
+
+    def on_large_request(self, client: Client, commands: list[list[bytes]]) -> None:
+        """Check the limit after receiving part of a large request, which is `commands[0]` if it is complete.
+
+        A client is evicted as soon as the declared size of its request exceeds the limit.
+        """
+        limit_bytes = self.limit_bytes
+        if not limit_bytes or client.connection is None:
+            return
+        request_size = request_bytes(commands[0]) if commands else client.connection.parser.wanted_bytes
+        if request_size >= limit_bytes and not client.no_evict:
+            self._evict(client)
+        elif self._total_bytes + request_size + memory_bytes(client) > limit_bytes:
+            self.measure()
+
+    def measure(self) -> None:
+        """Measure all clients and evict the largest until they fit. O(clients)."""
+        limit_bytes = self.limit_bytes
+        if not limit_bytes:
+            return
+        began_ns = perf_counter_ns()
+        for client in [*self._clients.values()]:
+            if client.connection is not None and client.connection.unsent_bytes:
+                self._output_limits.check(client.connection)
+        counted = [each for each in self._clients.values() if client_type(each) in ("normal", "pubsub")]
+        sizes = {client: _held_bytes(client) for client in counted}
+        total_bytes = sum(sizes.values())
+        if total_bytes > limit_bytes:
+            for client in sorted(sizes, key=sizes.__getitem__, reverse=True):
+                if total_bytes <= limit_bytes:
+                    break
+                if not client.no_evict and client.connection is not None:
+                    total_bytes -= sizes[client]
+                    self._evict(client)
+        self._total_bytes = total_bytes
+        left_bytes = limit_bytes - total_bytes
+        self._next_bytes = self._allocated.latest() + left_bytes
+        now_ns = perf_counter_ns()
+        is_near = left_bytes < limit_bytes // NEAR_SHARE
+        self._next_ns = now_ns + INTERVAL_FACTOR * (now_ns - began_ns) if is_near else NEVER_NS
+
+    def _evict(self, client: Client) -> None:
+        log.info("Evicting client: %s", user_data(info_line(client).decode("ascii", "replace")))
+        self.evicted += 1
+        assert client.connection is not None
+        client.connection.close("evicted: maxmemory-clients")

@@ -1,0 +1,167 @@
+"""Measure `used_memory`: the bytes that Python has allocated since startup.
+
+The C extension's allocator (native/src/alloc) counts every block. The interpreter and the program (about 40 MB) and
+cached free memory are excluded; `used_memory_rss` includes them.
+
+Without that allocator, each measurement reads the statistics of malloc and pymalloc. If those are unavailable (musl,
+PYTHONMALLOC), private resident memory is used instead, which does not shrink when data is deleted.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cache
+from typing import NamedTuple
+
+from ..native.binding import native
+from .memory import used_bytes
+from .platform import malloc_bytes
+
+USED_MIN_BYTES = 1 << 10
+"""The minimum reported usage, so that nothing fits under a tiny maxmemory, as in Redis."""
+
+_SMALL_BYTES = re.compile(rb"bytes in allocated blocks +=([\s\d,]+)")
+"""Finds the bytes in use in pymalloc's statistics report."""
+
+
+@cache
+def _library() -> ctypes.PyDLL:
+    """Return the C library. Cached because every PyDLL is a reference cycle."""
+    library = ctypes.PyDLL(None)
+    library.open_memstream.restype = ctypes.c_void_p
+    return library
+
+
+def malloc_stats() -> bytes:
+    """Return pymalloc's statistics report. Raises AttributeError if it is unavailable. O(memory)."""
+    library = _library()
+    describe = ctypes.pythonapi._PyObject_DebugMallocStats
+    text, size = ctypes.c_char_p(), ctypes.c_size_t()
+    stream = ctypes.c_void_p(library.open_memstream(ctypes.byref(text), ctypes.byref(size)))
+    describe(stream)
+    library.fclose(stream)
+    try:
+        return text.value or b""
+    finally:
+        library.free(text)
+
+
+def _allocated_bytes() -> int:
+    """Return the bytes in use according to pymalloc and malloc. Raises AttributeError if unavailable. O(memory)."""
+    found = _SMALL_BYTES.search(malloc_stats())
+    if found is None:
+        raise AttributeError("pymalloc's statistics are unavailable")
+    return int(found[1].replace(b",", b"")) + malloc_bytes()
+
+
+class AllocatorStats(NamedTuple):
+    """The overhead of the C extension's allocator, and its defragmentation counters."""
+
+    fragmented_bytes: int = 0
+    """Free space within slabs."""
+    dirty_bytes: int = 0
+    """Free pages that are still resident."""
+    hits: int = 0
+    """Blocks that defragmentation moved."""
+    misses: int = 0
+    """Blocks that did not need to move."""
+    moved_bytes: int = 0
+
+
+def allocator_stats() -> AllocatorStats:
+    """Return the allocator's statistics, or zeros without the C extension. O(1)."""
+    return AllocatorStats() if native is None else AllocatorStats(*native.allocator_stats())
+
+
+def buffer_bytes(buffer: bytearray) -> int:
+    """Return the bytes allocated for a buffer, including spare capacity and allocator rounding."""
+    return block_bytes(buffer.__alloc__())
+
+
+def block_bytes(size_bytes: int) -> int:
+    """Return the size of the block that the allocator uses for a request."""
+    return size_bytes if native is None else native.block_bytes(size_bytes)
+
+
+class NativeMemory:
+    """Memory that a library takes from malloc, such as a NumPy array's. It counts for as long as this object exists."""
+
+    __slots__ = ("_size_bytes",)
+
+    def __init__(self) -> None:
+        self._size_bytes = 0
+
+    def resize(self, size_bytes: int) -> None:
+        """Set how much this adds to `used_memory`."""
+        if native is not None:  # Without its allocator, malloc's own statistics include this memory.
+            native.add_allocated(size_bytes - self._size_bytes)
+        self._size_bytes = size_bytes
+
+    def __del__(self) -> None:
+        self.resize(0)
+
+
+class LibraryMemory:
+    """The part of `used_memory` that is the code of lazily imported libraries, such as NumPy."""
+
+    size_bytes = 0
+
+    @classmethod
+    @contextmanager
+    def measure(cls) -> Iterator[None]:
+        """Count what the block allocates."""
+
+        def read() -> int:
+            with suppress(AttributeError):
+                return (native.allocated() if native is not None else 0) or _allocated_bytes()
+            return used_bytes()
+
+        before_bytes = read()
+        yield
+        cls.size_bytes += max(0, read() - before_bytes)
+
+
+def _has_debug_allocator() -> bool:
+    """Return whether Python was started with a debugging allocator, which must not be replaced."""
+    return bool(sys.flags.dev_mode or os.environ.get("PYTHONMALLOC") or os.environ.get("PYTHONTRACEMALLOC"))
+
+
+class Allocated:
+    """Tracks the bytes in use. `measure` is always up to date, and `latest` is always cheap."""
+
+    def __init__(self) -> None:
+        self._read: Callable[[], int] = used_bytes
+        self.is_current = False
+        """Whether the C extension's allocator is installed, which makes `latest` exact."""
+        self._baseline_bytes = 0
+        """The usage at startup."""
+        self._last_bytes = 0
+        self.latest: Callable[[], int] = lambda: self._last_bytes
+        """Returns the bytes in use: now if `is_current`, otherwise at the last `measure`."""
+
+    def enable(self, excluded_bytes: Callable[[], int]) -> None:
+        """Start counting from the current usage. Only for a dedicated server process.
+
+        `excluded_bytes` returns how much of malloc's memory does not count, such as Lua's.
+        """
+        if native is not None and not _has_debug_allocator() and native.install_allocator():
+            self._read = self.latest = native.allocated
+            self.is_current = True
+            return
+        with suppress(AttributeError):
+            self._baseline_bytes = _allocated_bytes() - excluded_bytes()
+            self._read = lambda: _allocated_bytes() - excluded_bytes()
+
+    def measure(self) -> int:
+        """Return the bytes in use, at least USED_MIN_BYTES. O(1) if `is_current`, otherwise O(memory)."""
+        self._last_bytes = max(USED_MIN_BYTES, self._read() - self._baseline_bytes)
+        return self._last_bytes
+
+    def expect(self, more_bytes: int) -> None:
+        """Include an imminent allocation in `latest` until the next `measure`."""
+        self._last_bytes += more_bytes

@@ -1,1 +1,0 @@
-"""Loading at start-up, signal handling and shutdown."""

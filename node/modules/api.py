@@ -1,0 +1,49 @@
+"""The module API, which `pyredis_cluster.modules` exports. The built-in modules import nothing else from the node."""
+
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+
+from ..host.allocated import LibraryMemory, NativeMemory
+from ..protocol.arguments.numbers import parse_float, parse_integer
+from ..protocol.doubles import format_double
+from ..protocol.errors import CommandError, MissingDependencyError, WrongTypeError
+from ..protocol.errors import as_text as decode_text
+from ..storage.types.sorted_set.geohash import EARTH_RADIUS_M, LATITUDE_MAX, METERS_PER_UNIT
+from .context import Context
+from .module import Directive, Module
+from .observers import Database, Observer, ObserverType
+from .replies import OK, EncodedReply, Status, encode_text
+from .shard_functions import NotReadyError, ShardFunction
+from .signature import Counted
+from .values import Key, Value, WritableKey
+
+__all__ = [
+    "EARTH_RADIUS_M",
+    "LATITUDE_MAX",
+    "METERS_PER_UNIT",
+    "OK",
+    "SLOT_COUNT",
+    "CommandError",
+    "Context",
+    "Counted",
+    "Database",
+    "Directive",
+    "EncodedReply",
+    "Key",
+    "LibraryMemory",
+    "MissingDependencyError",
+    "Module",
+    "NativeMemory",
+    "NotReadyError",
+    "Observer",
+    "ObserverType",
+    "ShardFunction",
+    "Status",
+    "Value",
+    "WritableKey",
+    "WrongTypeError",
+    "decode_text",
+    "encode_text",
+    "format_double",
+    "parse_float",
+    "parse_integer",
+]

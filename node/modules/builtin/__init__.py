@@ -1,0 +1,1 @@
+"""The modules that every node loads. They use only the public API."""

@@ -1,0 +1,191 @@
+"""One index: its documents, and the indexes of its fields."""
+
+import math
+from array import array
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar, cast
+
+import numpy as np
+from pyredis_cluster.node.modules.api import SLOT_COUNT, CommandError, Database, NativeMemory, decode_text, encode_text
+from pyredis_cluster.node.modules.builtin.vectors.column import Column
+from pyroaring import BitMap
+
+from ..aggregate.expressions import compile_expression
+from ..aggregate.values import Value, to_number
+from ..documents import Document, format_value, read_document
+from ..schema import NUMERIC, Field, Schema
+from .fields import FIELD_INDEXES, FieldIndex, TermIndex, TextIndex, VectorFieldIndex, flatten
+from .storage import store, to_array, to_bitmap
+
+F = TypeVar("F", bound=FieldIndex)
+
+
+class Index:
+    """A document has a small integer ID, which it keeps while it changes and which is reused afterwards.
+
+    Attributes:
+        ids: The ID of each key.
+        documents: All IDs.
+        scores: The score that each document has regardless of the query.
+        failures: The reason for each key that cannot be indexed, from the oldest.
+    """
+
+    def __init__(self, database: Database, schema: Schema) -> None:
+        self.schema = schema
+        self.ids: dict[bytes, int] = {}
+        self.documents = BitMap()
+        self.scores = Column(np.float64)
+        self.failures: dict[bytes, str] = {}
+        self.fields = {name: FIELD_INDEXES[field.type](schema, field) for name, field in schema.fields.items()}
+        self.texts = [self.get_field(name, TextIndex) for name in schema.text_fields]
+        self.vectors = [each.vectors for each in self.fields.values() if isinstance(each, VectorFieldIndex)]
+        self._database = database
+        self._filter = None if schema.filter is None else compile_expression(schema.filter)
+        self._keys: list[bytes] = []
+        self._free_ids = array("I")
+        self._slots = Column(np.uint16)
+        self._slot_sizes: Counter[int] = Counter()
+        self._used_slots = 0
+        self._memory = NativeMemory()
+
+    @property
+    def id_count(self) -> int:
+        """The number of IDs, including the free ones."""
+        return len(self._keys)
+
+    @property
+    def table_bytes(self) -> int:
+        """The size of the arrays that have a row for each ID."""
+        return self.scores.array.nbytes + self._slots.array.nbytes
+
+    def get_field(self, name: bytes, kind: Callable[..., F]) -> F:
+        """Return the index of a field, which must be of the class `kind`."""
+        field = self.fields[name]
+        assert isinstance(kind, type) and isinstance(field, kind)
+        return cast(F, field)
+
+    def find_keys(self, ids: Iterable[int]) -> list[bytes]:
+        keys = self._keys
+        return [keys[doc_id] for doc_id in ids]
+
+    def read(self, key: bytes) -> Document:
+        """Return a document of an index that is up to date."""
+        document = read_document(self._database, self.schema, key)
+        assert document is not None
+        return document
+
+    def select_slots(self, slots: int) -> BitMap:
+        """Return the documents in a bitmap of slots. If those are all, the result is `documents` itself."""
+        if self._used_slots & slots == self._used_slots:
+            return self.documents
+        packed = np.frombuffer(slots.to_bytes(SLOT_COUNT // 8, "little"), np.uint8)
+        ids = to_array(self.documents)
+        return to_bitmap(ids.compress(np.unpackbits(packed, bitorder="little")[self._slots.array[ids]]))
+
+    def select_terms(self, field: TermIndex, terms: Iterable[str], visible: BitMap) -> Iterable[str]:
+        """Return those of a field's terms that occur in a result of `select_slots`."""
+        return (
+            terms
+            if visible is self.documents
+            else (term for term in terms if field.postings.get(term).intersect(visible))
+        )
+
+    def count_words(self, visible: BitMap) -> list[int]:
+        """Return the number of words in each TEXT field, for a result of `select_slots`."""
+        if visible is self.documents:
+            return [text.word_count for text in self.texts]
+        ids = to_array(visible)
+        return [int(text.lengths.array[ids].sum()) for text in self.texts]
+
+    def select_failures(self, slots: int) -> list[bytes]:
+        """Return the keys in a bitmap of slots that cannot be indexed."""
+        return [key for key in self.failures if slots >> self._database.slot_of(key) & 1]
+
+    def update(self, key: bytes) -> None:
+        """Index a key as it is now. Call `finish_updates` afterwards."""
+        self.failures.pop(key, None)
+        document = read_document(self._database, self.schema, key)
+        try:
+            if document is not None and self._passes_filter(key, document):
+                self._put(key, document)
+                return
+        except CommandError as error:
+            self.failures[key] = error.message
+        if key in self.ids:
+            self._remove(key)
+
+    def finish_updates(self) -> None:
+        """Account for the memory, and let the vector graphs catch up."""
+        self._memory.resize(self.table_bytes + sum([field.native_bytes for field in self.fields.values()]))
+        for vectors in self.vectors:
+            vectors.start_maintenance(self._database.start_task)
+
+    def _passes_filter(self, key: bytes, document: Document) -> bool:
+        if self._filter is None:
+            return True
+        row: dict[bytes, Value] = {}
+        for name in self._filter.properties:
+            if (value := key if name == b"__key" else document.load(name)) is not None:
+                field = self.schema.fields.get(name)
+                row[name] = to_number(value) if field and field.type == NUMERIC else value
+        return self._filter.matches(row)
+
+    def _put(self, key: bytes, document: Document) -> None:
+        language, score = document.language, self._read_score(document)
+        doc_id = self.ids[key] if key in self.ids else self._allocate(key)
+        store(self.scores, doc_id, score)
+        for each in self.fields.values():
+            field = each.field
+            values = document.find(field.path)
+            each.set(doc_id, each.parse(values, language))
+            if "INDEXMISSING" in field.flags:
+                (each.missing.add if all(value is None for value in values) else each.missing.discard)(doc_id)
+            if "SORTABLE" in field.flags and field.type != NUMERIC:
+                if (sort_key := to_sort_key(field, values)) is None:
+                    each.sort_keys.pop(doc_id, None)
+                else:
+                    each.sort_keys[doc_id] = sort_key
+
+    def _read_score(self, document: Document) -> float:
+        score = to_number(document.read(self.schema.score_field) or None)
+        return score if score is not None and math.isfinite(score) else self.schema.score
+
+    def _allocate(self, key: bytes) -> int:
+        if self._free_ids:
+            doc_id = self._free_ids.pop()
+            self._keys[doc_id] = key
+        else:
+            doc_id = len(self._keys)
+            self._keys.append(key)
+        self.ids[key] = doc_id
+        self.documents.add(doc_id)
+        slot = self._database.slot_of(key)
+        store(self._slots, doc_id, slot)
+        if slot not in self._slot_sizes:
+            self._used_slots |= 1 << slot
+        self._slot_sizes[slot] += 1
+        return doc_id
+
+    def _remove(self, key: bytes) -> None:
+        doc_id = self.ids.pop(key)
+        for each in self.fields.values():
+            each.set(doc_id, ())
+            each.missing.discard(doc_id)
+            each.sort_keys.pop(doc_id, None)
+        self.documents.remove(doc_id)
+        self._keys[doc_id] = b""
+        self._free_ids.append(doc_id)
+        slot = self._slots.array.item(doc_id)
+        self._slot_sizes[slot] -= 1
+        if not self._slot_sizes[slot]:
+            del self._slot_sizes[slot]
+            self._used_slots ^= 1 << slot
+
+
+def to_sort_key(field: Field, values: list[Any]) -> bytes | None:
+    """Return the string by which a document is sorted, given its values for a field that is not NUMERIC."""
+    first = format_value(next(iter(flatten(values)), None))
+    if first is None or "SORTABLE" not in field.flags or "UNF" in field.flags:
+        return first
+    return encode_text(field.fold_case(decode_text(first)))

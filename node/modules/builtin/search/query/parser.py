@@ -1,0 +1,163 @@
+"""Turning a query into a plan."""
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+from lark import Token, Tree
+from pyredis_cluster.node.modules.api import CommandError, decode_text, encode_text
+
+from ..analysis import STEM_MARK, WORD, fold_case, normalize_term, split_words, stem, unescape
+from ..arguments import unsupported
+from ..schema import GEO, NUMERIC, TEXT, Schema
+from ..synonyms import Synonyms
+from .plan import Everything, Intersection, Keys, Node, Not, Optional, Plan, Union, VectorRange, Words
+from .predicates import Predicates, build_range, check_indexes_empty, create_pattern
+from .request import Query
+from .syntax import error_at, parse_syntax
+
+DEPTH_MAX: Final = 128
+
+_NAME: Final = re.compile(WORD)
+
+_Scope = Sequence[bytes] | None
+"""The fields of the enclosing `@field:`, if there is one."""
+
+
+def parse_query(schema: Schema, query: Query, synonyms: Synonyms) -> Plan:
+    """Return the plan of a query, or raise CommandError."""
+    parts: list[Any] = parse_syntax(query.text, query.dialect).children
+    builder = _Builder(schema, query, synonyms)
+    root = (builder.build(parts[0], None, 0) if parts else None) or Union(())
+    filters = [_build_filter(schema, *each) for each in query.ranges]
+    if query.in_keys is not None:
+        filters.append(Keys(query.in_keys))
+    knn = builder.predicates.build_knn(*parts[1:]) if len(parts) > 1 else None
+    plan = Plan(Intersection([root, *filters]) if filters else root, knn)
+    for name in plan.distance_names:
+        if name in schema.fields:
+            raise CommandError(f"Property `{decode_text(name)}` already exists in schema")
+        if plan.distance_names.count(name) > 1:
+            raise CommandError(f"Property `{decode_text(name)}` specified more than once")
+    return plan
+
+
+def _build_filter(schema: Schema, name: bytes, *args: bytes) -> Node:
+    kind = NUMERIC if len(args) == 2 else GEO
+    if (field := schema.fields.get(name)) is None or field.type != kind:
+        raise CommandError(f"Unknown field '{decode_text(name)}': expected a {kind} field")
+    return build_range(field, args)
+
+
+class _Builder:
+    """Builds the nodes for a syntax tree. A clause of only stop words has none."""
+
+    def __init__(self, schema: Schema, query: Query, synonyms: Synonyms) -> None:
+        self.predicates = Predicates(schema, query)
+        self._schema = schema
+        self._query = query
+        self._synonyms = synonyms
+        self._stop_words = frozenset() if query.keeps_stop_words else schema.stop_words
+        self._fields: Sequence[bytes] = schema.text_fields
+        if query.in_fields is not None:
+            self._fields = [name for name in schema.text_fields if name in query.in_fields]
+
+    def build(self, tree: Tree[Token] | Token, scope: _Scope, depth: int) -> Node | None:
+        self.predicates.deadline.check()
+        if isinstance(tree, Token):
+            return self._build_token(tree, self._fields if scope is None else scope)
+        if depth == DEPTH_MAX:
+            raise CommandError(f"The query is nested more than {DEPTH_MAX} levels deep")
+        parts: list[Any] = tree.children
+        rule = str(tree.data)
+        if rule in ("predicate", "scope") and scope is not None and self._query.dialect > 1:
+            raise error_at(parts[0])
+        if rule == "predicate":
+            return self.predicates.build_predicate(*parts)
+        if rule == "scope":
+            return self.build(parts[1], self._parse_scope(parts[0]), depth + 1)
+        if rule == "attributed":
+            node = self.build(parts[0], scope, depth + 1)
+            self._apply_attributes(node or Node(), parts[1])
+            return node
+        return self._combine(rule, [child for part in parts if (child := self.build(part, scope, depth + 1))])
+
+    def _combine(self, rule: str, children: list[Node]) -> Node | None:
+        if not children:
+            return None
+        if rule in ("negation", "optional"):
+            return Not(children) if rule == "negation" else Optional(children)
+        if len(children) == 1:
+            return children[0]
+        return Union(children) if rule == "union" else Intersection(children, self._query.slop, self._query.is_ordered)
+
+    def _parse_scope(self, token: Token) -> list[bytes]:
+        if self._query.dialect == 1:
+            names = {encode_text(unescape(name)) for name in _NAME.findall(token)}
+        else:
+            names = {self.predicates.find_field(token, name, TEXT).name for name in _NAME.findall(token)}
+        return [name for name in self._fields if name in names]
+
+    def _build_token(self, token: Token, fields: Sequence[bytes]) -> Node | None:
+        predicates = self.predicates
+        match token.type:
+            case "TERM":
+                return self._build_word(normalize_term(predicates.substitute(token, token)), fields)
+            case "PHRASE":
+                return self._build_phrase(token[1:-1], fields)
+            case "AFFIX":
+                affix = predicates.parse_affix(token, token)
+                return Words(fields, (), [create_pattern(fold_case(affix))]) if affix else Union(())
+            case "WILDCARD":
+                wildcard = predicates.parse_wildcard(token, token.strip('"'))
+                return Words(fields, (), [create_pattern(fold_case(wildcard))])
+            case "FUZZY":
+                distance = len(token) - len(token.lstrip("%"))
+                word = normalize_term(predicates.substitute(token, token[distance:-distance]))
+                return Words(fields, (), [create_pattern(word, distance)])
+            case "COMPARISON":
+                return predicates.build_comparison(token)
+            case "MISSING":
+                return predicates.build_missing(token)
+        return Everything()
+
+    def _build_word(self, word: str, fields: Sequence[bytes]) -> Node | None:
+        if not word:
+            check_indexes_empty([self._schema.fields[name] for name in fields])
+            return Words(fields, [""])
+        if word in self._stop_words:
+            return None
+        terms = [word]
+        if not self._query.is_verbatim:
+            if any("NOSTEM" not in self._schema.fields[name].flags for name in fields):
+                root = stem(word, self._query.language or self._schema.language)
+                terms += [STEM_MARK + root, root]
+            terms += self._synonyms.find(word)
+        return Words(fields, [*dict.fromkeys(terms)])
+
+    def _build_phrase(self, text: str, fields: Sequence[bytes]) -> Node | None:
+        if not text:
+            return self._build_word("", fields)
+        words = [Words(fields, [word]) for word in self.predicates.deadline.watch(split_words(text, self._stop_words))]
+        return Intersection(words, 0, True) if len(words) > 1 else next(iter(words), None)
+
+    def _apply_attributes(self, node: Node, token: Token) -> None:
+        args = self.predicates.parse_attributes(token)
+        # The distance between words is no constraint on a single clause.
+        sequence = node if isinstance(node, Intersection) else Intersection(())
+        while args:
+            match name := args.take_keyword():
+                case "WEIGHT":
+                    node.weight = args.take_float("$weight")
+                case "SLOP":
+                    sequence.slop = args.take_integer("$slop", -1)
+                case "INORDER":
+                    sequence.is_ordered = args.take_choice("$inorder", ("TRUE", "FALSE", "1", "0")) in ("TRUE", "1")
+                case "YIELD_DISTANCE_AS" if isinstance(node, VectorRange):
+                    node.distance_name = args.take(name)
+                case "EPSILON" if isinstance(node, VectorRange):
+                    node.epsilon = args.take_float("$epsilon")
+                case "PHONETIC":
+                    raise unsupported("$phonetic")
+                case _:
+                    raise CommandError(f"Invalid attribute {name.lower()}")

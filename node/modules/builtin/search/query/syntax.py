@@ -1,0 +1,121 @@
+"""The tokens and grammars of the query dialects. The contents of brackets and braces are left to `parser`."""
+
+import re
+from collections.abc import Iterator
+from functools import cache, lru_cache
+from typing import Any, Final
+
+from lark import Lark, Token, Tree, UnexpectedToken
+from lark.lexer import Lexer
+from pyredis_cluster.node.modules.api import CommandError, decode_text
+
+from ..analysis import LETTER, WORD
+
+QUERY_BYTES_MAX: Final = 1 << 20
+TOKENS_MAX: Final = 16_384
+_CACHED_BYTES_MAX: Final = 512
+
+QUOTED: Final = r"""(?:"(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+')"""
+TAG: Final = rf"\s*+(?:[w*]?{QUOTED}\*?\s*+(?=[|}}])|(?:[^{{}}|\\]|\\.)*+)"
+
+_TOKENS: Final = {
+    "KNN": r"=>\s*+\[[^\]]*+\]",
+    "ATTRIBUTES": r"=>\s*+\{[^}]*+\}",
+    "COMPARISON": rf"@{WORD}\s*+(?:[=!]=|[<>]=?)\s*+[-+$.\w]++",
+    "FIELDS": rf"@{WORD}(?:\|{WORD})*+\s*+:",
+    "MISSING": rf"(?i:ismissing)\s*+\(\s*+@{WORD}\s*+\)",
+    "TAGS": rf"\{{{TAG}(?:\|{TAG})*+\}}",
+    "RANGE": r"\[[^\]]*+\]",
+    "WILDCARD": rf"""w(?='){QUOTED}|"w(?='){QUOTED}\"""",
+    "FUZZY": rf"(?P<marks>%{{1,3}})\$?{WORD}(?P=marks)",
+    "AFFIX": rf"\*(?:\$?{WORD}|{QUOTED})\*?|(?:\$?{WORD}|{QUOTED})\*",
+    "PHRASE": rf"""(?="){QUOTED}|{QUOTED}(?!{LETTER})""",
+    "TERM": rf"-?[0-9]++(?:\.[0-9]++)?(?!{LETTER}|[\\*])|\$?{WORD}",
+    "STAR": r"\*",
+    "_OPEN": r"\(",
+    "_CLOSE": r"\)",
+    "_OR": r"\|",
+    "_NOT": "-",
+    "_OPTIONAL": "~",
+    "INVALID": rf"""["%:;@\[\]{{}}]|=>|{QUOTED}""",
+}
+"""The first that matches wins. Any other character separates tokens."""
+
+_TOKEN: Final = re.compile("|".join(f"(?P<{name}>{pattern})" for name, pattern in _TOKENS.items()), re.DOTALL)
+_BARE_APOSTROPHE: Final = re.compile(r"(\\.|\{[^{}]*+\})|'")
+
+_DIALECT_1: Final = """
+    start: [intersection | STAR]
+    ?intersection: union+
+    ?union: unary (_OR unary)*
+    ?unary: _NOT unary -> negation | _OPTIONAL unary -> optional | FIELDS union -> scope | attributed
+    ?attributed: atom ATTRIBUTES?
+    ?atom: terms | AFFIX | FUZZY | PHRASE | predicate | _OPEN intersection _CLOSE
+    ?terms: TERM+
+    predicate: FIELDS (TAGS | RANGE)
+"""
+_DIALECT_2: Final = """
+    start: [union (KNN ATTRIBUTES?)?]
+    ?union: intersection (_OR intersection)*
+    ?intersection: unary+
+    ?unary: _NOT unary -> negation | _OPTIONAL unary -> optional | FIELDS unary -> scope | attributed
+    ?attributed: atom ATTRIBUTES?
+    ?atom: TERM | AFFIX | FUZZY | PHRASE | WILDCARD | STAR | MISSING | COMPARISON | predicate | _OPEN union _CLOSE
+    predicate: FIELDS (TAGS | RANGE)
+"""
+
+
+def error_at(token: Token, problem: str = "Syntax error", near: str | None = None) -> CommandError:
+    """Return an error that says where in the query it is."""
+    return CommandError(f"{problem} at offset {token.start_pos or 0} near {(near or token)[:64]}")
+
+
+def _tokenize(text: str, dialect: int) -> list[Token]:
+    if dialect == 1 and "'" in text:  # It has no single quotes.
+        text = _BARE_APOSTROPHE.sub(lambda found: found[1] or " ", text)
+    tokens = []
+    for found in _TOKEN.finditer(text):
+        tokens.append(Token(found.lastgroup or "", found[0], found.start()))
+        if found.lastgroup == "INVALID":
+            raise error_at(tokens[-1])
+        if len(tokens) > TOKENS_MAX:
+            raise CommandError(f"The query has more than {TOKENS_MAX} tokens")
+    return tokens
+
+
+class _Lexer(Lexer):
+    """Passes a list of tokens to the parser."""
+
+    def __init__(self, configuration: object) -> None:
+        pass
+
+    def lex(self, tokens: Any, state: Any = None) -> Iterator[Token]:
+        yield from tokens
+
+
+@cache
+def _create_parser(rules: str) -> Lark:
+    return Lark(f"{rules}\n%declare {' '.join(_TOKENS)}", parser="lalr", lexer=_Lexer, maybe_placeholders=False)
+
+
+def _parse(data: bytes, dialect: int) -> Tree[Token]:
+    if len(data) > QUERY_BYTES_MAX:
+        raise CommandError(f"The query is longer than {QUERY_BYTES_MAX} bytes")
+    tokens: Any = _tokenize(decode_text(data), dialect)
+    match [token.type for token in tokens]:  # The parser would take a large part of the time of these lookups.
+        case ["TERM"]:
+            return Tree("start", tokens)
+        case ["FIELDS", "TAGS"]:
+            return Tree("start", [Tree("predicate", tokens)])
+    try:
+        return _create_parser(_DIALECT_1 if dialect == 1 else _DIALECT_2).parse(tokens)
+    except UnexpectedToken as error:
+        raise error_at(error.token or tokens[-1]) from None
+
+
+_parse_cached: Final = lru_cache(256)(_parse)
+
+
+def parse_syntax(data: bytes, dialect: int) -> Tree[Token]:
+    """Return a query's syntax tree, which may be shared. Raise CommandError if it is malformed."""
+    return (_parse_cached if len(data) <= _CACHED_BYTES_MAX else _parse)(data, dialect)

@@ -1,1 +1,0 @@
-"""Process-level services: memory accounting, resource limits, logging, garbage collection and supervision."""

@@ -1,1 +1,0 @@
-"""The RESP protocol: request parsing, reply encoding and string quoting."""

@@ -1,0 +1,1 @@
+"""The three kinds of server, and how they start, report and stop."""

@@ -1,0 +1,147 @@
+"""INFO: sections of fields, collected on demand.
+
+Section and field names follow Redis. Fields of features that this server lacks are zero.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+
+from ...cluster.bus_report import health_fields, peer_fields
+from ...execution.histogram import percentiles_us
+from ..data_node import Server
+from .key_sizes import key_sizes_fields
+from .replication import replication_fields, replication_loading
+from .sections import clients_fields, cpu_fields, memory_fields, server_fields, stats_fields, threads_fields
+
+Fields = dict[str, object]
+
+_NOT_BY_DEFAULT = frozenset({"commandstats", "latencystats", "keysizes"})
+"""Redis includes keysizes. Here it is computed on demand, which would slow down every plain INFO."""
+SENTINEL_SECTIONS = frozenset({"server", "clients", "stats", "cpu", "sentinel"})
+_ALIASES = {"module_list": "modules"}
+_UNSAFE = re.compile("[#:]|[^ -~]")
+"""A script chooses its error codes. They must not make INFO undecodable, or look like a line break to any parser."""
+
+
+def format_sections(sections: dict[str, Fields]) -> str:
+    """Render sections in INFO's text format. A list gives one line for each element."""
+    parts = []
+    for section, fields in sections.items():
+        lists = ((name, value if type(value) is list else [value]) for name, value in fields.items())
+        lines = [f"{name}:{value}\r\n" for name, values in lists for value in values]
+        parts.append(f"# {section.capitalize() if section != 'cpu' else 'CPU'}\r\n" + "".join(lines))
+    return "\r\n".join(parts)
+
+
+def section_fields(server: Server, section: str) -> Fields:
+    """Return a section's fields in order."""
+    return _SECTIONS[section](server)
+
+
+def info_text(server: Server, names: Iterable[str] = ()) -> str:
+    """Return the named sections as text, in INFO's order. Unknown names are ignored.
+
+    No names means `default`. `all` and `everything` select every section. Monitoring tools poll those, so
+    keysizes examines all keys only if it is named.
+    """
+    wanted = {_ALIASES.get(name.lower(), name.lower()) for name in names} or {"default"}
+    available = SENTINEL_SECTIONS if server.config.is_sentinel else _SECTIONS.keys() - {"sentinel"}
+    exact = {"keysizes": key_sizes_fields(server.keyspace, is_exact=True)} if "keysizes" in wanted & available else {}
+    if wanted & {"all", "everything"}:
+        wanted |= set(_SECTIONS)
+    if "default" in wanted:
+        wanted |= _SECTIONS.keys() - _NOT_BY_DEFAULT
+    wanted = (wanted & available) - exact.keys()
+    return format_sections({name: section_fields(server, name) for name in _SECTIONS if name in wanted} | exact)
+
+
+def _commandstats(server: Server) -> Fields:
+    fields: Fields = {}
+    for command in server.dispatcher.table.each():
+        if command.calls or command.rejected or command.failed:
+            microseconds = command.nanoseconds // 1000
+            mean = command.nanoseconds / 1000 / command.calls if command.calls else 0.0
+            text = (
+                f"calls={command.calls},usec={microseconds},usec_per_call={mean:.2f},"
+                f"rejected_calls={command.rejected},failed_calls={command.failed}"
+            )
+            if (slow := server.observation.slow_totals.get(command)) is not None:
+                text += (
+                    f",slowlog_count={slow.count},slowlog_time_ms_sum={slow.sum_us / 1000:.2f},"
+                    f"slowlog_time_ms_max={slow.max_us / 1000:.2f}"
+                )
+            fields[f"cmdstat_{_UNSAFE.sub('_', command.name)}"] = text
+    return fields
+
+
+def _latencystats(server: Server) -> Fields:
+    config = server.config
+    labels = [f"p{percentile:f}".rstrip("0").rstrip(".") for percentile in config.latency_tracking_info_percentiles]
+    fields: Fields = {}
+    for command in server.dispatcher.table.each():
+        if command.latency_histogram is None:
+            continue
+        latencies_us = percentiles_us(command.latency_histogram, config.latency_tracking_info_percentiles)
+        texts = [f"{name}={time_us:.3f}" for name, time_us in zip(labels, latencies_us, strict=True)]
+        fields[f"latency_percentiles_usec_{_UNSAFE.sub('_', command.name)}"] = ",".join(texts)
+    return fields
+
+
+def _errorstats(server: Server) -> Fields:
+    errors = server.dispatcher.errors
+    return {f"errorstat_{_UNSAFE.sub('_', code)}": f"count={errors[code]}" for code in sorted(errors)}
+
+
+def _keyspace(server: Server) -> Fields:
+    keyspace = server.keyspace
+    return {
+        f"db{database.index}": f"keys={len(database)},expires={len(database.expires)},"
+        f"avg_ttl={database.expires.mean_ttl_ms(keyspace.clock.unix_ms)},subexpiry={len(database.subexpires)}"
+        for database in keyspace.databases
+        if len(database)
+    }
+
+
+def _persistence(server: Server) -> Fields:
+    loader, rewriter = server.loader, server.append_only.rewriting
+    return {
+        **loader.info(),
+        **server.persistence.info(is_rewriting_aof=rewriter.active),
+        "rdb_last_load_keys_expired": loader.keys_expired,
+        "rdb_last_load_keys_loaded": loader.keys_loaded,
+        **rewriter.info(),
+        **replication_loading(server),
+    }
+
+
+def _cluster(server: Server) -> Fields:
+    fields = {"cluster_enabled": int(server.config.cluster_enabled), **server.observation.cluster_fields()}
+    if server.config.cluster_enabled:
+        bus = server.cluster.bus
+        fields |= bus.durability.info_fields() | health_fields(bus) | peer_fields(bus)
+        fields["cluster_moved_keys_files"] = ",".join(map(str, server.migrations.moved_keys.kept_paths()))
+        fields["cluster_import_in_progress"] = int(server.expiry_rule.is_importing)
+    return fields
+
+
+_SECTIONS: dict[str, Callable[[Server], Fields]] = {
+    "server": server_fields,
+    "clients": clients_fields,
+    "memory": memory_fields,
+    "persistence": _persistence,
+    "threads": threads_fields,
+    "stats": stats_fields,
+    "replication": replication_fields,
+    "cpu": lambda server: cpu_fields(),
+    "hotkeys": lambda server: server.observation.hot_keys_fields(),
+    "modules": lambda server: server.modules.info_fields() | server.module_services.observers.info_fields(),
+    "commandstats": _commandstats,
+    "errorstats": _errorstats,
+    "latencystats": _latencystats,
+    "cluster": _cluster,
+    "keyspace": _keyspace,
+    "keysizes": lambda server: key_sizes_fields(server.keyspace),
+    "sentinel": lambda server: server.sentinel.info_fields() if server.sentinel else {},
+}

@@ -1,0 +1,71 @@
+"""Signal handling: SIGTERM and SIGINT shut down gracefully, and SIGHUP is ignored (Redis: sigShutdownHandler).
+
+The shutdown runs in a Trio task. Only a SIGINT during a shutdown exits directly from the handler.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import signal
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import trio
+
+from ..config.config import Config
+from ..host.files import temporary_rdb_path
+from .shutdown import Shutdown
+
+log = logging.getLogger("pyredis")
+
+
+def watch_signals(config: Config, shutdown: Shutdown) -> Callable[[], Awaitable[None]]:
+    """Install the handlers and return the task that acts on signals, including any received before it starts."""
+    queued: list[int] = []
+    is_stopping = False
+
+    def fallback_handler(number: int, frame: Any) -> None:
+        """Handle a signal while the task is not running: queue it before, and exit on SIGINT after."""
+        if not is_stopping:
+            queued.append(number)
+        elif number == signal.SIGINT:
+            _exit_now()
+
+    def handle(number: int) -> None:
+        nonlocal is_stopping
+        log.warning("Received %s scheduling shutdown...", signal.Signals(number).name)
+        is_stopping = True
+        is_stopping = shutdown.on_signal(
+            config.shutdown_on_sigint if number == signal.SIGINT else config.shutdown_on_sigterm
+        )
+
+    async def run() -> None:
+        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+            receive = signal.getsignal(signal.SIGINT)
+
+            def on_sigint(number: int, frame: Any) -> None:
+                if is_stopping or shutdown.in_progress:
+                    _exit_now()
+                assert callable(receive)
+                receive(number, frame)
+
+            signal.signal(signal.SIGINT, on_sigint)
+            for number in queued:
+                handle(number)
+            async for number in signals:
+                handle(number)
+
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, fallback_handler)
+    return run
+
+
+def _exit_now() -> None:
+    """Exit with an error status, without saving or waiting for replicas."""
+    log.warning("You insist... exiting now.")
+    with contextlib.suppress(OSError):
+        os.unlink(temporary_rdb_path(os.getpid()))
+    os._exit(1)

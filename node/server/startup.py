@@ -1,0 +1,264 @@
+"""Load the dataset from an RDB file or the AOF, at startup and for DEBUG RELOAD.
+
+Commands that need data are rejected until loading finishes. An unreadable file aborts startup.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import trio
+
+from ..execution.admission import Admission
+from ..execution.client import CLIENT_PRIMARY, Client
+from ..execution.command import CHECK_NOT_LOADING, Command
+from ..execution.dispatch.dispatcher import Dispatcher
+from ..networking.reactor import Reactor
+from ..persistence.aof.load import AofLoad
+from ..persistence.aof.manager import AppendOnlyFile
+from ..persistence.latest import Latest, are_related, find_latest
+from ..persistence.lock import FileInUseError
+from ..persistence.rdb.load import FileLoad, log_metadata
+from ..persistence.snapshots import Persistence
+from ..protocol.errors import CommandError
+from ..scripting.functions import Functions
+from ..storage.codecs.errors import LoadError, RdbFormatError
+from ..storage.keyspace import metadata
+
+log = logging.getLogger("pyredis")
+
+_LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
+
+
+@dataclass(eq=False)
+class Loader:
+    """Loads the dataset. Call `prepare` before serving clients, then `load`."""
+
+    dispatcher: Dispatcher
+    reactor: Reactor
+    functions: Functions
+    persistence: Persistence
+    append_only: AppendOnlyFile
+    create_client: Callable[[], Client]
+
+    def __post_init__(self) -> None:
+        self._config = self.dispatcher.config
+        self.loading: FileLoad | AofLoad | None = None
+        self.loaded_aux: dict[bytes, bytes] = {}
+        self._manifest_error: LoadError | None = None
+        self.keys_loaded = 0
+        self.keys_expired = 0
+
+    def prepare(self) -> None:
+        """Lock the files and choose what to load. If there is anything, reject data commands until `load` ends.
+
+        Raises:
+            LoadError: If another node owns the files.
+        """
+        try:
+            if self._config.appendonly:
+                self.append_only.files.claim()
+            self.persistence.claim()
+        except OSError as error:
+            raise LoadError(f"Can't open the data files: {error}") from None
+        try:
+            latest = self._compare_files()
+        except LoadError as error:  # As in Redis, a bad manifest is reported after "Server initialized".
+            latest, self._manifest_error = Latest.AOF, error
+        if latest is Latest.AOF or (latest is Latest.EITHER and self._config.appendonly):
+            self._set_loading(self._aof_load())
+        elif self.persistence.has_file:
+            self._set_loading(self._file_load())
+
+    def _compare_files(self) -> Latest:
+        files, rdb_path = self.append_only.files, self.persistence.rdb_path
+        files.read(upgrade=self._config.appendonly)
+        if not files.manifest.files:
+            return Latest.RDB if self.persistence.has_file else Latest.EITHER
+        files.has_own_data = self._config.appendonly
+        if not are_related(files, rdb_path):
+            return Latest.EITHER
+        try:
+            files.lock.acquire(files.manifest_path)
+        except FileInUseError:
+            return Latest.EITHER
+        files.has_own_data = True
+        return find_latest(files, rdb_path)
+
+    def _replace_older_file(self, load: FileLoad | AofLoad) -> None:
+        """Handle a load of the other file than `appendonly` selects. Raises LoadError."""
+        files = self.append_only.files
+        if isinstance(load, AofLoad) == self._config.appendonly:
+            return
+        if isinstance(load, AofLoad):
+            log.warning("Loaded the AOF despite `appendonly no`, because no RDB file is as recent. "
+                        "To start without it, remove %s.", files.directory.absolute())  # fmt: skip
+            self.persistence.data_replaced()
+        elif not files.manifest.files:
+            log.warning("No append-only file exists yet. Loaded the dataset from the RDB file.")
+        else:
+            try:
+                aside = files.set_aside()
+            except OSError as error:
+                raise LoadError(f"The AOF is older than the RDB file, and cannot be set aside: {error}") from None
+            log.warning("Loaded the RDB file, because the AOF was older. That AOF is now in %s.", aside.absolute())
+
+    def _set_loading(self, load: FileLoad | AofLoad | None) -> None:
+        """Record the load in progress. While there is one, commands that need data get LOADING."""
+        self.loading, self.dispatcher.state.is_loading = load, load is not None
+        if load is None:
+            self.dispatcher.remove_admission_check(Admission.LOADING)
+        else:
+            self.dispatcher.add_admission_check(Admission.LOADING, CHECK_NOT_LOADING, _reject)
+
+    async def load(self) -> None:
+        """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.
+
+        Raises:
+            LoadError: If a file is unreadable or corrupt. The node then counts as loading until it exits, so that
+                the partial dataset is neither served nor saved.
+        """
+        if self._manifest_error is not None:
+            raise self._manifest_error
+        load = self.loading
+        if load is None:
+            return
+        started_ns = time.monotonic_ns()
+        try:
+            await self._run(load)
+        except (OSError, RdbFormatError) as error:
+            log.warning("%s: %s. Terminating server after rdb file reading failure.", self.persistence.rdb_path, error)
+            raise LoadError("Fatal error loading the DB, check server logs. Exiting.") from error
+        if isinstance(load, FileLoad):
+            self.dispatcher.journal.load_aux(load.aux)
+            self._finish_rdb_load(load)
+        self._replace_older_file(load)
+        self._set_loading(None)
+        self.persistence.reset_changes(0)
+        source = "append only file" if isinstance(load, AofLoad) else "disk"
+        log.info("DB loaded from %s: %.3f seconds", source, (time.monotonic_ns() - started_ns) / 1e9)
+        self._restore_history(load)
+
+    async def _run(self, load: FileLoad | AofLoad) -> None:
+        with self.reactor.without_lingering():
+            for keys in load.steps():
+                await trio.sleep(max(0, keys * self._config.key_load_delay) / 1e6)
+
+    def _aof_load(self) -> AofLoad:
+        return AofLoad(self.dispatcher, self.append_only.files, self.create_client, self.load_functions)
+
+    def _file_load(self, *, may_replace: bool = False) -> FileLoad:
+        config = self._config
+        # A replica keeps expired keys until its primary sends DEL. A cluster node may yet turn out to be one.
+        keeps_expired = self.dispatcher.state.is_replica or config.cluster_enabled
+        expired_before_ms = None if keeps_expired else self.dispatcher.clock.unix_ms
+        return FileLoad(
+            self.persistence.rdb_path,
+            self.dispatcher.keyspace,
+            config,
+            expired_before_ms=expired_before_ms,
+            may_replace=may_replace,
+            verify_checksum=config.rdbchecksum and self.dispatcher.state.verifies_checksums,
+        )
+
+    def load_functions(self, codes: list[bytes], *, replace: bool = False) -> None:
+        """Load the function libraries found in an RDB file. Raises LoadError if one is invalid."""
+        try:
+            self.functions.load_all(codes, replace=replace)
+        except CommandError as error:
+            raise LoadError(f"Failed loading the functions of the RDB: {error.message}") from None
+
+    def _finish_rdb_load(self, load: FileLoad, *, may_replace: bool = False) -> None:
+        self.keys_loaded = load.keys_loaded
+        self.keys_expired = len(load.expired)
+        self.load_functions(load.reader.functions, replace=may_replace)
+        log_metadata(load.reader, self.dispatcher.clock.unix_ms)
+        skipped = load.reader.empty_keys_skipped
+        text = f"Done loading RDB, keys loaded: {load.keys_loaded}, keys expired: {self.keys_expired}"
+        log.info("%s%s.", text, f", empty keys skipped: {skipped}" if skipped else "")
+
+    def _restore_history(self, load: FileLoad | AofLoad) -> None:
+        """Restore the replication ID and offset from the loaded file, which allows partial resynchronization."""
+        self.loaded_aux = aux = load.aux
+        replid = aux.get(b"repl-id", b"")
+        offset = aux.get(b"repl-offset", b"")
+        database = aux.get(b"repl-stream-db", b"0")
+        in_range = database.isdigit() and int(database) < len(self.dispatcher.keyspace.databases)
+        if len(replid) == 40 and replid.isalnum() and offset.isdigit() and in_range:
+            self.persistence.replication.restore(replid.decode(), int(offset), int(database))
+            self._journal_expired(load)
+
+    def _journal_expired(self, load: FileLoad | AofLoad) -> None:
+        """Delete the keys that the load has skipped as expired from the replicas and the AOF, which still have them."""
+        for index, key in load.expired:
+            self.dispatcher.journal.append(index, [b"DEL", key])
+
+    def reload(self, *, save: bool = True, flush: bool = True, merge: bool = False) -> bool:
+        """Save, flush and load the dataset (DEBUG RELOAD). Return whether that succeeded."""
+        if save and not self.persistence.save():
+            return False
+        changes = self.persistence.changes
+        if flush:
+            self.dispatcher.keyspace.flush()
+            self.functions.flush()
+        load = self._file_load(may_replace=merge)
+        try:
+            load.run()
+            self._finish_rdb_load(load, may_replace=merge)
+        except (OSError, RdbFormatError, LoadError) as error:
+            log.warning("DEBUG RELOAD failed: %s", error)
+            return False
+        self._journal_expired(load)
+        self.persistence.reset_changes(changes)
+        log.info("DB reloaded by DEBUG RELOAD")
+        return True
+
+    def reload_append_only(self) -> bool:
+        """Flush the dataset and load the AOF (DEBUG LOADAOF). Return whether that succeeded."""
+        self.append_only.flush(force=True)
+        if self.append_only.error is not None:
+            return False
+        journal, subscribers = self.dispatcher.journal, self.dispatcher.journal.subscribers
+        for subscriber in subscribers:  # They have already seen the commands that are replayed.
+            journal.unsubscribe(subscriber)
+        self._set_loading(load := self._aof_load())
+        try:
+            self.dispatcher.keyspace.flush()
+            self.functions.flush()
+            metadata.load_aux(self.dispatcher.keyspace, {})
+            for _ in load.steps():
+                pass
+        except LoadError as error:
+            log.warning("%s", error)
+            return False
+        finally:
+            self._set_loading(None)
+            for subscriber in subscribers:
+                journal.subscribe(subscriber)
+            self.persistence.reset_changes(0)
+        return True
+
+    def info(self) -> dict[str, str | int]:
+        """Return the loading fields of INFO persistence."""
+        load = self.loading
+        fields: dict[str, str | int] = {"loading": int(load is not None), "async_loading": 0}
+        if load is None:
+            return fields
+        elapsed_seconds = (self.dispatcher.clock.monotonic_ms - load.started.monotonic_ms) // 1000
+        remaining_bytes = load.bytes_total - load.bytes_loaded
+        memory = load.aux.get(b"used-mem", b"")
+        return fields | {
+            "loading_start_time": load.started.unix_ms // 1000,
+            "loading_total_bytes": load.bytes_total,
+            "loading_rdb_used_mem": int(memory) if memory.isdigit() else 0,
+            "loading_loaded_bytes": load.bytes_loaded,
+            "loading_loaded_perc": f"{load.bytes_loaded * 100 / max(1, load.bytes_total):.2f}",
+            "loading_eta_seconds": elapsed_seconds * remaining_bytes // (load.bytes_loaded + 1),
+        }
+
+
+def _reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+    return None if client.flags & CLIENT_PRIMARY else _LOADING  # Scripts in the AOF call commands.

@@ -1,0 +1,166 @@
+"""The listpack encoding of small hashes, sets, sorted sets and lists (Redis: listpack.c).
+
+A u32 total size and a u16 count (65535 if unknown) are followed by the entries and 0xff. Each entry ends with its
+back-length, which can be read backwards. `decode` validates every entry, so Redis accepts whatever it accepts.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from ...native.binding import native
+from ...protocol.arguments.numbers import integer_or_none
+from .errors import RdbFormatError
+
+HEADER_BYTES: Final = 6
+COUNT_UNKNOWN: Final = 65535
+_END: Final = 0xFF
+_HEADER = struct.Struct("<IH")
+_U32 = struct.Struct("<I")
+
+_INTEGER_BYTES: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
+
+
+def _back_length(length: int) -> bytes:
+    """Encode seven bits per byte, most significant first, with the high bit set on all bytes but the first."""
+    groups = [length & 127]
+    while length := length >> 7:
+        groups[-1] |= 128
+        groups.append(length & 127)
+    return bytes(reversed(groups))
+
+
+_INTEGER_STARTS: Final = b"-123456789"
+_BACK_LENGTHS: Final = [_back_length(length) for length in range(512)]
+
+
+def _integer_entry(value: int) -> bytes:
+    if 0 <= value <= 127:
+        body = bytes((value,))
+    elif -4096 <= value <= 4095:
+        body = ((value & 0x1FFF) | 0xC000).to_bytes(2, "big")
+    else:
+        for marker, width in _INTEGER_BYTES.items():
+            if -(1 << (8 * width - 1)) <= value < 1 << (8 * width - 1):
+                body = bytes((marker,)) + value.to_bytes(width, "little", signed=True)
+                break
+    return body + _BACK_LENGTHS[len(body)]
+
+
+_SHORT_STRING_BYTES: Final = 64
+_SHORT_PREFIXES: Final = [bytes((0x80 | length,)) for length in range(_SHORT_STRING_BYTES)]
+_SMALL_INTEGERS: Final = {b"%d" % value: _integer_entry(value) for value in range(-256, 1024)}
+
+
+def _string_entry(string: bytes) -> bytes:
+    length = len(string)
+    if length < _SHORT_STRING_BYTES:
+        return b"%b%b%b" % (_SHORT_PREFIXES[length], string, _BACK_LENGTHS[length + 1])
+    if length < 4096:
+        head = (0xE000 | length).to_bytes(2, "big")
+    else:
+        head = b"\xf0" + _U32.pack(length)
+    total = length + len(head)
+    return b"%b%b%b" % (head, string, _BACK_LENGTHS[total] if total < 512 else _back_length(total))
+
+
+def encode(items: Iterable[bytes]) -> bytes:
+    """Encode strings as a listpack, storing integers as such. O(n)."""
+    parts: list[bytes] = []
+    append = parts.append
+    small = _SMALL_INTEGERS
+    prefixes = _SHORT_PREFIXES
+    back_lengths = _BACK_LENGTHS
+    for string in items:
+        entry = small.get(string)
+        if entry is not None:
+            append(entry)
+        elif string and string[0] in _INTEGER_STARTS and (value := integer_or_none(string)) is not None:
+            append(_integer_entry(value))
+        elif (length := len(string)) < _SHORT_STRING_BYTES:
+            append(prefixes[length] + string + back_lengths[length + 1])
+        else:
+            append(_string_entry(string))
+    entries = b"".join(parts)
+    return b"".join((_HEADER.pack(HEADER_BYTES + len(entries) + 1, min(len(parts), COUNT_UNKNOWN)), entries, b"\xff"))
+
+
+def first_integer(blob: bytes) -> int:
+    """Return the first entry of a valid listpack, which must be an integer. O(1)."""
+    found: list[bytes] = []
+    if blob[HEADER_BYTES] < 0x80:
+        return blob[HEADER_BYTES]
+    _decode_long(blob, HEADER_BYTES, len(blob) - 1, found.append)
+    return int(found[0])
+
+
+def decode(blob: bytes) -> list[bytes]:
+    """Return the entries, with integers in decimal. Raise `RdbFormatError` if the listpack is invalid."""
+    found: list[bytes] | None = None if native is None else native.listpack_decoded(blob)
+    if found is not None:
+        return found
+    size = len(blob)
+    if size < HEADER_BYTES + 1 or blob[-1] != _END:
+        raise RdbFormatError("listpack has no header or end marker")
+    total, count = _HEADER.unpack_from(blob)
+    if total != size:
+        raise RdbFormatError("listpack has an invalid size")
+    items: list[bytes] = []
+    append = items.append
+    position = HEADER_BYTES
+    last = size - 1
+    while position < last:
+        first = blob[position]
+        if first < 0x80:
+            append(b"%d" % first)
+            length = 1
+        elif first < 0xC0:
+            length = 1 + (first & 63)
+            append(blob[position + 1 : position + length])
+        else:
+            length = _decode_long(blob, position, last, append)
+        position += length
+        if length < 128:
+            # Fast path for a one-byte back-length.
+            if position >= last or blob[position] != length:
+                raise RdbFormatError("listpack entry has an invalid back length", position)
+            position += 1
+        else:
+            back = _back_length(length)
+            if position + len(back) > last or blob[position : position + len(back)] != back:
+                raise RdbFormatError("listpack entry has an invalid back length", position)
+            position += len(back)
+    if count not in (len(items), COUNT_UNKNOWN):
+        raise RdbFormatError("listpack has an invalid count")
+    return items
+
+
+def _decode_long(blob: bytes, position: int, last: int, append: Callable[[bytes], None]) -> int:
+    """Append an entry whose first byte is at least 0xc0. Return its size without the back-length."""
+    first = blob[position]
+    if first < 0xE0:
+        if position + 2 > last:
+            raise RdbFormatError("listpack entry is truncated", position)
+        value = (first & 31) << 8 | blob[position + 1]
+        append(b"%d" % (value - 8192 if value & 4096 else value))
+        return 2
+    if first in _INTEGER_BYTES:
+        length = 1 + _INTEGER_BYTES[first]
+        if position + length > last:
+            raise RdbFormatError("listpack entry is truncated", position)
+        append(b"%d" % int.from_bytes(blob[position + 1 : position + length], "little", signed=True))
+        return length
+    if first < 0xF0:
+        start = position + 2
+        size = (first & 15) << 8 | blob[position + 1]
+    elif first == 0xF0 and position + 5 <= last:
+        start = position + 5
+        size = _U32.unpack_from(blob, position + 1)[0]
+    else:
+        raise RdbFormatError("listpack entry has an unknown encoding", position)
+    if start + size > last:
+        raise RdbFormatError("listpack entry is truncated", position)
+    append(blob[start : start + size])
+    return start + size - position

@@ -1,0 +1,141 @@
+"""The databases of a node and the state that they share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from random import Random
+
+from pyredis_cluster.gossip.model.slots import pinned_slot_of
+
+from ...config.config import Config
+from ...host.clock import Clock
+from .accesses import Accesses
+from .database import Database
+from .expiry_rule import ExpiryPolicy
+from .metadata import Changes, Entries
+from .observer import Observer
+
+
+class Keyspace:
+    """All databases, with their shared clock, statistics, expiry policy and hooks."""
+
+    __slots__ = (
+        "check_metadata",
+        "clock",
+        "databases",
+        "dirty",
+        "expired_keys",
+        "expired_subkeys",
+        "expiry_policy",
+        "free_later",
+        "hidden_slots",
+        "hits",
+        "importing_slots",
+        "is_leftover",
+        "is_reclaiming",
+        "locally_expiring",
+        "misses",
+        "observers",
+        "on_expired",
+        "on_flush",
+        "on_metadata_changed",
+        "on_miss",
+        "publish_event",
+        "ready",
+        "reports_overwrites",
+        "reports_subkeys",
+        "rng",
+    )
+
+    def __init__(
+        self, config: Config, database_count: int, clock: Clock, rng: Random, unsharded: Iterable[int] = ()
+    ) -> None:
+        self.clock = clock
+        self.rng = rng
+        self.dirty = 0
+        """The number of changes since start-up. A command that does not increase it is not propagated."""
+        self.hits = 0
+        self.misses = 0
+        self.expired_keys = 0
+        self.expired_subkeys = 0
+        self.expiry_policy = ExpiryPolicy.DELETE
+        self.importing_slots: set[int] = set()
+        """Slots that an atomic migration is filling. Their keys are incomplete and must not expire or be evicted."""
+        self.is_leftover: Callable[[int], bool] = lambda slot: False
+        """Return whether a slot's keys are stale copies that await a purge after a migration."""
+        self.hidden_slots: Callable[[], int] = lambda: 0
+        """Return the bitmap of slots that KEYS, SCAN and related commands skip during a migration."""
+        self.is_reclaiming = False
+        """Whether the current change is an expiry or an eviction, and so not the running command's own."""
+        self.ready: dict[tuple[int, bytes], None] = {}
+        """The changed keys that clients are blocked on, as (database index, key), in order."""
+        self.locally_expiring: dict[tuple[int, bytes], None] = {}
+        """The keys whose TTL was set on this writable replica, as (database index, key)."""
+        self.on_expired: Callable[[Database, bytes, list[bytes]], None] = lambda database, key, fields: None
+        """Called to propagate the deletion of an expired key, or of some fields of its hash."""
+        self.on_flush: list[Callable[[], None]] = []
+        """Called after a non-empty database was flushed."""
+        self.on_miss: Callable[[Database, bytes], None] | None = None
+        """If set, called with each key that a read command did not find."""
+        self.publish_event: Callable[[Database, bytes, bytes], None] = lambda database, key, event: None
+        """Publish a keyspace event without notifying the observers."""
+        self.reports_overwrites = False
+        """Whether `overwritten` or `type_changed` events are enabled."""
+        self.reports_subkeys = False
+        """Whether the events of hashes must be `SubkeyEvent`s."""
+        self.free_later: Callable[[object, int], None] | None = None
+        """If set, called to free a removed value in the background, with the number of objects it counts as."""
+        self.check_metadata: Callable[[Changes, Entries], None] = lambda changes, entries: None
+        """Raises CommandError unless the modules accept changes of metadata, and their result."""
+        self.on_metadata_changed: Callable[[Database], None] = lambda database: None
+        self.observers: tuple[Observer, ...] = ()
+        self.databases = [Database(self, config, index) for index in range(database_count)]
+        self.set_unsharded(frozenset(unsharded))
+
+    def set_unsharded(self, unsharded: frozenset[int]) -> list[Database]:
+        """Set which databases are unsharded, and return those whose setting has changed."""
+        changed = [
+            database
+            for database in self.databases
+            if (database.pinned_slot is not None) != (database.index in unsharded)
+        ]
+        for database in changed:
+            database.pinned_slot = pinned_slot_of(database.index) if database.index in unsharded else None
+        return changed
+
+    def observe(self, observer: Observer, *, wanted: bool) -> None:
+        """Add or remove an observer of all key changes."""
+        others = tuple(known for known in self.observers if known is not observer)
+        self.observers = (*others, observer) if wanted else others
+        for database in self.databases:
+            database.update_listener()
+
+    def track_accesses(self, accesses: Accesses | None) -> None:
+        """Start recording LRU or LFU metadata with `accesses`, or stop if it is None."""
+        for database in self.databases:
+            database.accesses = accesses
+
+    @contextmanager
+    def without_touching(self) -> Iterator[None]:
+        """Do not update LRU or LFU metadata in this context (CLIENT NO-TOUCH)."""
+        if (accesses := self.databases[0].accesses) is None:
+            yield
+            return
+        before, accesses.tracks_reads = accesses.tracks_reads, False
+        try:
+            yield
+        finally:
+            accesses.tracks_reads = before
+
+    def flush(self, lazily: bool = False, counted: bool = True) -> int:
+        """Flush all databases and return the number of deleted keys. See `Database.flush`."""
+        return sum(database.flush(lazily, counted) for database in self.databases)
+
+    def count_in_slot(self, slot: int) -> int:
+        """Return the number of keys in a slot, across all databases."""
+        return sum(len(database.keys_in_slot(slot)) for database in self.databases)
+
+    def swap(self, first: int, second: int) -> None:
+        """Exchange the contents of two databases (SWAPDB). Clients keep their database numbers."""
+        self.databases[first].swap_contents(self.databases[second])

@@ -1,0 +1,1 @@
+"""HyperLogLogs, which are stored as strings."""

@@ -1,0 +1,77 @@
+"""The payload of DUMP and RESTORE: an RDB type code, the value, a u16 RDB version and a CRC-64 of all that."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ..codecs import rdb
+from ..codecs.crc64 import crc64
+from ..codecs.errors import RdbFormatError
+from .base import Limits, encode_entry, encode_value, read_value
+from .packed import Packed, has_field_ttls
+from .readers import PartsReader
+
+_FOOTER_BYTES: Final = 10
+
+
+class PayloadFooterError(RdbFormatError):
+    """A payload has an unsupported version or a wrong checksum."""
+
+
+def dump_value(value: Any) -> bytes:
+    """Return the DUMP payload of a value. O(n)."""
+    if type(value) is Packed and not has_field_ttls(value):
+        return seal(encode_entry(None, value, None))
+    rdb_type, chunks = encode_value(value)
+    version = rdb.VERSION_WRITTEN if rdb_type < rdb.TYPE_FOREIGN_MIN else rdb.VERSION_WITH_FIELD_TTLS
+    if rdb_type == rdb.TYPE_ARRAY:
+        version = rdb.VERSION_WITH_ARRAYS
+    return seal(b"%c%b" % (rdb_type, b"".join(chunks)), version)
+
+
+def seal(body: bytes, version: int = rdb.VERSION_WRITTEN) -> bytes:
+    """Append the version and the checksum, for DUMP and FUNCTION DUMP."""
+    sealed = b"%b%c\x00" % (body, version)
+    return sealed + crc64(sealed).to_bytes(8, "little")
+
+
+def unseal(payload: bytes, *, verify_checksum: bool = True) -> bytes:
+    """Check and remove the footer. Raise `PayloadFooterError` if it is invalid."""
+    body_bytes = len(payload) - _FOOTER_BYTES
+    if body_bytes < 0:
+        raise PayloadFooterError("payload has no footer")
+    version = payload_version(payload)
+    checksum = int.from_bytes(payload[body_bytes + 2 :], "little")
+    intact = not verify_checksum or checksum == crc64(memoryview(payload)[: body_bytes + 2])
+    if not (version <= rdb.VERSION_MAX or version == rdb.VERSION_VALKEY) or not intact:
+        raise PayloadFooterError("payload has a wrong version or checksum", body_bytes)
+    return payload[:body_bytes]
+
+
+def payload_version(payload: bytes) -> int:
+    """Return the RDB version in a payload's footer."""
+    return int.from_bytes(payload[-_FOOTER_BYTES : 2 - _FOOTER_BYTES], "little")
+
+
+def load_value(payload: bytes, limits: Limits, *, verify_checksum: bool = True) -> Any:
+    """Decode a DUMP payload, validating it as Redis does with `sanitize-dump-payload yes`. O(n).
+
+    Raises:
+        PayloadFooterError: If the footer is invalid.
+        RdbFormatError: If the value is invalid.
+    """
+    body = unseal(payload, verify_checksum=verify_checksum)
+    if not body:
+        raise RdbFormatError("payload has no value")
+    try:
+        rdb_type = rdb.qualified_type(body[0], is_valkey=payload_version(payload) == rdb.VERSION_VALKEY)
+        value, position = read_value(rdb_type, body, 1, limits)
+        if isinstance(value, PartsReader):
+            while value.remaining:
+                position = value.read(body, position)
+            value = value.build(limits)
+    except rdb.NeedMoreData:
+        raise RdbFormatError("value is truncated", len(body)) from None
+    if value is None or position != len(body):
+        raise RdbFormatError("value is empty or followed by extra bytes", position)
+    return value

@@ -1,0 +1,59 @@
+"""Encode a key as the commands that recreate it, for slot migration and for an AOF without an RDB preamble.
+
+A large value is split into commands of bounded size, so that none of them stalls the node that runs it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Any, Final
+
+from .base import Commands, type_of
+from .packed import PACKED_HASH, Packed, length_of, strings_of, unpacked
+from .payload import dump_value
+
+ELEMENTS_MAX: Final = 512
+"""The most elements in one command. Even, because hashes and sorted sets are written in pairs."""
+
+COMMAND_MAX_BYTES: Final = 1 << 20
+"""The most data in one command, unless a single element of a collection is larger."""
+
+
+def rewrite_key(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
+    """Yield the commands that recreate a key on a node that lacks it. The value must not change meanwhile."""
+    if type(value) is bytes and len(value) <= COMMAND_MAX_BYTES:
+        yield [b"SET", key, value] if expiry_ms is None else [b"SET", key, value, b"PXAT", b"%d" % expiry_ms]
+        return
+    if type(value) is Packed and ord(value[0]) == PACKED_HASH and (count := 2 * length_of(value)) <= ELEMENTS_MAX:
+        yield [b"HSET", key, *strings_of(value, 0, count)]  # The commonest collection, without unpacking it.
+    else:
+        yield from type_of(value).rewrite(key, unpacked(value))
+    if expiry_ms is not None:
+        yield [b"PEXPIREAT", key, b"%d" % expiry_ms]
+
+
+def restore_command(key: bytes, value: Any) -> list[bytes]:
+    """Return a RESTORE command, which can recreate a small value of any type."""
+    return [b"RESTORE", key, b"0", dump_value(value), b"REPLACE"]
+
+
+def batched_commands(prefix: list[bytes], elements: Iterable[bytes]) -> Commands:
+    """Yield `prefix` followed by each batch of the elements."""
+    return (prefix + batch for batch in batches(elements))
+
+
+def batches(elements: Iterable[bytes]) -> Iterator[list[bytes]]:
+    """Split elements into batches that fit into one command, keeping pairs together."""
+    remaining = iter(elements)
+    while batch := [*islice(remaining, ELEMENTS_MAX)]:
+        yield from _split_by_size(batch)
+
+
+def _split_by_size(batch: list[bytes]) -> Iterator[list[bytes]]:
+    if len(batch) <= 2 or sum(map(len, batch)) <= COMMAND_MAX_BYTES:
+        yield batch
+    else:
+        middle = (len(batch) + 2) // 4 * 2
+        yield from _split_by_size(batch[:middle])
+        yield from _split_by_size(batch[middle:])
