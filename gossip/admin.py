@@ -14,7 +14,7 @@ from .core import ClusterCore
 from .failover.manual import MANUAL_TIMEOUT_MS
 from .model.effects import DropData, SlotMapChanged
 from .model.errors import AnswerPending, ClusterError, StaleEpoch
-from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, Node, NodeRecord, is_valid_host, random_id
+from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, ClusterNode, NodeRecord, is_valid_host, random_id
 from .model.nodes_conf import BUS_PORT_OFFSET
 from .model.position import NO_DATA
 from .model.slot_map import drop_moves
@@ -24,7 +24,7 @@ from .ownership.voting import VOTE_HOLD_MS
 _KEY_MIGRATION_RISK = "MIGRATE is not atomic across a failover, unlike CLUSTER MIGRATESLOTS"
 
 
-def require_node(core: ClusterCore, node_id: str) -> Node:
+def require_node(core: ClusterCore, node_id: str) -> ClusterNode:
     """Return the member with this ID, or raise ClusterError."""
     node = core.nodes.get(node_id)
     if node is None:
@@ -37,7 +37,7 @@ def _require_data_node(core: ClusterCore) -> None:
         raise ClusterError("This node is a witness: it votes, but holds no slots and no data")
 
 
-def _require_primary_node(node: Node, role_error: str) -> Node:
+def _require_primary_node(node: ClusterNode, role_error: str) -> ClusterNode:
     if not node.is_primary:
         raise ClusterError(role_error)
     if node.is_witness:
@@ -100,7 +100,7 @@ def require_no_imported_keys(core: ClusterCore, node_id: str, now_ms: float) -> 
         raise ClusterError(f"Node {node.id} still holds {keys} keys. Move them with `pyredis-cluster fix`, or stop it")
 
 
-def _require_other_copy(core: ClusterCore, node: Node) -> None:
+def _require_other_copy(core: ClusterCore, node: ClusterNode) -> None:
     """Check that the shard of `node` has a leader besides it, and with that every committed write."""
     is_needed = node.owned != 0
     for sync_set in core.durability.sets.values():
@@ -113,7 +113,7 @@ def _require_other_copy(core: ClusterCore, node: Node) -> None:
         raise _data_loss_error(f"Node {node.id} may have the only copy of acknowledged writes")
 
 
-def _require_dispensable(core: ClusterCore, node: Node) -> None:
+def _require_dispensable(core: ClusterCore, node: ClusterNode) -> None:
     """Check that neither committed writes nor the record of which nodes have them would leave with `node`."""
     _require_other_copy(core, node)
     since_ms = core.now_ms - core.config.node_timeout_ms
@@ -520,7 +520,7 @@ def _require_current_role(core: ClusterCore) -> None:
         raise ClusterError(f"This master may have been replaced ({core.health.reason}), try again later")
 
 
-def _require_uncontested(core: ClusterCore, primary: Node) -> None:
+def _require_uncontested(core: ClusterCore, primary: ClusterNode) -> None:
     """Reject an epoch change that could undo the writes of a replica that is being elected in place of `primary`.
 
     Reserved epochs cannot do that, but admin commands take epochs without a vote.
@@ -536,7 +536,7 @@ def require_primary(core: ClusterCore) -> None:
     _require_data_node(core)
 
 
-def _move_partner(core: ClusterCore, node_id: str) -> Node:
+def _move_partner(core: ClusterCore, node_id: str) -> ClusterNode:
     node = core.nodes.get(node_id)
     if node is None:
         raise ClusterError(f"I don't know about node {node_id}")

@@ -39,7 +39,7 @@ from .model.config import ClusterConfig
 from .model.effects import Effect, SlotMapChanged
 from .model.errors import Dropped
 from .model.interfaces import LocalReplication, Rng
-from .model.member import NEVER, Address, Node, NodeRecord, check_step
+from .model.member import NEVER, Address, ClusterNode, NodeRecord, check_step
 from .model.messages import EPOCH_FIELDS, Keyring, Kind, Message
 from .model.nodes_conf import SavedState
 from .model.position import CopyStatus
@@ -239,7 +239,7 @@ class ClusterCore:
                 check_step(self.view.current_epoch, message.body[EPOCH_FIELDS[kind]])
             self._handlers[kind](sender, message)
 
-    def _apply_updates(self, sender: Node, message: Message) -> None:
+    def _apply_updates(self, sender: ClusterNode, message: Message) -> None:
         if self._is_electing:
             self.clock.is_dirty = True  # Otherwise only a real change marks the core dirty.
         self.records.observe_epoch(message.epoch)
@@ -249,7 +249,7 @@ class ClusterCore:
             self.clock.is_dirty = True
             self.detector.probe(sender)  # The sender knows this learner, and its PONG will confirm that.
 
-    def _message_handlers(self) -> dict[int, Callable[[Node, Message], None]]:
+    def _message_handlers(self) -> dict[int, Callable[[ClusterNode, Message], None]]:
         """Return the handler for each message kind that `receive` does not handle itself."""
         return {
             Kind.PING_REQ: self.detector.on_ping_req,
@@ -281,14 +281,14 @@ class ClusterCore:
             Kind.KEYS_ANSWER: self.key_migration.on_answer,
         }
 
-    def _on_vote_request(self, sender: Node, message: Message) -> None:
+    def _on_vote_request(self, sender: ClusterNode, message: Message) -> None:
         self.voter.on_request(sender, message, is_paused=self.election.pause.is_active)
 
-    def _on_ack(self, sender: Node, message: Message) -> None:
+    def _on_ack(self, sender: ClusterNode, message: Message) -> None:
         requester = self.reservation if self.reservation.has_ballot(message.body[0]) else self.election
         requester.on_ack(sender, message)
 
-    def _on_nack(self, sender: Node, message: Message) -> None:
+    def _on_nack(self, sender: ClusterNode, message: Message) -> None:
         requester = self.reservation if self.reservation.has_ballot(message.body[0]) else self.election
         requester.on_nack(sender, message)
 
@@ -429,7 +429,7 @@ class ClusterCore:
 
     # CLUSTER NODES and nodes.conf
 
-    def describe(self, node: Node, wall: Callable[[float], int], *, tls: bool = False) -> str:
+    def describe(self, node: ClusterNode, wall: Callable[[float], int], *, tls: bool = False) -> str:
         """Return one line of CLUSTER NODES. See `nodes_conf.describe`."""
         return nodes_conf.describe(self.view, node, wall, is_suspect=bool(self.detector.evidence(node)), tls=tls)
 
@@ -465,7 +465,7 @@ class ClusterCore:
     def current_epoch(self) -> int:
         return self.view.current_epoch
 
-    def my_primary(self) -> Node | None:
+    def my_primary(self) -> ClusterNode | None:
         return self.view.my_primary()
 
     def is_serving(self) -> bool:

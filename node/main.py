@@ -11,7 +11,6 @@ import trio
 from .commands.table import discover, discover_for_sentinel
 from .config.config import Config, ConfigFileError
 from .host import internal_errors
-from .host.logging import configure_logging
 from .host.memory import (
     container_limit_bytes,
     disable_huge_pages,
@@ -26,6 +25,7 @@ from .server.metrics.server import MetricsServer
 from .server.process.affinity import set_cpu_affinity
 from .server.process.banner import show_banner
 from .server.process.crash_log import CrashLog
+from .server.process.log_handlers import configure_logging
 from .server.process.open_files import OpenFilesError, watch_open_files
 from .server.process.supervision import Supervision
 from .server.signals import watch_signals

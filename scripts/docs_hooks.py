@@ -17,6 +17,7 @@ from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import DIRECTIVES
 from pyredis_cluster.node.execution.acl.categories import acl_categories
+from pyredis_cluster.node.modules.builtin import BUILT_IN_MODULES
 from pyredis_cluster.node.modules.loader import Modules
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -55,7 +56,7 @@ def directives_page() -> Iterator[str]:
 
 def commands_page() -> Iterator[str]:
     yield "# Commands"
-    Modules(Config(), table := discover())
+    Modules(Config(), table := discover(), BUILT_IN_MODULES)
     commands = [each for each in table.each() if not each.subcommands]
     for group, members in groupby(sorted(commands, key=lambda each: each.group), key=lambda each: each.group):
         yield f"\n## {group.capitalize()}"

@@ -19,7 +19,7 @@ from ..api.ring import RingCore
 from ..core.effects import Batch
 from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError
 from ..transport.options import ClientOptions
-from ..transport.push_connection import Link
+from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
 from ..transport.tls_socket import TlsSocket
 from .client import AsyncClusterClient
@@ -205,7 +205,7 @@ class AsyncioBackend:
             except ClientError as error:
                 batch.error, batch.replies = error, wire.replies
 
-    async def listen(self, links: list[Link], timeout_ms: float) -> None:
+    async def listen(self, links: list[PushConnection], timeout_ms: float) -> None:
         for link in links:
             link.send()
         if not any(link.wire.closed for link in links):

@@ -14,7 +14,7 @@ from ..api.ring import RingCore
 from ..core.effects import Batch
 from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError
 from ..transport.options import ClientOptions
-from ..transport.push_connection import Link
+from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
 from ..transport.tls_socket import TlsSocket
 from .client import AsyncClusterClient
@@ -94,7 +94,7 @@ class TrioBackend:
             for wire, batch in exchanges:
                 nursery.start_soon(finish_one, wire, batch)
 
-    async def listen(self, links: list[Link], timeout_ms: float) -> None:
+    async def listen(self, links: list[PushConnection], timeout_ms: float) -> None:
         for link in links:
             link.send()
         if not any(link.wire.closed for link in links):
@@ -158,7 +158,7 @@ async def _send_and_receive(wire: Wire) -> None:
         raise failures[0]
 
 
-async def _wait(until: Callable[[Any], Awaitable[None]], link: Link, others: trio.CancelScope) -> None:
+async def _wait(until: Callable[[Any], Awaitable[None]], link: PushConnection, others: trio.CancelScope) -> None:
     with suppress(trio.ClosedResourceError):  # closed by another task; `receive` reports it
         await until(link.wire.sock)
     others.cancel()

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from ..core.effects import Batch
 from ..transport.options import ClientOptions
 from ..transport.pool import Permits
-from ..transport.push_connection import Link
+from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
 
 
@@ -43,5 +43,5 @@ class Backend(Protocol):
     async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
         """Complete several exchanges concurrently, and store the replies or error in each batch."""
 
-    async def listen(self, links: list[Link], timeout_ms: float) -> None:
+    async def listen(self, links: list[PushConnection], timeout_ms: float) -> None:
         """Perform the `Listen` effect. Cancellation loses no data."""

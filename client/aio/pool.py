@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from ..protocol.errors import TransportError
 from ..transport.options import ClientOptions
 from ..transport.pool import HEALTH_CHECK, PooledConnection, Pools
-from ..transport.push_connection import Link
+from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
 from .backend import Backend, Semaphore
 
@@ -48,9 +48,9 @@ class TaskPools(Pools[Semaphore]):
             raise
         return True
 
-    async def open_link(self, address: Address) -> Link:
+    async def open_link(self, address: Address) -> PushConnection:
         """Open a push connection outside the pools."""
-        return Link(address, await self._open(address))
+        return PushConnection(address, await self._open(address))
 
     async def _fetch_credentials(self) -> Sequence[str] | None:
         provider = self._options.credential_provider

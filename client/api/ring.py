@@ -8,7 +8,7 @@ from typing import Any, Final, Self, Unpack
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from ..core.ring import RingServer, assign_slots
-from ..core.routing import Topology
+from ..core.routing import Deployment
 from ..transport.options import ClientSettings, ReadFrom, parse_url
 from .base import ClientCore
 
@@ -34,7 +34,7 @@ class RingCore(ClientCore):
         super().__init__(startup_nodes=[server.address for server in servers], **settings)
         if self.options.read_from is not ReadFrom.PRIMARY or self.options.address_remap is not None:
             raise ValueError("a ring has no replicas to read from, and no announced addresses to remap")
-        self.operations.router.adopt(assign_slots(servers), self._clock_ms(), Topology.RING)
+        self.operations.router.adopt(assign_slots(servers), self._clock_ms(), Deployment.RING)
         if unused := [server.name for server in servers if not self.operations.router.slots.is_primary(server.address)]:
             raise ValueError(f"the weight of {unused[0]} is too low for it to get a slot")
 

@@ -19,7 +19,7 @@ from ..protocol.errors import ClientError
 from ..protocol.resp import encode_command, to_args
 from ..transport.options import CacheSettings
 from ..transport.process_local import ProcessLocal
-from ..transport.push_connection import Link
+from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
 from .effects import Batch, Close, Listen, Open
 from .locking import call_locked
@@ -119,7 +119,7 @@ class Tracker:
     def __init__(self, router: Router, clock_ms: Callable[[], float], settings: CacheSettings) -> None:
         self.lock = Lock()
         self.cache = ReplyCache(settings)
-        self.links: dict[Address, tuple[Link, bytes]] = {}
+        self.links: dict[Address, tuple[PushConnection, bytes]] = {}
         """Each node's invalidation link, and the CLIENT TRACKING command that redirects to it."""
         self._router = router
         self._clock_ms = clock_ms
@@ -194,7 +194,7 @@ class Tracker:
                 self.cache.flush()
             self.cache.drop_keys(command.args[1:])
 
-    def take_links(self) -> list[Link]:
+    def take_links(self) -> list[PushConnection]:
         """Empty the cache, and return the links for the caller to close."""
         self.cache.flush()
         links, self.links = self.links, {}

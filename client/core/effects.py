@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..protocol.errors import ClientError
-from ..transport.push_connection import Link
+from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
 
 
@@ -83,7 +83,7 @@ class Open:
     """Open a push connection outside the pool, and store it in `link`."""
 
     address: Address
-    link: Link | None = None
+    link: PushConnection | None = None
     error: ClientError | None = None
 
 
@@ -91,7 +91,7 @@ class Open:
 class Listen:
     """Flush the links, and wait until one of them receives data or fails."""
 
-    links: list[Link]
+    links: list[PushConnection]
     timeout_ms: float
 
 
@@ -99,14 +99,14 @@ class Listen:
 class Send:
     """Flush the links as far as possible without blocking."""
 
-    links: list[Link]
+    links: list[PushConnection]
 
 
 @dataclass(slots=True)
 class Close:
     """Close the link."""
 
-    link: Link
+    link: PushConnection
 
 
 Effect = Exchange | Sleep | Lease | Release | Retain | Open | Listen | Send | Close

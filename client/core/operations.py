@@ -45,7 +45,7 @@ from .multi import ScriptRequest
 from .ordering import select_ready, select_retries
 from .plans import Command, Converter, Plan, is_barrier, pin_dependent_reads
 from .ring import CHANNELS_KEY, RING_COMMAND_TABLE, find_sort_patterns, is_ambiguous
-from .routing import ASKING, Next, Nodes, Request, Router, Topology
+from .routing import ASKING, Deployment, Next, Nodes, Request, Router
 from .sentinel import SentinelRouter
 from .slot_map import Shard, as_text, parse_fields, parse_slots
 from .streams import TailReadRequest, is_tail_read
@@ -123,7 +123,7 @@ class Operations:
         """Fetch the slot map before a command for many nodes. No redirect would reveal that one is missing from it."""
         if not self.router.has_slot_map:
             yield from self.connect()
-        elif self.router.topology is not Topology.STANDALONE:
+        elif self.router.topology is not Deployment.STANDALONE:
             yield from self._refresh()
 
     def _refresh(self) -> Operation[ClientError | None]:
@@ -138,7 +138,7 @@ class Operations:
                 break
             reply = yield from self._query(address, CLUSTER_SLOTS)
             if isinstance(reply, ResponseError) and (yield from self._is_standalone(address, reply)):
-                router.adopt([(0, SLOT_COUNT - 1, Shard(address))], self.clock_ms(), Topology.STANDALONE)
+                router.adopt([(0, SLOT_COUNT - 1, Shard(address))], self.clock_ms(), Deployment.STANDALONE)
                 yield Retain([address])
                 return None
             if isinstance(reply, TransportError):
@@ -230,7 +230,7 @@ class Operations:
     def _is_for_replica(self, spec: CommandSpec) -> bool:
         """Return whether a command for a standalone server is a read of keys that its replicas may serve."""
         uses_replicas = (
-            self.router.topology is Topology.SENTINEL and self.router.options.read_from is not ReadFrom.PRIMARY
+            self.router.topology is Deployment.SENTINEL and self.router.options.read_from is not ReadFrom.PRIMARY
         )
         return uses_replicas and spec.replica and spec.target in (Target.SLOT, Target.SPLIT)
 

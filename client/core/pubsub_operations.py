@@ -14,7 +14,7 @@ from typing import Final
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError, TransportError
-from ..transport.push_connection import Link
+from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address
 from .effects import Close, Listen, Open, Send, Sleep
 from .operations import Operation, Operations, explain_failure
@@ -52,7 +52,7 @@ class Listener:
         copy.state, copy.closed = self.state.copy_topics(), self.closed
         return copy
 
-    def links(self) -> list[Link]:
+    def links(self) -> list[PushConnection]:
         """Return the open connections."""
         return [connection.link for connection in [*self.state.connections.values()]]
 

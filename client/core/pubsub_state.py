@@ -16,7 +16,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..protocol.errors import ConnectionLostError, ResponseError
 from ..protocol.resp import Argument, encode_command, to_bytes
-from ..transport.push_connection import Link
+from ..transport.push_connection import PushConnection
 from .routing import Request
 from .slot_map import as_text
 
@@ -77,7 +77,7 @@ class NodeConnection:
 
     __slots__ = ("due_ms", "groups", "link", "pending")
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: PushConnection) -> None:
         self.link = link
         self.due_ms: float | None = None
         self.groups: set[Group] = set()

@@ -54,7 +54,7 @@ class Next(Enum):
     LATER = auto()
 
 
-class Topology(Enum):
+class Deployment(Enum):
     """What the client is connected to, and so where its slot map comes from."""
 
     CLUSTER = auto()  # CLUSTER SLOTS and redirects
@@ -184,12 +184,12 @@ ERROR_RULES: Final[dict[type[ResponseError], tuple[Next, bool]]] = {
     ReadOnlyError: (Next.LATER, True),
 }
 
-_RETRIED_ERRORS: Final[dict[Topology, tuple[type[ResponseError], ...]]] = {
-    Topology.CLUSTER: tuple(ERROR_RULES),
-    Topology.SENTINEL: (LoadingError, MasterDownError, ReadOnlyError),
+_RETRIED_ERRORS: Final[dict[Deployment, tuple[type[ResponseError], ...]]] = {
+    Deployment.CLUSTER: tuple(ERROR_RULES),
+    Deployment.SENTINEL: (LoadingError, MasterDownError, ReadOnlyError),
     # A gateway has done its own retries, and may have run a part of a split command.
-    Topology.STANDALONE: (LoadingError,),
-    Topology.RING: (LoadingError,),
+    Deployment.STANDALONE: (LoadingError,),
+    Deployment.RING: (LoadingError,),
 }
 _NODE_UNAVAILABLE_ERRORS: Final = (LoadingError, MasterDownError)
 # These are a normal part of a slot migration, so a `RetryPolicy` does not apply to them.
@@ -209,7 +209,7 @@ class Router:
     ) -> None:
         self.options = options
         self.retry = retry
-        self.topology = Topology.CLUSTER
+        self.topology = Deployment.CLUSTER
         self.slots = SlotMap()
         self.has_slot_map = False
         self.seeds = tuple(seeds)
@@ -227,12 +227,12 @@ class Router:
     @property
     def is_standalone(self) -> bool:
         """Whether one server has all keys, so that a command may combine any."""
-        return self.topology in (Topology.STANDALONE, Topology.SENTINEL)
+        return self.topology in (Deployment.STANDALONE, Deployment.SENTINEL)
 
     @property
     def is_ring(self) -> bool:
         """Whether no server checks that it has the keys of a command."""
-        return self.topology is Topology.RING
+        return self.topology is Deployment.RING
 
     def choose(self, request: Request, now_ms: float) -> Address:
         """Choose a request's node, store it in `request.target` and return it."""
@@ -441,7 +441,7 @@ class Router:
         candidates = dict.fromkeys((*nodes[:half], *self.seeds, *nodes[half:]))
         return list(candidates)[:REFRESH_CANDIDATES_MAX]
 
-    def adopt(self, ranges: list[SlotRange], now_ms: float, topology: Topology = Topology.CLUSTER) -> None:
+    def adopt(self, ranges: list[SlotRange], now_ms: float, topology: Deployment = Deployment.CLUSTER) -> None:
         """Replace the slot map."""
         self.topology = topology
         self.slots.adopt(ranges)

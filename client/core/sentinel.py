@@ -13,7 +13,7 @@ from ..protocol.resp import encode_command
 from ..transport.options import ClientOptions
 from ..transport.socket_stream import Address
 from .effects import Effect, Retain
-from .routing import RetryPolicy, Router, Topology
+from .routing import Deployment, RetryPolicy, Router
 from .slot_map import Shard, parse_fields
 
 Query = Callable[[Address, bytes], Generator[Effect, None, Any]]
@@ -61,7 +61,7 @@ class SentinelRouter(Router):
             self._stale, self._age_max_ms = False, RECHECK_UNANSWERED_MS
             return failure
         self.seeds, self._age_max_ms = (shard.primary,), RECHECK_MS
-        self.adopt([(0, SLOT_COUNT - 1, shard)], self._clock_ms(), Topology.SENTINEL)
+        self.adopt([(0, SLOT_COUNT - 1, shard)], self._clock_ms(), Deployment.SENTINEL)
         yield Retain([*self.slots.nodes(), *self._sentinels])
         return None
 

@@ -21,7 +21,7 @@ from typing import Any
 
 from pyredis_cluster.gossip.model.slots import key_slot
 
-from ..core.routing import Topology
+from ..core.routing import Deployment
 from ..protocol.resp import Argument, encode_command, to_args
 from ..transport.tls import make_context
 from .errors import OUTAGES, Failure, classify
@@ -82,7 +82,7 @@ class NodeHealth:
     @property
     def is_inherited(self) -> bool:
         """Whether a bundled client knows the node from its parent process, and no probe has ended since the fork."""
-        if self._operations is None or self._operations.router.topology is not Topology.CLUSTER:
+        if self._operations is None or self._operations.router.topology is not Deployment.CLUSTER:
             return False
         return self._address in self._operations.inherited_primaries.get()
 

@@ -13,7 +13,7 @@ from ..transport.connection import Connection
 from ..transport.options import ClientOptions
 from ..transport.polling import READABLE, WRITABLE, Poller, create_poller, poll_timeout
 from ..transport.pool import HEALTH_CHECK, PooledConnection, Pools
-from ..transport.push_connection import Link
+from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
 
 
@@ -83,9 +83,9 @@ class BlockingPools(Pools[SimpleQueue[_Permit]]):
             raise
         return True
 
-    def open_link(self, address: Address) -> Link:
+    def open_link(self, address: Address) -> PushConnection:
         """Open a push connection outside the pools."""
-        return Link(address, self._open(address))
+        return PushConnection(address, self._open(address))
 
     def _open(self, address: Address) -> Wire:
         host, port = address
@@ -107,7 +107,7 @@ class BlockingPools(Pools[SimpleQueue[_Permit]]):
             raise
 
 
-def listen(links: list[Link], timeout_ms: float) -> None:
+def listen(links: list[PushConnection], timeout_ms: float) -> None:
     """Perform the `Listen` effect on this thread."""
     poll = create_poller()
     for link in links:

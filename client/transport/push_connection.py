@@ -9,7 +9,7 @@ from ..protocol.resp import INCOMPLETE
 from .socket_stream import Address, Wire
 
 
-class Link:
+class PushConnection:
     """A non-blocking connection that operations use through two buffers. Any error closes it permanently.
 
     Attributes:

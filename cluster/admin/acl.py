@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from ..errors import NodeRefused, OperatorError
-from .connections import NodeLink
+from .connections import AdminConnection
 
 DEFAULT_USER = "default"
 
@@ -20,7 +20,7 @@ Login = Mapping[str, str]
 """The values of `requirepass`, `masteruser` and `masterauth`."""
 
 
-def read_login(link: NodeLink) -> Login | None:
+def read_login(link: AdminConnection) -> Login | None:
     """Return the passwords that a new node needs in order to log in to this node and accept the same clients.
 
     Returns None if the link's user may not read them.
@@ -74,11 +74,11 @@ def plan_changes(wanted: Mapping[str, list[bytes]], present: UserLines, operator
     return commands + [("ACL", "SETUSER", name, "reset", *wanted[name]) for name in names]
 
 
-def list_users(link: NodeLink) -> dict[str, bytes]:
+def list_users(link: AdminConnection) -> dict[str, bytes]:
     return user_lines(link.call("ACL", "LIST"))
 
 
-def apply_users(link: NodeLink, wanted: Mapping[str, list[bytes]]) -> None:
+def apply_users(link: AdminConnection, wanted: Mapping[str, list[bytes]]) -> None:
     """Give a node the `wanted` users as in `plan_changes`, and save them so that they survive a restart."""
     for command in plan_changes(wanted, list_users(link), link.access.username):
         link.call(*command)
@@ -92,7 +92,7 @@ def apply_users(link: NodeLink, wanted: Mapping[str, list[bytes]]) -> None:
                 link.call("CONFIG", "REWRITE")
 
 
-def copy_users(sources: Sequence[NodeLink], new_node: NodeLink) -> bool:
+def copy_users(sources: Sequence[AdminConnection], new_node: AdminConnection) -> bool:
     """Give a new node the users of the others, and return whether that changed it.
 
     Raises:

@@ -14,7 +14,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
 from ..errors import NodeRefused, OperatorError
-from .connections import Access, NodeLink, in_parallel
+from .connections import Access, AdminConnection, in_parallel
 from .durability import MIN_REPLICAS, Durability, durability_settings, enable_aof, set_min_replicas
 from .plan import Address, ShardLayout, plan_layout
 from .topology import Member, read_member
@@ -57,7 +57,7 @@ def create_cluster(
         OperatorError: If a node is unreachable, holds data or belongs to another cluster, or the cluster is not ready
             within READY_TIMEOUT_S.
     """
-    links = {address: NodeLink(address, access) for address in addresses}
+    links = {address: AdminConnection(address, access) for address in addresses}
     try:
         report("contacting the nodes")
         members = dict(zip(links, _read_members(list(links.values()), answer_timeout_s), strict=True))
@@ -109,7 +109,7 @@ def _enable_sync(members: Sequence[Member], minimum: str) -> tuple[list[Member],
     return wait_until_members(links, describe_unready), unsaved
 
 
-def _read_members(links: Sequence[NodeLink], answer_timeout_s: float) -> list[Member]:
+def _read_members(links: Sequence[AdminConnection], answer_timeout_s: float) -> list[Member]:
     if answer_timeout_s:
         return wait_until_members(links, lambda _members: None, answer_timeout_s)
     return in_parallel(read_member, links)
@@ -196,7 +196,7 @@ def require_empty(member: Member) -> None:
         raise OperatorError(f"{member.address} holds keys. If you do not need them, run `FLUSHALL` on it first.")
 
 
-def meet(link: NodeLink, *others: Member) -> None:
+def meet(link: AdminConnection, *others: Member) -> None:
     """Send CLUSTER MEET for each of `others` to the node at `link`."""
     for reply in link.pipeline([_meet_command(other) for other in others]):
         if isinstance(reply, ResponseError):

@@ -93,7 +93,7 @@ class Access:
         return _context_of(self.tls) if self.tls is not None else None
 
 
-class NodeLink:
+class AdminConnection:
     """A connection to one node that opens on first use and reopens after a failure or a fork."""
 
     __slots__ = ("_connection", "access", "address")
@@ -104,7 +104,7 @@ class NodeLink:
         self._connection: Connection | None = None
 
     def __repr__(self) -> str:
-        return f"NodeLink({self.address})"
+        return f"AdminConnection({self.address})"
 
     def call(self, *args: Argument, timeout_ms: float | None = None) -> Any:
         """Run a command and return its reply. An error reply raises NodeRefused."""

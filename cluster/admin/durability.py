@@ -9,7 +9,7 @@ from typing import Literal
 
 from .._util.terminal import counted
 from ..errors import OperatorError
-from .connections import NodeLink
+from .connections import AdminConnection
 from .topology import Member, Topology, parse_info
 from .waiting import READY_TIMEOUT_S, wait_for
 
@@ -30,21 +30,21 @@ def durability_settings(durability: Durability, replicas: int) -> dict[str, str]
     return {"cluster-durability": "sync", MIN_REPLICAS: "1" if replicas > 1 else "0", **AOF_SETTINGS}
 
 
-def set_min_replicas(link: NodeLink, minimum: int) -> bool:
+def set_min_replicas(link: AdminConnection, minimum: int) -> bool:
     """Set `min-sync-replicas` and try to save it in the config file. Return whether it will survive a restart."""
     if int(link.call("CONFIG", "GET", MIN_REPLICAS)[1]) == minimum:
         return True
     return _set_and_save(link, {MIN_REPLICAS: str(minimum)})
 
 
-def enable_aof(link: NodeLink) -> bool:
+def enable_aof(link: AdminConnection) -> bool:
     """Apply `AOF_SETTINGS`, unless the node already has an AOF. Return whether that will survive a restart."""
     is_saved = link.call("CONFIG", "GET", "appendonly")[1] == b"yes" or _set_and_save(link, AOF_SETTINGS)
     wait_for_aof(link)
     return is_saved
 
 
-def wait_for_aof(link: NodeLink) -> None:
+def wait_for_aof(link: AdminConnection) -> None:
     """Wait until a node's AOF, if it has one, holds its data: after it was enabled, a full sync or a disk error."""
 
     def describe_problem() -> str | None:
@@ -55,12 +55,12 @@ def wait_for_aof(link: NodeLink) -> None:
     wait_for(describe_problem, READY_TIMEOUT_S)
 
 
-def _set_and_save(link: NodeLink, values: Mapping[str, str]) -> bool:
+def _set_and_save(link: AdminConnection, values: Mapping[str, str]) -> bool:
     link.call("CONFIG", "SET", *chain.from_iterable(values.items()))
     return link.pipeline([("CONFIG", "REWRITE")]) == [b"OK"]
 
 
-def copy_min_replicas(topology: Topology, link: NodeLink) -> bool:
+def copy_min_replicas(topology: Topology, link: AdminConnection) -> bool:
     """Give a new node the `min-sync-replicas` of the cluster. Return whether it will survive a restart."""
     minimum = max(member.min_sync_replicas for member in topology.members.values())
     return not topology.is_sync or set_min_replicas(link, minimum)
@@ -109,6 +109,6 @@ def allowing_data_loss(members: Iterable[Member]) -> Iterator[None]:
         yield
 
 
-def _forbid_data_loss(link: NodeLink) -> None:
+def _forbid_data_loss(link: AdminConnection) -> None:
     with suppress(OperatorError):  # A node that has died restarts without it, and `check` reports any other.
         link.call("CONFIG", "SET", ALLOW_DATA_LOSS, "no")

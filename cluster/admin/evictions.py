@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import closing, suppress
 
 from ..errors import ClusterUnready, NodeUnreachable, OperatorError
-from .connections import NodeLink
+from .connections import AdminConnection
 from .topology import Member, parse_info
 from .waiting import wait_for
 
@@ -33,5 +33,5 @@ def _check(primary: Member, timeout_s: float) -> None:
         return "indexing" if int(info.get("module_indexing_tasks", 0)) else None
 
     # Under constant writes, the indexing may never end.
-    with closing(NodeLink(primary.address, primary.link.access)) as link, suppress(ClusterUnready):
+    with closing(AdminConnection(primary.address, primary.link.access)) as link, suppress(ClusterUnready):
         wait_for(describe_growth, timeout_s)

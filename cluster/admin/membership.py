@@ -8,7 +8,7 @@ from dataclasses import replace as with_changes
 from .._util.terminal import counted
 from ..errors import NodeUnreachable, OperatorError
 from .bootstrap import meet, require_empty
-from .connections import NodeLink
+from .connections import AdminConnection
 from .durability import allowing_data_loss, override_needed
 from .placement import Location, place_replica
 from .plan import Address
@@ -23,7 +23,7 @@ FAILOVER_REPEAT_S = 5.5
 FORGET_TIMEOUT_S = 10.0
 
 
-def prepare_node(topology: Topology, new_node: NodeLink, primary: Member | None) -> None:
+def prepare_node(topology: Topology, new_node: AdminConnection, primary: Member | None) -> None:
     """Make a node ready for `add_node`. The cluster does not learn of it.
 
     Raises:
@@ -38,7 +38,7 @@ def prepare_node(topology: Topology, new_node: NodeLink, primary: Member | None)
             _copy_functions(owner.link, new_node)
 
 
-def add_node(topology: Topology, new_node: NodeLink, primary: Member | None) -> Member:
+def add_node(topology: Topology, new_node: AdminConnection, primary: Member | None) -> Member:
     """Add a prepared node as a replica of `primary`, or as a primary without slots.
 
     Waits until all nodes know it and, for a replica, until it is in sync.
@@ -56,13 +56,13 @@ def add_node(topology: Topology, new_node: NodeLink, primary: Member | None) -> 
     return wait_until_members(links, describe_unready)[-1]
 
 
-def _require_enough_databases(member: NodeLink, new_node: NodeLink) -> None:
+def _require_enough_databases(member: AdminConnection, new_node: AdminConnection) -> None:
     needed, found = (int((link.call("CONFIG", "GET", "cluster-databases") or [1])[-1]) for link in (member, new_node))
     if found < needed:
         raise OperatorError(f"{new_node.address} has {counted(found, 'database')}. Set `cluster-databases {needed}`.")
 
 
-def _copy_functions(source: NodeLink, new_node: NodeLink) -> None:
+def _copy_functions(source: AdminConnection, new_node: AdminConnection) -> None:
     """Replace the function libraries of a new primary with the cluster's."""
     payload = source.pipeline([["FUNCTION", "DUMP"]])[0]
     if isinstance(payload, bytes):  # Redis 6 has no functions

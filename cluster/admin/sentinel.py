@@ -10,7 +10,7 @@ from functools import partial
 from pyredis_cluster.client.core.slot_map import parse_fields
 
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
-from .connections import Access, NodeLink, in_parallel
+from .connections import Access, AdminConnection, in_parallel
 from .plan import Address
 from .topology import find_write_error, parse_info
 from .waiting import READY_TIMEOUT_S, wait_for
@@ -78,7 +78,7 @@ def read_group(addresses: Sequence[Address], access: Access) -> GroupStatus:
 
 
 def _read_process(address: Address, access: Access, expected: Sequence[Address]) -> ProcessStatus:
-    with closing(NodeLink(address, access)) as link:
+    with closing(AdminConnection(address, access)) as link:
         try:
             link.call("PING")
             info = parse_info(link.text("INFO"))
@@ -97,7 +97,7 @@ def _read_process(address: Address, access: Access, expected: Sequence[Address])
     return ProcessStatus(address, "replica", upstream, offset=offset, problem=problem)
 
 
-def _read_sentinel(link: NodeLink, info: dict[str, str], expected: Sequence[Address]) -> ProcessStatus:
+def _read_sentinel(link: AdminConnection, info: dict[str, str], expected: Sequence[Address]) -> ProcessStatus:
     def address_of(view: dict[str, str]) -> Address:
         return Address(view["ip"], int(view["port"]))
 
@@ -123,7 +123,7 @@ def fail_over_group(addresses: Sequence[Address], access: Access) -> Address:
     before = read_group(addresses, access)
     old = before.require_primary()
     leader = min(before.with_role("sentinel"), key=lambda each: (each.primary != old, each.problem is not None))
-    with closing(NodeLink(leader.address, access)) as link:
+    with closing(AdminConnection(leader.address, access)) as link:
 
         def describe_progress() -> str | None:
             state = parse_fields(link.call("SENTINEL", "MASTER", SERVICE_NAME)).get("failover-state")

@@ -13,7 +13,7 @@ from pyredis_cluster.node.config.table import PATH_LINES, by_name, is_per_node
 
 from ..errors import NodeRefused, OperatorError
 from .acl import DEFAULT_USER
-from .connections import NodeLink, in_parallel
+from .connections import AdminConnection, in_parallel
 from .durability import ALLOW_DATA_LOSS, MIN_REPLICAS
 from .topology import Member, Topology
 
@@ -39,13 +39,13 @@ def canonical_name(name: str) -> str:
     return _TABLE[name].name if name in _TABLE else name
 
 
-def read_settings(link: NodeLink, patterns: Iterable[str]) -> dict[str, str]:
+def read_settings(link: AdminConnection, patterns: Iterable[str]) -> dict[str, str]:
     """Return a node's values for names or glob patterns."""
     words = [*map(os.fsdecode, link.call("CONFIG", "GET", *map(os.fsencode, patterns)))]
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
-def with_replication_password(link: NodeLink, values: Mapping[str, str]) -> dict[str, str]:
+def with_replication_password(link: AdminConnection, values: Mapping[str, str]) -> dict[str, str]:
     """Add `masterauth` to a change of `requirepass`, if nodes log in to each other as the default user."""
     if "requirepass" in values and {**read_settings(link, ["masteruser"]), **values}["masteruser"] in (
         "",
@@ -55,7 +55,7 @@ def with_replication_password(link: NodeLink, values: Mapping[str, str]) -> dict
     return dict(values)
 
 
-def apply_settings(link: NodeLink, values: Mapping[str, str]) -> None:
+def apply_settings(link: AdminConnection, values: Mapping[str, str]) -> None:
     """Set all of the values on a node, or none of them and raise NodeRefused."""
     try:
         link.call("CONFIG", "SET", *map(os.fsencode, chain.from_iterable(values.items())))
@@ -63,14 +63,14 @@ def apply_settings(link: NodeLink, values: Mapping[str, str]) -> None:
         raise NodeRefused(link.address, "CONFIG SET", error.message) from None
 
 
-def persist_settings(link: NodeLink, values: Mapping[str, str]) -> None:
+def persist_settings(link: AdminConnection, values: Mapping[str, str]) -> None:
     """Make applied values survive a node's restart, or raise OperatorError."""
     link.call("CONFIG", "REWRITE")
     if "requirepass" in values and read_settings(link, ["aclfile"])["aclfile"]:  # That file overrides the password.
         link.call("ACL", "SAVE")
 
 
-def find_missing_settings(topology: Topology, new_node: NodeLink, *, with_defaults: bool) -> dict[str, str]:
+def find_missing_settings(topology: Topology, new_node: AdminConnection, *, with_defaults: bool) -> dict[str, str]:
     """Return the values that most nodes have and a new node lacks. Default values count only `with_defaults`."""
     links = [member.link for member in topology.members.values() if not member.myself.is_witness]
     patterns = [*_COPIED_DEFAULTS, _MODULE_DIRECTIVES]
@@ -88,7 +88,7 @@ def find_missing_settings(topology: Topology, new_node: NodeLink, *, with_defaul
 def temporary_setting(members: Iterable[Member], name: str, usual: str, value: str) -> Iterator[None]:
     """Set a directive for the duration of a block, on those nodes where it has the `usual` value."""
 
-    def restore(link: NodeLink) -> None:
+    def restore(link: AdminConnection) -> None:
         link.close()  # An interrupt may have left a reply unread. The link reconnects.
         with suppress(OperatorError):  # A node that has died restarts without the change.
             link.call("CONFIG", "SET", name, usual)

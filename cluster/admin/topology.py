@@ -19,7 +19,7 @@ from pyredis_cluster.gossip.model.position import Position, parse_position
 from pyredis_cluster.gossip.recovery.rule import Copy
 
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
-from .connections import Access, NodeLink, in_parallel
+from .connections import Access, AdminConnection, in_parallel
 from .placement import Location
 from .plan import Address
 
@@ -139,7 +139,7 @@ class MemoryUse:
 class Member:
     """A reachable node, with its CLUSTER NODES, CLUSTER INFO and INFO at the time it was read."""
 
-    link: NodeLink
+    link: AdminConnection
     views: Mapping[str, NodeView]
     cluster_info: Mapping[str, str]
     info: Mapping[str, str]
@@ -442,7 +442,7 @@ class ClusterIdentity:
         self._node_ids.update(node_ids)
 
 
-def read_member(link: NodeLink) -> Member:
+def read_member(link: AdminConnection) -> Member:
     """Read one node's state.
 
     Raises:
@@ -485,7 +485,7 @@ def read_topology(seeds: Sequence[Address], access: Access, identity: ClusterIde
 def _first_member(seeds: Sequence[Address], access: Access, identity: ClusterIdentity) -> Member:
     failures: list[str] = []
     for seed in seeds:
-        link = NodeLink(seed, access)
+        link = AdminConnection(seed, access)
         try:
             member = read_member(link)
             identity.verify(seed, member.views)
@@ -525,7 +525,7 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
 def _try_read(view: NodeView, access: Access) -> Member | UnreachableNode:
     if view.address is None:
         return UnreachableNode(view, "its address is unknown")
-    link = NodeLink(view.address, access)
+    link = AdminConnection(view.address, access)
     try:
         member = read_member(link)
     except OperatorError as error:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from ..errors import ClusterUnready, OperatorError
-from .connections import NodeLink, in_parallel
+from .connections import AdminConnection, in_parallel
 from .topology import Member, read_member
 
 READY_TIMEOUT_S = 60.0
@@ -32,7 +32,7 @@ def wait_for(check: Callable[[], str | None], timeout_s: float) -> None:
 
 
 def wait_until_members(
-    links: Sequence[NodeLink],
+    links: Sequence[AdminConnection],
     check: Callable[[list[Member]], str | None],
     timeout_s: float = READY_TIMEOUT_S,
 ) -> list[Member]:

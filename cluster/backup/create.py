@@ -19,12 +19,12 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.node.host.files import sync_directory
 from pyredis_cluster.node.host.platform import sync_file
 
-from ..admin.connections import Access, NodeLink, in_parallel
+from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.plan import Address
 from ..admin.topology import ClusterIdentity, Member, Topology, parse_info, read_member, read_topology
 from ..errors import OperatorError
 from ..resharding.slot_keys import describe_stray_keys, unsharded_databases
-from .fetch_rdb import SnapshotLink
+from .fetch_rdb import ReplicationConnection
 from .layout import reject_unfinished_import
 
 MANIFEST = "manifest.json"
@@ -128,7 +128,7 @@ def take_backup(
         unfinished.mkdir(parents=True)
         with ExitStack() as links:
             started = _start_snapshots(seeds, access, identity or ClusterIdentity(), links, diskless=diskless)
-            with closing(NodeLink(started[0][0].address, access)) as link:
+            with closing(AdminConnection(started[0][0].address, access)) as link:
                 unsharded = tuple(sorted(unsharded_databases(link)))
             sequence = 1 + max(map(_read_sequence, list_backups(directory.parent)), default=0)
             manifest = Manifest(time.time(), _save(started, unfinished, on_progress), unsharded, sequence)
@@ -146,7 +146,7 @@ def take_backup(
     return manifest
 
 
-ShardSnapshot = tuple[Member, SnapshotLink]
+ShardSnapshot = tuple[Member, ReplicationConnection]
 """A primary and the running snapshot of its shard."""
 
 
@@ -196,7 +196,7 @@ def _find_stray_keys(topology: Topology) -> str:
 def _try_start_snapshots(topology: Topology, links: ExitStack, *, diskless: bool) -> tuple[list[ShardSnapshot], str]:
     primaries = [member for member in topology.primaries if topology.owned.get(member.node_id)]
     sources = [_choose_source(topology, primary) for primary in primaries]
-    snapshots = [links.enter_context(SnapshotLink(source.link)) for source in sources]
+    snapshots = [links.enter_context(ReplicationConnection(source.link)) for source in sources]
     with _writes_paused(primaries) as deadline:
         if not _wait_for_replicas(primaries, sources, deadline):
             return [], "a replica did not catch up in time"

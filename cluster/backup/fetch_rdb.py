@@ -13,7 +13,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.host.platform import sync_file
 
-from ..admin.connections import Access, NodeLink
+from ..admin.connections import Access, AdminConnection
 from ..errors import NodeRefused, NodeUnreachable
 
 SILENCE_MAX_S = 60.0
@@ -25,14 +25,14 @@ _VALKEY_VERSION = "9.0.0"
 """The newest Valkey whose snapshots can be read."""
 
 
-class SnapshotLink:
+class ReplicationConnection:
     """A replication connection.
 
     For a snapshot alone, as `redis-cli --rdb` takes it, call `begin` and `save`. To follow the node, call `psync`,
     then `download` if it starts a full sync, and then `read` and `acknowledge`.
     """
 
-    def __init__(self, node: NodeLink) -> None:
+    def __init__(self, node: AdminConnection) -> None:
         self.address = node.address
         self._connection = self._connect(node.access)
         self._received = b""
@@ -169,7 +169,7 @@ class SnapshotLink:
             sync_file(file.fileno())
             return file.tell(), digest.hexdigest()
 
-    def __enter__(self) -> SnapshotLink:
+    def __enter__(self) -> ReplicationConnection:
         return self
 
     def __exit__(

@@ -9,7 +9,7 @@ from types import TracebackType
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..admin.connections import Access, NodeLink
+from ..admin.connections import Access, AdminConnection
 from ..admin.plan import Address
 from ..admin.topology import ClusterIdentity, Member, NodeView, Topology, parse_info, read_topology
 from ..errors import ClusterUnready, NodeRefused, OperatorError
@@ -64,10 +64,10 @@ class Layout:
         """Whether slots are being moved key by key."""
         return any(primary.myself.migrating or primary.myself.importing for primary in self.primaries)
 
-    def open_links(self, stack: ExitStack) -> dict[str, NodeLink]:
+    def open_links(self, stack: ExitStack) -> dict[str, AdminConnection]:
         """Return a new link to each primary by ID, closed with the stack."""
         return {
-            primary.node_id: stack.enter_context(closing(NodeLink(primary.address, primary.link.access)))
+            primary.node_id: stack.enter_context(closing(AdminConnection(primary.address, primary.link.access)))
             for primary in self.primaries
         }
 
@@ -105,7 +105,7 @@ class Servers:
         return layout
 
     def _read_standalone(self) -> Member | None:
-        with closing(NodeLink(self._seeds[0], self._access)) as link:
+        with closing(AdminConnection(self._seeds[0], self._access)) as link:
             info = parse_info(link.call("INFO").decode(errors="replace"))
         if info.get("cluster_enabled") == "1":
             return None

@@ -22,7 +22,7 @@ from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, parse_sheba
 from pyredis_cluster.node.storage.keyspace.metadata import Metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
-from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, NodeLink, command_text, in_parallel
+from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage
 from ..admin.evictions import require_no_evictions
 from ..admin.plan import Address
@@ -168,7 +168,7 @@ def check_memory(layout: Layout, needed: Counter[str], library_bytes: int = 0) -
             )
 
 
-class LinkChecker:
+class LinkedKeyChecker:
     """Checks that the target would not separate linked keys, such as those of a compaction rule."""
 
     def __init__(self, snapshot: Snapshot, target: Layout) -> None:
@@ -201,7 +201,7 @@ def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
     """Try one value of each format on every primary and database that will receive it, and estimate the memory."""
     tried: set[tuple[str, int, object]] = set()
     needed: Counter[str] = Counter()
-    link_checker = LinkChecker(snapshot, layout)
+    link_checker = LinkedKeyChecker(snapshot, layout)
     with ExitStack() as stack:
         links = layout.open_links(stack)
         for chunk in snapshot.read():
@@ -218,7 +218,7 @@ def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
     return add_derived_memory(snapshot, needed)
 
 
-def try_restore(link: NodeLink, layout: Layout, database: int, key: bytes, value: AnyValue) -> None:
+def try_restore(link: AdminConnection, layout: Layout, database: int, key: bytes, value: AnyValue) -> None:
     """Restore a value under an unused name with an expired TTL: the server checks everything and keeps nothing.
 
     Raises:
@@ -246,7 +246,7 @@ def try_restore(link: NodeLink, layout: Layout, database: int, key: bytes, value
 class _Writer:
     """Sends keys to one primary, which stores them while the caller prepares the next ones."""
 
-    def __init__(self, primary: Member, link: NodeLink) -> None:
+    def __init__(self, primary: Member, link: AdminConnection) -> None:
         self._link = link
         self._selected = 0
         self._unanswered: list[list[bytes]] = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Collection
 
-from pyredis_cluster.node.modules.sources import BUILT_IN, import_module
+from pyredis_cluster.node.modules.builtin import BUILT_IN_MODULES
 from pyredis_cluster.node.native.binding import bind
 from pyredis_cluster.node.storage.codecs import rdb
 from pyredis_cluster.node.storage.keyspace.database import Value
@@ -26,8 +26,8 @@ def prepare_decoding() -> Limits:
     """Install the C codecs and the types of the built-in modules, and return the limits to decode values with."""
     with _installing:
         bind()
-        for source in BUILT_IN:
-            import_module(source).install_value_types()
+        for module in BUILT_IN_MODULES:
+            module.install_value_types()
     return PassThroughLimits()
 
 

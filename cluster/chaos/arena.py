@@ -13,7 +13,7 @@ from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
-from ..admin.connections import Access, NodeLink
+from ..admin.connections import Access, AdminConnection
 from ..admin.durability import wait_for_aof
 from ..admin.topology import Member, Topology, parse_info, read_topology
 from ..admin.waiting import describe_unready, wait_for, wait_until_members
@@ -196,7 +196,9 @@ class Arena:
             ClusterUnready: After `HEAL_TIMEOUT_S`.
         """
         with ExitStack() as stack:
-            links = [stack.enter_context(closing(NodeLink(each, self.access))) for each in self.cluster.addresses]
+            links = [
+                stack.enter_context(closing(AdminConnection(each, self.access))) for each in self.cluster.addresses
+            ]
             wait_until_members(
                 links, lambda members: describe_unready(members) or _describe_suspicion(members), HEAL_TIMEOUT_S
             )

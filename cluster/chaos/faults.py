@@ -21,7 +21,7 @@ from typing import Any
 
 from pyredis_cluster.node.host import platform
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..admin.durability import Durability, wait_for_aof
 from ..admin.membership import add_node, fail_over, forget_node, prepare_node
 from ..admin.plan import Address, Move
@@ -528,7 +528,7 @@ def _lost_replies(run: Injection) -> Steps:
     for _ in range(8):
         for primary in run.topology.primaries:
             # Another fault may have stopped the node.
-            with suppress(OperatorError), closing(NodeLink(primary.address, run.arena.access)) as sleeper:
+            with suppress(OperatorError), closing(AdminConnection(primary.address, run.arena.access)) as sleeper:
                 primary.link.call("PING", timeout_ms=200)
                 # Requests pile up during the sleep. They run in the same event-loop iteration as the kill, which
                 # arrives last and so discards their replies.
@@ -553,7 +553,7 @@ def _memory_pressure(run: Injection) -> Steps:
         primary.link.call("CONFIG", "SET", "maxmemory", 0)
 
 
-def _limit_memory(link: NodeLink, policy: str, free_bytes: int) -> None:
+def _limit_memory(link: AdminConnection, policy: str, free_bytes: int) -> None:
     used_bytes = int(parse_info(link.text("INFO", "memory"))["used_memory"])
     link.call("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", used_bytes + free_bytes)
 
@@ -580,7 +580,7 @@ def _slow_command(run: Injection) -> Steps:
 
 
 @contextmanager
-def _temporary_setting(link: NodeLink, name: str, value: int) -> Iterator[None]:
+def _temporary_setting(link: AdminConnection, name: str, value: int) -> Iterator[None]:
     _, before = link.call("CONFIG", "GET", name)
     link.call("CONFIG", "SET", name, value)
     try:
@@ -768,7 +768,7 @@ def _join(run: Injection, primary: Member | None) -> Member:
     arena = run.arena
     node = arena.cluster.add_node(arena.spare_ports.popleft())
     arena.start_new([node])
-    with closing(NodeLink(Address(arena.cluster.host, node.port), arena.access)) as link:
+    with closing(AdminConnection(Address(arena.cluster.host, node.port), arena.access)) as link:
         prepare_node(run.topology, link, primary)
         return add_node(run.topology, link, primary)
 

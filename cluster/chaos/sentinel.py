@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..admin.sentinel import GroupStatus, fail_over_group, read_group, wait_for_group
 from ..admin.waiting import wait_for
 from ..errors import OperatorError
@@ -172,6 +172,6 @@ class _Run:
         time.sleep(2 * SHORT_TTL_MAX_MS / 1000)
         status = self._wait_for_replicas()
         for server in (*status.with_role("primary"), *status.with_role("replica")):
-            with closing(NodeLink(server.address, self._arena.access)) as link:
+            with closing(AdminConnection(server.address, self._arena.access)) as link:
                 keys = snapshots.fingerprint_keys(link, "*")
             self._history.add(Snapshot("the end", f"{server.role} {server.address.port}", self._history.now(), keys))

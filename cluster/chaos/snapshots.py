@@ -8,7 +8,7 @@ from typing import Any
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 
 TIMEOUT_MS = 30_000.0
 _DIGEST_LENGTH = 12
@@ -17,7 +17,7 @@ _KEYS_MAX = 1 << 30
 _LOCAL_STREAM_FIELDS = frozenset({"seen-time", "active-time", "radix-tree-keys", "radix-tree-nodes", "entries"})
 
 
-def fingerprint_keys(link: NodeLink, pattern: str) -> dict[str, str]:
+def fingerprint_keys(link: AdminConnection, pattern: str) -> dict[str, str]:
     """Return the type, digest and expiry time of each matching key, plus the metadata of streams."""
     link.pipeline([("READONLY",)])  # A standalone server rejects it.
     keys = _list_keys(link, pattern)
@@ -35,7 +35,7 @@ def fingerprint_keys(link: NodeLink, pattern: str) -> dict[str, str]:
     return fingerprints
 
 
-def _list_keys(link: NodeLink, pattern: str) -> list[bytes]:
+def _list_keys(link: AdminConnection, pattern: str) -> list[bytes]:
     """Like KEYS, but include the keys of other shards' slots, which a replica hides."""
     size, info, keys = link.pipeline([("DBSIZE",), ("INFO", "keyspace"), ("KEYS", pattern)], TIMEOUT_MS)
     hides_keys = b"db0:" in info and b"db0:keys=%d," % size not in info

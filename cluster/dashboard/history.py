@@ -22,7 +22,7 @@ _COUNTERS = (
 Sample = dict[str, float | None]
 
 
-class History:
+class MetricSamples:
     """Totals over the reachable primaries. A figure that could not be measured is None, not zero."""
 
     def __init__(self) -> None:

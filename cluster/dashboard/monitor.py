@@ -13,14 +13,14 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from ..admin.connections import Access, NodeLink
+from ..admin.connections import Access, AdminConnection
 from ..admin.plan import Address
 from ..admin.topology import ClusterIdentity, Member, Topology, UnreachableNode, read_member
 from ..diagnostics.events import Event, read_events
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from ..local.launcher import NODES_MAX
 from ..resharding.migrate_slots import MigrationJob, list_jobs
-from .history import SAMPLE_PERIOD_S, History
+from .history import SAMPLE_PERIOD_S, MetricSamples
 
 POLL_PERIOD_S = 1.0
 STALE_AFTER_S = 2.5
@@ -60,7 +60,7 @@ class Monitor:
 
     def __init__(self, topology: Topology, access: Access) -> None:
         self.access = access
-        self.history = History()
+        self.history = MetricSamples()
         self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
         self._watched = {
             member.address: WatchedNode(reading=Reading(member, 0, 0, [])) for member in topology.members.values()
@@ -92,7 +92,7 @@ class Monitor:
             nursery.start_soon(self._watch, address, self._watched[address])
 
     async def _watch(self, address: Address, watched: WatchedNode) -> None:
-        with watched.scope, closing(NodeLink(address, self.access)) as link:
+        with watched.scope, closing(AdminConnection(address, self.access)) as link:
             while True:
                 try:
                     reading, events = await trio.to_thread.run_sync(_poll, link, watched.reading, limiter=self._threads)
@@ -147,12 +147,14 @@ def responding_addresses(topology: Topology) -> Sequence[Address]:
 @contextmanager
 def connect(topology: Topology, access: Access) -> Iterator[Topology]:
     """Yield a copy of the monitor's topology with new links that log in with `access`."""
-    members = {name: replace(each, link=NodeLink(each.address, access)) for name, each in topology.members.items()}
+    members = {
+        name: replace(each, link=AdminConnection(each.address, access)) for name, each in topology.members.items()
+    }
     with Topology(members, topology.unreachable) as connected:
         yield connected
 
 
-def _poll(link: NodeLink, previous: Reading | None) -> tuple[Reading, list[Event]]:
+def _poll(link: AdminConnection, previous: Reading | None) -> tuple[Reading, list[Event]]:
     member = read_member(link)
     started_s = time.monotonic()
     link.pipeline([("PING",)])  # MISCONF is an answer too.

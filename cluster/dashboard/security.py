@@ -19,7 +19,7 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from ..admin.connections import Access, NodeLink
+from ..admin.connections import Access, AdminConnection
 from ..admin.plan import Address
 from ..admin.topology import read_member
 from ..diagnostics.events import read_events
@@ -129,14 +129,14 @@ def verify_user(address: Address, user: Access, own: Access) -> None:
 
     `own` is the dashboard's login, which needs the permission for ACL GETUSER.
     """
-    with closing(NodeLink(address, user)) as link:
+    with closing(AdminConnection(address, user)) as link:
         read_member(link)
         try:
             read_events(link, after_id=1 << 62)
         except NodeRefused as error:
             if error.message.startswith("NOPERM"):
                 raise
-    with closing(NodeLink(address, own)) as link:
+    with closing(AdminConnection(address, own)) as link:
         fields = link.call("ACL", "GETUSER", user.username)
     if not fields or b"nopass" in fields[fields.index(b"flags") + 1]:
         raise NodeRefused(address, "AUTH", "a user without a password cannot log in to the dashboard")
@@ -149,7 +149,7 @@ def authorize(address: Address, job: Job, own: Access) -> None:
     """
     verify_user(address, job.access, own)
     command = _REQUIRED_COMMANDS[job.words[0]]
-    with closing(NodeLink(address, own)) as link:
+    with closing(AdminConnection(address, own)) as link:
         verdict = link.text("ACL", "DRYRUN", job.access.username, *command.split())
     if verdict != "OK":
         raise NodeRefused(address, job.words[0], verdict)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.protocol.quoting import quote
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..admin.topology import Member
 from ..resharding.slot_keys import each_database
 from .hot_keys import KEY_SHOWN_MAX_BYTES
@@ -55,7 +55,7 @@ def find_biggest_key(owner: Member, slot: int) -> BigKey | None:
     return max(found, key=lambda big: big.size_bytes, default=None)
 
 
-def _measure(link: NodeLink, database: int, keys: list[bytes]) -> list[BigKey]:
+def _measure(link: AdminConnection, database: int, keys: list[bytes]) -> list[BigKey]:
     sizes = link.pipeline(("MEMORY", "USAGE", key) for key in keys)
     return [
         BigKey(quote(key[:KEY_SHOWN_MAX_BYTES]).decode(), str(link.address), database, size)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..admin.topology import Topology
 from .bus_status import FailoverStatus, parse_failover
 
@@ -28,7 +28,7 @@ class Event:
     failover: FailoverStatus | None = None
 
 
-def read_events(link: NodeLink, after_id: int = 0) -> tuple[list[Event], int]:
+def read_events(link: AdminConnection, after_id: int = 0) -> tuple[list[Event], int]:
     """Return a node's events after an ID, and the ID to continue from."""
     rows = link.call("CLUSTER", "EVENTS", after_id)
     address = str(link.address)

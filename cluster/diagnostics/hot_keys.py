@@ -13,7 +13,7 @@ from typing import Any
 
 from pyredis_cluster.node.protocol.quoting import quote
 
-from ..admin.connections import NodeLink, in_parallel
+from ..admin.connections import AdminConnection, in_parallel
 from ..admin.topology import Member
 from ..errors import OperatorError
 
@@ -57,13 +57,13 @@ def _read_hot_keys(member: Member) -> list[HotKey]:
     ]
 
 
-def _session(link: NodeLink) -> dict[bytes, Any]:
+def _session(link: AdminConnection) -> dict[bytes, Any]:
     """Return the fields of the node's HOTKEYS session, or an empty dict."""
     fields = (link.call("HOTKEYS", "GET") or [[]])[0]
     return dict(zip(fields[::2], fields[1::2], strict=True))
 
 
-def _sample(link: NodeLink) -> dict[bytes, Any]:
+def _sample(link: AdminConnection) -> dict[bytes, Any]:
     """Run a short session. DURATION ends it even if this process is killed."""
     link.call("HOTKEYS", "START", "METRICS", 1, "CPU", "COUNT", SHOWN, "DURATION", 1)
     try:

@@ -20,7 +20,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, pinned_slot_of, slot_ranges
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..backup.layout import Layout
 from ..backup.records import KeyGroup
 from ..errors import NodeRefused, OperatorError
@@ -69,7 +69,7 @@ class Lane:
         checkpoint: The key's value: a nonce, the fingerprint and, if the lane is a complete copy, its position.
     """
 
-    link: NodeLink
+    link: AdminConnection
     database: int
     key: bytes
     fingerprint: str
@@ -190,7 +190,7 @@ class Destination:
         for lane in self.lanes:
             if offset is not None and lane.has_applied(offset):
                 continue
-            with closing(NodeLink(lane.link.address, lane.link.access)) as link:
+            with closing(AdminConnection(lane.link.address, lane.link.access)) as link:
                 for database in each_database(link):
                     for keys in scan_keys(link) if only_database in (None, database) else ():
                         self._delete(lane, database, keys)

@@ -21,7 +21,7 @@ from pyredis_cluster.node.storage.types.packed import unpacked
 from pyredis_cluster.node.storage.types.payload import load_value
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..backup.layout import Layout
 from ..backup.records import DatabaseMap, Snapshot
 from ..backup.values import prepare_decoding, to_payload
@@ -126,7 +126,7 @@ def _scan_all(layout: Layout) -> Iterator[tuple[int, list[bytes]]]:
 
 
 def _ask_owners(
-    layout: Layout, database: int, keys: Sequence[bytes], ask: Callable[[NodeLink, Sequence[bytes]], list[Any]]
+    layout: Layout, database: int, keys: Sequence[bytes], ask: Callable[[AdminConnection, Sequence[bytes]], list[Any]]
 ) -> list[Any]:
     """Call `ask` with each primary's keys, and return the results in the order of `keys`."""
     by_owner = defaultdict(list)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from pyredis_cluster.node.protocol.quoting import quote
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..admin.topology import Member
 from ..backup.layout import Servers
 from ..backup.records import DatabaseMap
@@ -140,7 +140,7 @@ class IndexCopier:
                     self._reported.add(message)
                     self._report(message)
 
-    def _copy_all(self, source: Member, target: NodeLink) -> Iterator[str]:
+    def _copy_all(self, source: Member, target: AdminConnection) -> Iterator[str]:
         try:
             indexes = [*_list_indexes(source)]
         except NodeRefused as error:
@@ -170,7 +170,7 @@ def _list_indexes(source: Member) -> Iterator[tuple[int, bytes]]:
             return
 
 
-def _copy_index(source: NodeLink, target: NodeLink, name: bytes) -> str:
+def _copy_index(source: AdminConnection, target: AdminConnection, name: bytes) -> str:
     try:
         definition = Definition.from_info(source.call("FT.INFO", name))
         command = definition.to_command(name)
@@ -191,7 +191,7 @@ def _copy_index(source: NodeLink, target: NodeLink, name: bytes) -> str:
     return "was recreated"
 
 
-def _read_synonyms(link: NodeLink, index: bytes) -> dict[bytes, set[bytes]]:
+def _read_synonyms(link: AdminConnection, index: bytes) -> dict[bytes, set[bytes]]:
     reply = _call_if_known(link, "FT.SYNDUMP", index) or []
     groups: dict[bytes, set[bytes]] = {}
     for term, names in zip(reply[::2], reply[1::2], strict=True):
@@ -200,7 +200,7 @@ def _read_synonyms(link: NodeLink, index: bytes) -> dict[bytes, set[bytes]]:
     return groups
 
 
-def _call_if_known(link: NodeLink, name: str, *args: bytes) -> Any:
+def _call_if_known(link: AdminConnection, name: str, *args: bytes) -> Any:
     """Return a command's reply, or None if the server lacks the command."""
     try:
         return link.call(name, *args)

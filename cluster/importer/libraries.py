@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY
 
-from ..admin.connections import NodeLink, in_parallel
+from ..admin.connections import AdminConnection, in_parallel
 from ..admin.topology import Member
 from ..backup.layout import Layout
 from ..errors import ClusterUnready
@@ -40,7 +40,7 @@ class Marker:
         ) % (IMPORT_LIBRARY, self.run, self.options.encode(), IMPORT_LIBRARY)
 
 
-def _list_libraries(link: NodeLink) -> dict[bytes, bytes]:
+def _list_libraries(link: AdminConnection) -> dict[bytes, bytes]:
     listed = (dict(zip(each[::2], each[1::2], strict=True)) for each in link.call("FUNCTION", "LIST", "WITHCODE"))
     return {fields[b"library_name"]: fields[b"library_code"] for fields in listed}
 

@@ -16,7 +16,7 @@ from operator import itemgetter
 
 from pyredis_cluster.node.commands.generic.sort import SortOptions
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..admin.topology import parse_info
 from ..errors import ClusterUnready
 from .errors import CopyNeeded
@@ -39,7 +39,7 @@ def is_reproducible(args: list[bytes]) -> bool:
 class UncertainKeys:
     """The keys that may differ from those of `source`, whose stream has the ID `replid`."""
 
-    def __init__(self, source: NodeLink, replid: str) -> None:
+    def __init__(self, source: AdminConnection, replid: str) -> None:
         self._source = source
         self._replid = replid
         self._unread: dict[SourceKey, None] = {}

@@ -12,7 +12,7 @@ from pyredis_cluster.node.storage.codecs import rdb
 from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
 from pyredis_cluster.node.storage.types.payload import payload_version, unseal
 
-from ..admin.connections import NodeLink, command_text, in_parallel
+from ..admin.connections import AdminConnection, command_text, in_parallel
 from ..admin.topology import Member
 from ..backup.layout import Layout, Servers
 from ..backup.records import DatabaseMap, Snapshot
@@ -45,7 +45,7 @@ def check_version(layout: Layout) -> None:
             )
 
 
-def scan_keys(link: NodeLink, pattern: bytes = b"*") -> Iterator[list[bytes]]:
+def scan_keys(link: AdminConnection, pattern: bytes = b"*") -> Iterator[list[bytes]]:
     """Yield the keys of the selected database in batches. A key can appear more than once."""
     cursor = None
     while cursor != b"0":
@@ -53,7 +53,7 @@ def scan_keys(link: NodeLink, pattern: bytes = b"*") -> Iterator[list[bytes]]:
         yield keys
 
 
-def ask_each(link: NodeLink, name: str, keys: Sequence[bytes]) -> list[Any]:
+def ask_each(link: AdminConnection, name: str, keys: Sequence[bytes]) -> list[Any]:
     """Run a command on each key and return the replies, or raise NodeRefused."""
     replies = link.pipeline(((name, key) for key in keys), CALL_TIMEOUT_MS)
     for key, reply in zip(keys, replies, strict=True):
@@ -62,7 +62,7 @@ def ask_each(link: NodeLink, name: str, keys: Sequence[bytes]) -> list[Any]:
     return replies
 
 
-def dump_keys(link: NodeLink, keys: Sequence[bytes]) -> list[Dump | None]:
+def dump_keys(link: AdminConnection, keys: Sequence[bytes]) -> list[Dump | None]:
     """Return the dump of each key in the selected database, or None where it is missing."""
     return [
         None if payload is None or expiry_ms == -2 else Dump(payload, None if expiry_ms == -1 else expiry_ms)

@@ -16,13 +16,13 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 from pyredis_cluster.node.execution.command import CommandTable
 
 from .._util.terminal import counted
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..admin.plan import Address
 from ..admin.topology import Member
-from ..backup.fetch_rdb import SnapshotLink
+from ..backup.fetch_rdb import ReplicationConnection
 from ..backup.layout import Layout, Servers
 from ..backup.records import DatabaseMap, Snapshot
-from ..backup.restore import LinkChecker, add_derived_memory, estimate_memory
+from ..backup.restore import LinkedKeyChecker, add_derived_memory, estimate_memory
 from ..backup.values import AnyValue, is_module_value
 from ..errors import ClusterUnready, NodeRefused, OperatorError
 from .destination import Destination, Position, reject_reserved_keys
@@ -90,7 +90,7 @@ class ShardImport:
         self._job = job
         self._last_problem = ""
         self._failed_copies = 0
-        self._link: SnapshotLink | None = None
+        self._link: ReplicationConnection | None = None
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
@@ -154,7 +154,7 @@ class ShardImport:
             primary = find_shard(source, self.slots)
             destination = Destination(self.slots, target, stack)
         map_database = cache(partial(self._map_database, source, destination))
-        self._link = link = stack.enter_context(SnapshotLink(primary.link))
+        self._link = link = stack.enter_context(ReplicationConnection(primary.link))
         self._check_stopping()
         obstacle = _find_obstacle(destination, primary.info)
         start = None if obstacle else min(destination.positions, key=lambda position: position.offset)
@@ -175,7 +175,9 @@ class ShardImport:
         else:
             raise ClusterUnready(f"{link.address} has just changed its replication ID")
         start = start._replace(replid=replid)
-        uncertain = UncertainKeys(stack.enter_context(closing(NodeLink(link.address, primary.link.access))), replid)
+        uncertain = UncertainKeys(
+            stack.enter_context(closing(AdminConnection(link.address, primary.link.access))), replid
+        )
         commands = TargetCommands(job.table, job.target)
         replayer = Replayer(destination, start, self.slots, map_database, commands, uncertain)
         try:
@@ -199,7 +201,7 @@ class ShardImport:
             )
         return mapped
 
-    def _download(self, link: SnapshotLink, source: Layout, stack: ExitStack) -> Snapshot:
+    def _download(self, link: ReplicationConnection, source: Layout, stack: ExitStack) -> Snapshot:
         self.position = None
         self._enter(Phase.DOWNLOADING)
         file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
@@ -212,7 +214,7 @@ class ShardImport:
         self._enter(Phase.CHECKING)
         self.needed_bytes, self.keys_copied, self.keys_total = Counter(), 0, 0
         samples: dict[tuple[str, object], tuple[int, bytes, AnyValue]] = {}
-        link_checker = LinkChecker(snapshot, target)
+        link_checker = LinkedKeyChecker(snapshot, target)
         for chunk in snapshot.read():
             self._check_stopping()
             for group in chunk.groups:
@@ -288,7 +290,7 @@ def _find_obstacle(destination: Destination, info: Mapping[str, str]) -> str | N
     return None
 
 
-def _psync(link: SnapshotLink, start: Position | None) -> tuple[str, int | None]:
+def _psync(link: ReplicationConnection, start: Position | None) -> tuple[str, int | None]:
     try:
         # `psync` adds 1 to the offset, so -2 sends the usual `PSYNC ? -1`.
         return link.psync("?", -2) if start is None else link.psync(start.replid, start.offset)

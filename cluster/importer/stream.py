@@ -12,7 +12,7 @@ from types import TracebackType
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.protocol.parser import RequestParser
 
-from ..backup.fetch_rdb import SILENCE_MAX_S, SnapshotLink
+from ..backup.fetch_rdb import SILENCE_MAX_S, ReplicationConnection
 from ..errors import NodeUnreachable, OperatorError
 
 ACK_INTERVAL_S = 0.2
@@ -30,7 +30,7 @@ class ReplicationStream:
     snapshot is loaded or the target is slow, until the source dropped the connection.
     """
 
-    def __init__(self, link: SnapshotLink, offset: int) -> None:
+    def __init__(self, link: ReplicationConnection, offset: int) -> None:
         self._link = link
         self._offset = self._fed_offset = offset
         self._parser = RequestParser(_BULK_MAX_BYTES)

@@ -168,10 +168,7 @@ def _import_node() -> str:
 
         from pyredis_cluster.node import main  # noqa: F401
         from pyredis_cluster.node.commands.table import prebuild_table
-        from pyredis_cluster.node.modules.sources import BUILT_IN, import_module
 
-        for source in BUILT_IN:
-            import_module(source)
         prebuild_table()
     except Exception:
         return traceback.format_exc()

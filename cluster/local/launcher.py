@@ -34,7 +34,7 @@ from .._util.files import write_atomically
 from .._util.invocation import format_command
 from .._util.terminal import counted
 from ..admin.acl import Login
-from ..admin.connections import Access, NodeLink, TlsFiles
+from ..admin.connections import Access, AdminConnection, TlsFiles
 from ..admin.plan import Address, ShardLayout
 from ..admin.settings import canonical_name
 from ..admin.topology import Member
@@ -478,7 +478,7 @@ class LaunchedCluster:
         for node in self.nodes:
             if node.process is None or node.alive:
                 continue
-            link = NodeLink(Address(self.host, node.port), replace(access, timeout_ms=_START_CALL_TIMEOUT_MS))
+            link = AdminConnection(Address(self.host, node.port), replace(access, timeout_ms=_START_CALL_TIMEOUT_MS))
             with closing(link), suppress(NodeUnreachable, NodeRefused):
                 if link.text("CLUSTER", "MYID") == self._read_node_id(node):
                     raise LaunchError(
@@ -512,7 +512,7 @@ class LaunchedCluster:
         started = answered = time.monotonic()
         short = replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
         while True:
-            link = NodeLink(Address(self.host, node.port), short)
+            link = AdminConnection(Address(self.host, node.port), short)
             try:
                 if self._is_serving(node, link):
                     return
@@ -534,14 +534,14 @@ class LaunchedCluster:
 
     def wait_until_ready(self, access: Access, timeout_s: float = READY_TIMEOUT_S) -> list[Member]:
         """Wait until all nodes are healthy, agree and are in sync. Return them, or raise ClusterUnready."""
-        links = [NodeLink(address, access) for address in self.addresses]
+        links = [AdminConnection(address, access) for address in self.addresses]
         try:
             return wait_until_members(links, describe_unready, timeout_s)
         finally:
             for link in links:
                 link.close()
 
-    def _is_serving(self, node: LaunchedNode, link: NodeLink) -> bool:
+    def _is_serving(self, node: LaunchedNode, link: AdminConnection) -> bool:
         """Return whether the node's own process answers and has loaded its data."""
         pong, server = link.pipeline([("PING",), ("INFO", "server")])
         if isinstance(pong, ResponseError) and pong.code == "BEHIND":  # Sentinel is about to make it a replica.

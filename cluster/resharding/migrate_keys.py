@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from pyredis_cluster.client.protocol.errors import AskError, ResponseError
 
-from ..admin.connections import Access, NodeLink
+from ..admin.connections import Access, AdminConnection
 from ..admin.topology import Member
 from ..errors import MigrationFailed, NodeRefused
 from .slot_keys import each_database
@@ -154,7 +154,7 @@ def _credentials(access: Access) -> list[str]:
     return ["AUTH2", access.username, access.password]
 
 
-def _compare_duplicates(keys: Sequence[bytes], source: NodeLink, target: NodeLink) -> dict[bytes, bool]:
+def _compare_duplicates(keys: Sequence[bytes], source: AdminConnection, target: AdminConnection) -> dict[bytes, bool]:
     """Return whether the values are equal, for each key that both nodes have."""
     duplicates = {}
     for key in keys:

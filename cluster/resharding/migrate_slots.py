@@ -11,7 +11,7 @@ from typing import Any
 
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..errors import NodeRefused
 
 _SUCCESS = "success"
@@ -43,12 +43,12 @@ class MigrationJob:
         return not self.succeeded and not self.failed
 
 
-def list_jobs(link: NodeLink) -> list[MigrationJob]:
+def list_jobs(link: AdminConnection) -> list[MigrationJob]:
     """Return a node's running and recent migration jobs, newest first."""
     return [_parse_job(entry) for entry in link.call("CLUSTER", "GETSLOTMIGRATIONS")]
 
 
-def supports_atomic(link: NodeLink) -> bool:
+def supports_atomic(link: AdminConnection) -> bool:
     """Return whether a node supports CLUSTER MIGRATESLOTS."""
     try:
         list_jobs(link)
@@ -59,14 +59,14 @@ def supports_atomic(link: NodeLink) -> bool:
     return True
 
 
-def start_job(link: NodeLink, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> None:
+def start_job(link: AdminConnection, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> None:
     """Start migrating slots. `link` is the connection to their owner."""
     bounds = [bound for pair in slot_ranges(slots) for bound in pair]
     limit = ("MAXRATE", max_bytes_per_s) if max_bytes_per_s else ()
     link.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id, *limit)
 
 
-def cancel_jobs(link: NodeLink) -> None:
+def cancel_jobs(link: AdminConnection) -> None:
     """Cancel a node's running migrations. Slots that were already transferred stay on the target."""
     link.call("CLUSTER", "CANCELSLOTMIGRATIONS")
 

@@ -10,13 +10,13 @@ from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.config.special import Databases
 
 from .._util.terminal import counted
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..admin.topology import Member
 from ..errors import NodeRefused
 from .migrate_slots import list_jobs, supports_atomic
 
 
-def each_database(source: NodeLink, *others: NodeLink) -> Iterator[int]:
+def each_database(source: AdminConnection, *others: AdminConnection) -> Iterator[int]:
     """Yield database 0 and then the source's other non-empty databases, selecting each on all links.
 
     Database 0 is selected again once the iterator is exhausted.
@@ -34,7 +34,7 @@ def each_database(source: NodeLink, *others: NodeLink) -> Iterator[int]:
             link.call("SELECT", 0)
 
 
-def unsharded_databases(link: NodeLink) -> frozenset[int]:
+def unsharded_databases(link: AdminConnection) -> frozenset[int]:
     """Return the databases whose keys all share one slot. A Redis node has none."""
     name = "cluster-unsharded-databases"
     found = link.call("CONFIG", "GET", name)
@@ -46,7 +46,7 @@ def slot_in(database: int, key: bytes, unsharded: Collection[int]) -> int:
     return pinned_slot_of(database) if database in unsharded else key_slot(key)
 
 
-def count_keys(link: NodeLink, slots: Sequence[int]) -> list[int]:
+def count_keys(link: AdminConnection, slots: Sequence[int]) -> list[int]:
     """Return the number of keys in each slot, over all databases."""
     totals = [0] * len(slots)
     for _ in each_database(link):

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 
 from pyredis_cluster.client.protocol.resp import to_bytes
 
-from ..admin.connections import NodeLink
+from ..admin.connections import AdminConnection
 from ..admin.durability import Durability, allowing_data_loss, durability_settings
 from ..admin.membership import fail_over
 from ..admin.plan import Address
@@ -244,10 +244,10 @@ class LocalCluster(Lifecycle):
         with self._topology() as topology:
             return describe(cluster_state(topology), self.commands_seen, self._group.local)
 
-    def _links(self) -> list[NodeLink]:
+    def _links(self) -> list[AdminConnection]:
         """Return a new link to each responsive node."""
         access = self._group.access
-        return [NodeLink(Address(node.host, node.port), access) for node in self.nodes if node.responsive]
+        return [AdminConnection(Address(node.host, node.port), access) for node in self.nodes if node.responsive]
 
     def _topology(self) -> Topology:
         """Read the topology from the responsive nodes. The caller closes it."""

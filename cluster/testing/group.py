@@ -24,7 +24,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import Argument
 from pyredis_cluster.node.config.kinds import quote_argument
 
-from ..admin.connections import Access, NodeLink, TlsFiles, command_text
+from ..admin.connections import Access, AdminConnection, TlsFiles, command_text
 from ..admin.plan import Address, plan_layout
 from ..admin.sentinel import wait_for_group
 from ..admin.waiting import READY_TIMEOUT_S, wait_for
@@ -127,7 +127,7 @@ class NodeGroup:
         self._started: LaunchedCluster | None = None
         self.lock = threading.RLock()
         """Guards `links`."""
-        self.links: list[NodeLink] = []
+        self.links: list[AdminConnection] = []
         """A connection to each node, in the order of `local.nodes`."""
         self.is_tainted = False
         """Whether a test has changed something that emptying the nodes cannot undo."""
@@ -224,7 +224,7 @@ class NodeGroup:
         )
         self._started = local
         local.fork_server = workspace.forks
-        self.links = [NodeLink(address, self.access) for address in local.addresses]
+        self.links = [AdminConnection(address, self.access) for address in local.addresses]
         self.is_tainted = False
         if not self._is_standalone:
             local.lay_out(plan_layout(local.addresses, self._replicas))
@@ -278,7 +278,7 @@ class NodeGroup:
             if self._gateway is not None:
                 self._gateway.catch_up()
 
-    def link(self, index: int) -> NodeLink:
+    def link(self, index: int) -> AdminConnection:
         """Return the link to a node. Sentinel disconnects the clients of each server that it reconfigures."""
         with self.lock:
             self.links[index].drop_if_closed()
@@ -404,7 +404,7 @@ class Lifecycle(ABC):
         """
         group, expired = self._group, 0
         for index in filter(group.responsive, range(group.size)):
-            with closing(NodeLink(group.links[index].address, group.access)) as link:
+            with closing(AdminConnection(group.links[index].address, group.access)) as link:
                 if link.call("ROLE")[0] == b"master":
                     for selected in each_database(link):
                         if keys and database in (None, selected):

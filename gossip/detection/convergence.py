@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from ..model.config import ClusterConfig
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.view import ClusterView
 from ..state.clock import Clock
 from ..state.registry import Registry
@@ -65,7 +65,7 @@ class ConvergenceCheck:
             self._in_reach_since_ms = self._clock.now_ms
         return self._clock.now_ms >= self._due_ms()
 
-    def find_missing(self) -> list[Node]:
+    def find_missing(self) -> list[ClusterNode]:
         """Return the voters whose replies could complete the check.
 
         Those that have disagreed are left out while the state keeps changing, because they would disagree again.
@@ -82,7 +82,7 @@ class ConvergenceCheck:
             return 0
         return sum(node.is_learner and node.answered <= self._last_probe_before for node in self._view.nodes.values())
 
-    def _agrees(self, node: Node) -> bool:
+    def _agrees(self, node: ClusterNode) -> bool:
         return node.agreed > self._last_probe_before
 
     def _another_agrees(self) -> bool:

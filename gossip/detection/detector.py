@@ -27,7 +27,7 @@ from typing import Final
 
 from ..model.config import ClusterConfig
 from ..model.interfaces import Rng
-from ..model.member import NEVER, Address, Node
+from ..model.member import NEVER, Address, ClusterNode
 from ..model.messages import PING_PADDING, Evidence, Kind, Message, Rumor, RumorKind
 from ..model.prng import sample
 from ..model.view import SMALL_CLUSTER_MAX, ClusterView
@@ -66,7 +66,7 @@ _PING: Final = int(Kind.PING)
 class _Probe:
     __slots__ = ("relay", "sent_at_ms", "subject")
 
-    def __init__(self, subject: Node, sent_at_ms: float, relay: tuple[Node, int] | None) -> None:
+    def __init__(self, subject: ClusterNode, sent_at_ms: float, relay: tuple[ClusterNode, int] | None) -> None:
         self.subject = subject
         self.sent_at_ms = sent_at_ms
         self.relay = relay
@@ -108,8 +108,8 @@ class Detector:
         self._refute_until_ms = self._isolation_checked_at_ms = self._all_probed_at_ms = NEVER
         self.health_penalty = 0
         """Lifeguard's local health multiplier: raised by a failed probe, lowered by a timely reply."""
-        self.unanswered: dict[str, Node] = {}
-        self.refused: dict[str, Node] = {}
+        self.unanswered: dict[str, ClusterNode] = {}
+        self.refused: dict[str, ClusterNode] = {}
         self._silence_due_ms = inf
         """The earliest time at which another member can reach the node timeout."""
         self.pre_failure_epoch = 0
@@ -133,7 +133,7 @@ class Detector:
                 return due_ms
         return inf
 
-    def silent_for(self, silence_ms: float) -> list[Node]:
+    def silent_for(self, silence_ms: float) -> list[ClusterNode]:
         """Return the members that have not answered for `silence_ms`. O(result)."""
         now_ms = self._clock.now_ms
         found = []
@@ -180,7 +180,7 @@ class Detector:
 
     # Probing
 
-    def probe(self, node: Node, relay: tuple[Node, int] | None = None) -> None:
+    def probe(self, node: ClusterNode, relay: tuple[ClusterNode, int] | None = None) -> None:
         """Send a PING to `node`. For an indirect probe, `relay` is the requester and its sequence number."""
         address = node.address
         if address is None:
@@ -220,7 +220,7 @@ class Detector:
         """Record a sign that this node itself is slow or losing datagrams."""
         self.health_penalty = min(HEALTH_PENALTY_MAX, self.health_penalty + 1)
 
-    def forget(self, node: Node) -> None:
+    def forget(self, node: ClusterNode) -> None:
         """Clear all suspicion of `node`, because it has answered, failed, recovered or left."""
         self.unanswered.pop(node.id, None)
         self.refused.pop(node.id, None)
@@ -291,13 +291,13 @@ class Detector:
         )
         self.probe_some(asked)
 
-    def probe_some(self, asked: list[Node], count: int = CATCH_UP_PROBES_MAX) -> None:
+    def probe_some(self, asked: list[ClusterNode], count: int = CATCH_UP_PROBES_MAX) -> None:
         """Probe up to `count` of those that have no outstanding probe."""
         others = [node for node in asked if node.id not in self.unanswered and node is not self._myself]
         for node in sample(self._rng, others, min(count, CATCH_UP_PROBES_MAX)):
             self.probe(node)
 
-    def _overdue(self, silence_ms: float) -> list[Node]:
+    def _overdue(self, silence_ms: float) -> list[ClusterNode]:
         """Return the members that are suspected or have not answered for `silence_ms`, longest silent first."""
         late = self.silent_for(silence_ms)
         return late + [node for node in islice(self.unanswered.values(), len(late), None) if node.suspected]
@@ -358,7 +358,7 @@ class Detector:
         """Return whether a large cluster has been silent. In a small one, probes of all members show that."""
         return self._view.is_large() and self.heard_at_ms <= since_ms
 
-    def _successors(self) -> list[Node]:
+    def _successors(self) -> list[ClusterNode]:
         """Return the live replicas, if this is a primary with slots in a large cluster."""
         if not self._view.is_large() or not self._view.is_serving():
             return []
@@ -376,10 +376,10 @@ class Detector:
     def _acquire_alarm(self) -> bool:
         return not self._view.is_large() or self._alarms.acquire(self._clock.now_ms)
 
-    def _is_responsive(self, node: Node) -> bool:
+    def _is_responsive(self, node: ClusterNode) -> bool:
         return node is not self._myself and node.id not in self.unanswered and not node.failed
 
-    def _suspect(self, subject: Node, evidence: int) -> None:
+    def _suspect(self, subject: ClusterNode, evidence: int) -> None:
         if subject.suspected or subject.failed:
             return
         subject.suspected = True
@@ -390,17 +390,17 @@ class Detector:
         self._outbox.broadcast(self._suspect_rumor(subject, evidence), bytes.fromhex(subject.id), origin=origin)
 
     @staticmethod
-    def _suspect_rumor(subject: Node, evidence: int = Evidence.SILENT) -> Rumor:
+    def _suspect_rumor(subject: ClusterNode, evidence: int = Evidence.SILENT) -> Rumor:
         return int(RumorKind.SUSPECT), bytes.fromhex(subject.id), subject.record.version, int(evidence)
 
     # Incoming messages
 
-    def is_awaiting(self, node: Node, sequence: int) -> bool:
+    def is_awaiting(self, node: ClusterNode, sequence: int) -> bool:
         """Return whether the given probe of `node` is still outstanding."""
         probe = self._pending.get(sequence)
         return probe is not None and probe.subject is node
 
-    def on_pong(self, sender: Node, message: Message) -> bool:
+    def on_pong(self, sender: ClusterNode, message: Message) -> bool:
         """Handle a PONG, and return whether it was routine, so that no full update is needed.
 
         A PONG that matches no outstanding probe is ignored, because it may be a replay.
@@ -435,13 +435,13 @@ class Detector:
             self._outbox.send_to(sender, Kind.GOSSIP, (), (fail,))
         return is_routine
 
-    def on_ping_req(self, sender: Node, message: Message) -> None:
+    def on_ping_req(self, sender: ClusterNode, message: Message) -> None:
         sequence, raw = message.body
         subject = self._view.nodes.get(raw.hex())
         if subject is not None and subject is not self._myself:
             self.probe(subject, relay=(sender, sequence))
 
-    def on_ping(self, sender: Node) -> None:
+    def on_ping(self, sender: ClusterNode) -> None:
         """Probe a suspected or failed member that has sent a PING, which lets it refute the suspicion."""
         if not sender.suspected and not sender.failed:
             return
@@ -452,19 +452,19 @@ class Detector:
             self._next_stray_probe_ms = self._clock.now_ms + self._config.probe_timeout_ms
         self.probe(sender)
 
-    def on_busy(self, sender: Node, message: Message) -> None:
+    def on_busy(self, sender: ClusterNode, message: Message) -> None:
         """Treat a BUSY notice as a reply. The sender enforces `cluster-busy-timeout`."""
         sender.busy_at_ms = self._clock.now_ms
         if not sender.failed and sender.refused_at_ms == NEVER:
             self._clear_suspicion(sender)
 
-    def on_relay(self, sender: Node, message: Message) -> None:
+    def on_relay(self, sender: ClusterNode, message: Message) -> None:
         sequence, raw, answered = message.body
         probe = self._pending.get(sequence)
         if answered and probe is not None and probe.subject.id == raw.hex():
             self._clear_suspicion(probe.subject)
 
-    def on_suspicion(self, subject: Node, evidence: int) -> None:
+    def on_suspicion(self, subject: ClusterNode, evidence: int) -> None:
         """Probe a member that a peer suspects, unless it has just answered.
 
         The rumor is passed on only if that probe fails too, so a false suspicion dies out. Reported silence is older
@@ -495,7 +495,7 @@ class Detector:
             self._refute_until_ms = NEVER
             self._records.change_self()
 
-    def on_new_version(self, node: Node, *, has_restarted: bool) -> None:
+    def on_new_version(self, node: ClusterNode, *, has_restarted: bool) -> None:
         """In a large cluster, treat a suspect's new record version as a reply."""
         if self._view.is_large() and (has_restarted or (node.suspected and node.refused_at_ms == NEVER)):
             node.reported_at_ms = NEVER  # A report about an earlier version needs no withdrawal.
@@ -524,7 +524,7 @@ class Detector:
         self._suspect(subject, Evidence.REFUSED)
         self._report_if_due(subject, is_isolated=is_isolated)
 
-    def on_report(self, sender: Node, message: Message) -> None:
+    def on_report(self, sender: ClusterNode, message: Message) -> None:
         raw, version, evidence = message.body
         subject = self._view.nodes.get(raw.hex())
         if subject is None or subject is sender or subject.failed:
@@ -542,7 +542,7 @@ class Detector:
 
     # Verdicts
 
-    def evidence(self, node: Node) -> Evidence:
+    def evidence(self, node: ClusterNode) -> Evidence:
         """Return this node's own evidence that `node` has failed."""
         if node.unanswered_since_ms == NEVER:
             return Evidence.CLEAR
@@ -552,7 +552,7 @@ class Detector:
             return Evidence.SILENT
         return Evidence.CLEAR
 
-    def report_count(self, subject: Node) -> int:
+    def report_count(self, subject: ClusterNode) -> int:
         """Return the number of valid failure reports about `subject` from other voters."""
         oldest_ms = self._clock.now_ms - self._config.report_window_ms
         voters = self._view.voter_ids()
@@ -561,7 +561,7 @@ class Detector:
             for reporter, (at_ms, version) in subject.reports.items()
         )
 
-    def _report_if_due(self, subject: Node, *, is_isolated: bool) -> None:
+    def _report_if_due(self, subject: ClusterNode, *, is_isolated: bool) -> None:
         """Report `subject` if there is evidence and no recent report, then check for a majority."""
         evidence = self.evidence(subject)
         if evidence is Evidence.CLEAR or subject.failed or is_isolated:
@@ -579,7 +579,7 @@ class Detector:
             self._report(subject, evidence)
             self._fail_on_majority(subject)
 
-    def _fail_on_majority(self, subject: Node) -> None:
+    def _fail_on_majority(self, subject: ClusterNode) -> None:
         if subject.failed:
             return
         if len(subject.reports) + 1 < self._view.majority():
@@ -590,7 +590,7 @@ class Detector:
         if count >= self._view.majority():
             self.mark_failed(subject, origin=True)
 
-    def mark_failed(self, node: Node, *, origin: bool) -> None:
+    def mark_failed(self, node: ClusterNode, *, origin: bool) -> None:
         """Mark the current version of another member as FAIL and spread that."""
         if node.failed:
             return
@@ -601,7 +601,7 @@ class Detector:
         how = "quorum reached" if origin else "as reported by others"
         self._outbox.log("notice", f"Marking node {node.label} as failing ({how}).")
 
-    def set_failed(self, node: Node, *, failed: bool) -> None:
+    def set_failed(self, node: ClusterNode, *, failed: bool) -> None:
         self._clock.mark_dirty()
         self._view.digest ^= node.digest
         node.failed = failed
@@ -618,7 +618,7 @@ class Detector:
         self.forget(node)
         self._outbox.stats.failures += failed
 
-    def _clear_suspicion(self, node: Node) -> None:
+    def _clear_suspicion(self, node: ClusterNode) -> None:
         self._outbox.stats.suspicions_refuted += node.suspected
         node.suspected_at_ms = NEVER
         self.forget(node)
@@ -626,10 +626,10 @@ class Detector:
             node.reported_at_ms = NEVER
             self._report(node, Evidence.CLEAR)
 
-    def _report(self, subject: Node, evidence: int) -> None:
+    def _report(self, subject: ClusterNode, evidence: int) -> None:
         body = (bytes.fromhex(subject.id), subject.record.version, int(evidence))
         for collector in collectors(self._view, subject):
             self._outbox.send_to(collector, Kind.REPORT, body)
 
-    def _relay(self, requester: Node, sequence: int, subject: Node, *, answered: bool) -> None:
+    def _relay(self, requester: ClusterNode, sequence: int, subject: ClusterNode, *, answered: bool) -> None:
         self._outbox.send_to(requester, Kind.RELAY, (sequence, bytes.fromhex(subject.id), answered))

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.view import ClusterView
 
 COLLECTORS = 4
 """In a large cluster, reports go to the subject's replicas and to this many healthy members that follow it by ID."""
 
 
-def collectors(view: ClusterView, subject: Node) -> list[Node]:
+def collectors(view: ClusterView, subject: ClusterNode) -> list[ClusterNode]:
     """Return the members that count failure reports about `subject`."""
     myself = view.myself
     if not view.is_large():

@@ -11,7 +11,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.messages import Kind, Message
 from ..model.view import ClusterView
 from ..ownership.config_epoch import ConfigEpoch
@@ -86,14 +86,14 @@ class ClaimConfirmation:
         if needs_epoch and self._config_epoch.renew_epoch():
             self.tick()
 
-    def on_answer(self, sender: Node, message: Message) -> None:
+    def on_answer(self, sender: ClusterNode, message: Message) -> None:
         epoch, digest, is_confirmed = message.body
         if self._quorum is not None and (epoch, digest) == (self._requested[0], slots_digest(self._requested[1])):
             (self._quorum.agreed if is_confirmed else self._objections)[sender.id] = None
 
     # The voter
 
-    def on_request(self, sender: Node, message: Message) -> None:
+    def on_request(self, sender: ClusterNode, message: Message) -> None:
         epoch, digest, membership = message.body
         if (epoch, digest) != (sender.config_epoch, slots_digest(sender.owned)):
             self._outbox.send_to(sender, Kind.GOSSIP, (), slot_rumors(self._view, sender))

@@ -15,7 +15,7 @@ from typing import Final
 
 from ..model.config import ClusterConfig
 from ..model.interfaces import LocalReplication
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.messages import Kind, Message
 from ..model.sync_set import FORMER, MEMBERS_MAX, SyncSet
 from ..model.view import ClusterView
@@ -160,12 +160,12 @@ class Followers:
                 follower.asked_since_ms = min(follower.asked_since_ms, self._clock.now_ms)
                 self._outbox.send_to(node, Kind.LEASE_REQUEST, (self._epoch, int(self._clock.now_ms * 1000)), ())
 
-    def on_lease_request(self, sender: Node, message: Message) -> None:
+    def on_lease_request(self, sender: ClusterNode, message: Message) -> None:
         if sender is self._view.my_primary() and message.body[0] >= self._registry.highest_epoch():
             self.granted_until_ms = self._clock.now_ms + LEASE_MS
             self._outbox.send_to(sender, Kind.LEASE_GRANT, message.body, ())
 
-    def on_lease_grant(self, sender: Node, message: Message) -> None:
+    def on_lease_grant(self, sender: ClusterNode, message: Message) -> None:
         epoch, asked_us = message.body
         follower = self._followers.get(sender.id)
         if follower is not None and epoch == self._epoch:
@@ -237,7 +237,7 @@ class Followers:
         has_majority = len(self._view.nodes) - len(self._view.failed) - late > len(self._view.nodes) // 2
         return not has_majority or len(self._followers) - late < self._config.min_sync_replicas
 
-    def _may_join(self, node: Node) -> bool:
+    def _may_join(self, node: ClusterNode) -> bool:
         ack = self._acks.get(node.id)
         if ack is None or self._replication.offset() - ack[1] > JOIN_LAG_BYTES or node.suspected or node.is_learner:
             return False

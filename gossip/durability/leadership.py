@@ -17,7 +17,7 @@ from ..model.config import ClusterConfig
 from ..model.deltas import record_rumor
 from ..model.effects import DiscardUncommitted, DurabilityChanged, EpochStarted
 from ..model.interfaces import LocalReplication, Rng
-from ..model.member import BEHIND, COUNTER_MAX, Node, random_id
+from ..model.member import BEHIND, COUNTER_MAX, ClusterNode, random_id
 from ..model.messages import Kind, Message
 from ..model.position import LEADING, NO_DATA
 from ..model.sync_set import FORMER, MEMBERS_MAX, SyncSet
@@ -127,7 +127,7 @@ class Leadership:
             self._clock.mark_dirty()
         return self._started.epoch >= epoch
 
-    def may_purge_slots_of(self, owner: Node) -> bool:
+    def may_purge_slots_of(self, owner: ClusterNode) -> bool:
         """Return whether this primary may delete its keys of the slots that `owner` has taken.
 
         A successor in the same shard may yet lose its data and fall back on this copy, whose position would not show
@@ -270,7 +270,7 @@ class Leadership:
         self._asked_at_ms = min(self._asked_at_ms, self._clock.now_ms)
         self._quorum = Quorum(self._clock, self._view, self._outbox, self._registry)
 
-    def on_promise(self, sender: Node, message: Message) -> None:
+    def on_promise(self, sender: ClusterNode, message: Message) -> None:
         """Count a promise. The set and the report that came with it have already been merged."""
         epoch, is_promised, taken = message.body
         if self._quorum is None or self._proposal is not None or epoch != self._ballot:
@@ -390,7 +390,7 @@ class Leadership:
         elif quorum.is_due():
             quorum.ask(Kind.SYNC_PROPOSE, (proposal.pack(), quorum.membership), (), [])
 
-    def on_accepted(self, sender: Node, message: Message) -> None:
+    def on_accepted(self, sender: ClusterNode, message: Message) -> None:
         epoch, version, is_accepted, promised_epoch = message.body
         proposal = self._proposal
         if self._quorum is None or proposal is None or (epoch, version) != (proposal.epoch, proposal.version):

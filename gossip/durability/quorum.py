@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.messages import Rumor
 from ..model.view import ClusterView
 from ..ownership.voting import valid_votes
@@ -50,7 +50,7 @@ class Quorum:
     def is_due(self) -> bool:
         return self._clock.now_ms >= self.repeat_at_ms
 
-    def ask(self, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...], always_ask: list[Node]) -> None:
+    def ask(self, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...], always_ask: list[ClusterNode]) -> None:
         """Send the request to the members whose answer is needed and to `always_ask`, and schedule its repetition."""
         needed = self.size() - valid_votes(self._view, self.agreed)
         others = [node for node in self._view.nodes.values() if node is not self._myself]

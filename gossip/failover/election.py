@@ -14,7 +14,7 @@ from ..detection.detector import Detector
 from ..durability.leadership import Leadership
 from ..model.config import ClusterConfig
 from ..model.interfaces import LocalReplication, Rng
-from ..model.member import NEVER, Node
+from ..model.member import NEVER, ClusterNode
 from ..model.messages import Kind, Message, Rumor, RumorKind
 from ..model.position import Position
 from ..model.stats import Failover
@@ -182,7 +182,7 @@ class Election:
             return True  # Collect votes while the last writes arrive, because clients are waiting.
         return self._can_replace(primary)
 
-    def _can_replace(self, primary: Node) -> bool:
+    def _can_replace(self, primary: ClusterNode) -> bool:
         """Return whether `primary` needs replacing and this replica is eligible."""
         if not primary.replaceable or self._handoff.may_have_unseen_claim(primary):
             return False
@@ -195,7 +195,7 @@ class Election:
         primary = self._view.my_primary()
         return choose(self._copies.after_failure(primary) if primary is not None and primary.failed else [])
 
-    def on_nomination(self, sender: Node, message: Message) -> None:
+    def on_nomination(self, sender: ClusterNode, message: Message) -> None:
         """Stand for election at the primary's request, if this node still has the copy that was chosen."""
         copy = self._copies.describe(self._myself, sender)
         if sender is self._view.my_primary() and copy.can_lead and copy.position == Position(*message.body):
@@ -217,7 +217,7 @@ class Election:
             return self._copies.synced_at_ms + self._config.node_timeout_ms
         return min(primary.contact_at_ms, primary.failed_at_ms) + self._config.node_timeout_ms
 
-    def _siblings(self, primary: Node) -> list[Node]:
+    def _siblings(self, primary: ClusterNode) -> list[ClusterNode]:
         """Return the other electable replicas that are alive."""
         replicas = self._view.member_index.replicas_of(primary.id)
         return [node for node in replicas if node is not self._myself and node.electable and not node.failed]
@@ -233,7 +233,7 @@ class Election:
         assert primary is not None
         return all(node.copy_at_ms >= primary.failed_at_ms for node in self._siblings(primary)) and not self._rivals()
 
-    def _yield_to_siblings(self, primary: Node) -> bool:
+    def _yield_to_siblings(self, primary: ClusterNode) -> bool:
         """Return whether to wait for a sibling with a better copy. If so, ask for its current position.
 
         The delay by rank is not enough, because a sibling's first attempts can fail.
@@ -274,7 +274,7 @@ class Election:
             candidacy.start_at_ms += (rank - candidacy.rank) * RANK_DELAY_MS
             candidacy.rank = rank
 
-    def _next_epoch(self, primary: Node) -> int:
+    def _next_epoch(self, primary: ClusterNode) -> int:
         """Choose the epoch for an election.
 
         Normally it is above all known epochs, with a gap for one that an unreachable node may have taken. If several
@@ -324,7 +324,7 @@ class Election:
             if voter.id not in candidacy.granted and voter.id not in candidacy.refused:
                 self._ask(voter, candidacy)
 
-    def _ask(self, voter: Node, candidacy: _Candidacy, rumors: tuple[Rumor, ...] = ()) -> None:
+    def _ask(self, voter: ClusterNode, candidacy: _Candidacy, rumors: tuple[Rumor, ...] = ()) -> None:
         primary = self._view.my_primary()
         assert primary is not None
         raw = bytes.fromhex(primary.id)
@@ -332,7 +332,7 @@ class Election:
         fail = ((int(RumorKind.FAIL), raw, primary.record.version),) if primary.failed else ()
         self._outbox.send_to(voter, Kind.AUTH_REQUEST, body, rumors + fail)
 
-    def on_ack(self, sender: Node, message: Message) -> None:
+    def on_ack(self, sender: ClusterNode, message: Message) -> None:
         candidacy = self._candidacy
         if candidacy is None or not candidacy.epoch or message.body[0] != candidacy.epoch:
             return
@@ -343,7 +343,7 @@ class Election:
             if self._candidacy is candidacy:
                 self._count(candidacy)
 
-    def on_nack(self, sender: Node, message: Message) -> None:
+    def on_nack(self, sender: ClusterNode, message: Message) -> None:
         """Handle a rejected vote request. If the slot maps differed, one of the two nodes has just been updated."""
         epoch, floor, slots_differ = message.body
         candidacy = self._candidacy
@@ -396,13 +396,13 @@ class Election:
         may_drop_tail = not is_forced and not primary.is_behind and self._yielding_since_ms == NEVER
         self._promote(primary, epoch, votes, may_drop_tail=may_drop_tail)
 
-    def _promote(self, primary: Node, epoch: int, votes: int | None, *, may_drop_tail: bool) -> None:
+    def _promote(self, primary: ClusterNode, epoch: int, votes: int | None, *, may_drop_tail: bool) -> None:
         self._outbox.stats.last_failover = self._build_timeline(primary, epoch, votes)
         self._roles.promote(epoch, votes, may_drop_tail=may_drop_tail)
 
     # Manual failover
 
-    def take_over(self, primary: Node) -> None:
+    def take_over(self, primary: ClusterNode) -> None:
         """Replace this replica's primary without a vote (CLUSTER FAILOVER TAKEOVER)."""
         self._promote(primary, self._view.max_epoch() + 1, None, may_drop_tail=False)
 
@@ -415,7 +415,7 @@ class Election:
         self._not_before_ms = self._clock.now_ms
         self.tick()
 
-    def request_manual(self, replica: Node, primary_id: str, config_epoch: int) -> None:
+    def request_manual(self, replica: ClusterNode, primary_id: str, config_epoch: int) -> None:
         """Ask `replica`, which may be this node, to replace its primary in a manual failover.
 
         The request may be lost and is safe to repeat: it is void once the primary or its epoch has changed.
@@ -425,7 +425,7 @@ class Election:
         else:
             self._outbox.send_to(replica, Kind.MF_REQUEST, (bytes.fromhex(primary_id), config_epoch))
 
-    def on_manual_request(self, sender: Node, message: Message) -> None:
+    def on_manual_request(self, sender: ClusterNode, message: Message) -> None:
         self._start_requested(message.body[0].hex(), message.body[1])
 
     def _start_requested(self, primary_id: str, config_epoch: int) -> None:
@@ -481,7 +481,7 @@ class Election:
         if self._manual is not None and self._manual.target_offset is not None:
             self._restart_manual(self._manual)
 
-    def on_manual_offset(self, sender: Node, message: Message) -> None:
+    def on_manual_offset(self, sender: ClusterNode, message: Message) -> None:
         nonce, offset, config_epoch = message.body
         manual = self._manual
         if manual is None or manual.nonce != nonce or sender is not self._view.my_primary():
@@ -496,7 +496,7 @@ class Election:
             self._outbox.stats.record_election_end(outcome, len(self._candidacy.granted), self._clock.now_ms)
         self._candidacy = None
 
-    def _build_timeline(self, primary: Node, epoch: int, votes: int | None) -> Failover:
+    def _build_timeline(self, primary: ClusterNode, epoch: int, votes: int | None) -> Failover:
         """Return the record of the promotion that is happening now."""
         manual = self._manual
         stages: dict[str, float] = {}

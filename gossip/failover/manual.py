@@ -12,7 +12,7 @@ from ..detection.cluster_state import Health
 from ..durability.leadership import Leadership
 from ..model.effects import PauseWrites, ResumeWrites
 from ..model.interfaces import LocalReplication
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.messages import Kind, Message
 from ..model.view import ClusterView
 from ..ownership.slot_handoff import SlotHandoff
@@ -91,7 +91,7 @@ class FailoverPause:
             if self._voter.granted_epoch > self._myself.config_epoch:
                 self._health.require_confirmation()  # The replica may have won without this node hearing of it.
 
-    def on_start(self, sender: Node, message: Message) -> None:
+    def on_start(self, sender: ClusterNode, message: Message) -> None:
         if not self._myself.is_primary or sender.primary_id != self._myself.id:
             return
         if self._leadership.is_recovering:
@@ -113,7 +113,7 @@ class FailoverPause:
         if self._leadership.followers.acknowledged_offset(offset) == offset:
             self._outbox.send_to(sender, Kind.MF_OFFSET, (nonce, offset, self._myself.config_epoch))
 
-    def _is_busy_with_other_replica(self, replica: Node) -> bool:
+    def _is_busy_with_other_replica(self, replica: ClusterNode) -> bool:
         if self._paused is not None:
             return self._paused.replica_id != replica.id
         catch_up = self._catch_up
@@ -135,7 +135,7 @@ class FailoverPause:
                 self._outbox.emit(PauseWrites(catch_up.phase_ends_ms))
         return True
 
-    def on_cancel(self, sender: Node, message: Message) -> None:
+    def on_cancel(self, sender: ClusterNode, message: Message) -> None:
         paused = self._paused
         if paused is not None and (paused.replica_id, paused.nonce) == (sender.id, message.body[0]):
             self._voter.granted_epoch = 0

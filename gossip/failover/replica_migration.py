@@ -13,7 +13,7 @@ from __future__ import annotations
 from ..detection.cluster_state import Health
 from ..detection.detector import Detector
 from ..model.config import ClusterConfig
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.position import CAN_LEAD, INTACT, LEADING, Position
 from ..model.view import ClusterView
 from ..recovery.copies import Copies
@@ -76,13 +76,13 @@ class ReplicaMigration:
                 self._outbox.log("notice", f"Migrating to orphaned master {target.label}")
                 self._roles.set_primary(target)
 
-    def _is_working(self, replica: Node) -> bool:
+    def _is_working(self, replica: ClusterNode) -> bool:
         return not replica.failed and not self._detector.evidence(replica)
 
-    def _has_working_replica(self, primary: Node) -> bool:
+    def _has_working_replica(self, primary: ClusterNode) -> bool:
         return any(self._is_working(replica) for replica in self._view.member_index.replicas_of(primary.id))
 
-    def _orphans(self) -> list[Node]:
+    def _orphans(self) -> list[ClusterNode]:
         """Return the serving primaries that have other members in their shard but no working replica."""
         detector = self._detector
         suspects = [*self._view.failed.values(), *detector.refused.values()]

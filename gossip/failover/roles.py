@@ -18,7 +18,7 @@ from ..model.config import ClusterConfig
 from ..model.deltas import record_rumor
 from ..model.effects import BecomePrimary, BecomeReplica, SlotMapChanged, SlotsLost
 from ..model.interfaces import LocalReplication
-from ..model.member import BEHIND, NEVER, STOPPED, Node, NodeRecord
+from ..model.member import BEHIND, NEVER, STOPPED, ClusterNode, NodeRecord
 from ..model.messages import Kind
 from ..model.position import LEADING, NO_DATA
 from ..model.slot_map import drop_moves
@@ -57,7 +57,7 @@ class Roles:
         self._last_owned = 0
         """The last non-empty set of slots of this replica's primary."""
 
-    def on_slots_changed(self, changed: int, claimant: Node | None) -> None:
+    def on_slots_changed(self, changed: int, claimant: ClusterNode | None) -> None:
         """React to a change of owner of the `changed` slots, caused by a new record of `claimant`."""
         self._handoff.advance()
         if changed:
@@ -69,7 +69,7 @@ class Roles:
             self._give_up_slots(lost, claimant)
         self._key_migration.finish_imports()
 
-    def _give_up_slots(self, lost: int, claimant: Node | None) -> None:
+    def _give_up_slots(self, lost: int, claimant: ClusterNode | None) -> None:
         reopened = self._key_migration.reopen(lost) | self._key_migration.keep_unmoved_keys(lost)
         # CLUSTER SETSLOT has reported the hinted slots, which this node stopped serving then.
         self._leadership.on_slots_lost(lost & ~self._slot_map.hinted_slots())
@@ -80,7 +80,7 @@ class Roles:
         if not is_following and lost != reopened:
             self._outbox.emit(SlotsLost(lost & ~reopened))
 
-    def _follow_claimant(self, old_primary: Node, claimant: Node | None) -> bool:
+    def _follow_claimant(self, old_primary: ClusterNode, claimant: ClusterNode | None) -> bool:
         """Become a replica of the node that took the last slots of `old_primary`, and return whether that happened.
 
         A successor in the same shard is preferred to `claimant`, which may only have imported some of the slots.
@@ -99,13 +99,13 @@ class Roles:
             return bool(self._slot_map.importing)
         return any(each.is_importing for each in self._replication.open_slots().values())
 
-    def _reconfigure(self, primary: Node) -> None:
+    def _reconfigure(self, primary: ClusterNode) -> None:
         self._outbox.log(
             "notice", f"Configuration change detected. Reconfiguring myself as a replica of {primary.label}"
         )
         self.set_primary(primary)
 
-    def _follow_promotion(self, primary: Node) -> bool:
+    def _follow_promotion(self, primary: ClusterNode) -> bool:
         """Follow the node that has replaced `primary`, if that has no slots, and return whether that happened."""
         if primary.owned or not primary.is_primary or (successor := self._view.successor(primary)) is None:
             return False
@@ -128,7 +128,7 @@ class Roles:
         self._key_migration.finish_imports()
         self._follow_promotion(self._myself)
 
-    def set_primary(self, primary: Node) -> None:
+    def set_primary(self, primary: ClusterNode) -> None:
         """Give up all slots and become a replica of `primary`."""
         assert primary is not self._myself
         self._copies.on_following(primary)
@@ -242,7 +242,7 @@ class Roles:
                 if node is not self._myself:
                     self._outbox.send_to(node, Kind.GOSSIP, (), (record_rumor(self._myself),))
 
-    def _follow_lost_slots(self, primary: Node) -> bool:
+    def _follow_lost_slots(self, primary: ClusterNode) -> bool:
         """Follow the new owner if `primary` has lost all its slots, and return whether that happened.
 
         The primary's own record counts too, because this replica may have started after the primary was gone.

@@ -7,7 +7,7 @@ from typing import Final
 from ..detection.detector import Detector
 from ..model.deltas import apply_delta
 from ..model.errors import Dropped
-from ..model.member import Node, check_step
+from ..model.member import ClusterNode, check_step
 from ..model.messages import ID_BYTES, RUMOR_RECORD_MAX_BYTES, Rumor, RumorKind
 from ..model.view import ClusterView
 from ..state.records import Records
@@ -38,7 +38,7 @@ class RumorHandler:
         self._rediscovery = rediscovery
         self._myself = view.myself
 
-    def on_rumor(self, rumor: Rumor, sender: Node) -> None:
+    def on_rumor(self, rumor: Rumor, sender: ClusterNode) -> None:
         """Apply one rumor, or raise Dropped if it is malformed."""
         kind = rumor[0]
         if kind == _RECORD:
@@ -77,7 +77,7 @@ class RumorHandler:
         elif kind == RumorKind.SUSPECT:
             self._detector.on_suspicion(node, rumor[3])
 
-    def _on_delta(self, node: Node | None, rumor: Rumor, sender: Node) -> None:
+    def _on_delta(self, node: ClusterNode | None, rumor: Rumor, sender: ClusterNode) -> None:
         header = self._records.unpack(rumor[2])
         if header.id != rumor[1].hex() or len(rumor[2]) + len(rumor[4]) > RUMOR_RECORD_MAX_BYTES:
             raise Dropped("malformed")

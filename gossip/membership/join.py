@@ -18,7 +18,7 @@ from ..model import slot_set
 from ..model.config import ClusterConfig
 from ..model.errors import Dropped
 from ..model.interfaces import Rng
-from ..model.member import LEARNER, Address, Node, NodeRecord, is_valid_host, unpack_record
+from ..model.member import LEARNER, Address, ClusterNode, NodeRecord, is_valid_host, unpack_record
 from ..model.messages import MEET_PADDED_BYTES, MEET_RECORD_MAX_BYTES, Kind, Message, RumorKind
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -130,7 +130,7 @@ class Membership:
         assigned = sum(slot_set.range_mask(first, last) for first, last in ranges)
         return _INVITER_VIEW.pack(bytes.fromhex(member_id), slot_set.encode(assigned))
 
-    def on_meet(self, sender: Node | None, message: Message, source: Address) -> None:
+    def on_meet(self, sender: ClusterNode | None, message: Message, source: Address) -> None:
         record = unpack_record(message.body[2])
         if (
             record.id != message.sender
@@ -143,7 +143,7 @@ class Membership:
         else:
             self._on_acceptance(message, source)
 
-    def _on_invitation(self, sender: Node | None, message: Message, source: Address) -> None:
+    def _on_invitation(self, sender: ClusterNode | None, message: Message, source: Address) -> None:
         """Answer a MEET with a challenge. Nothing in it is trusted yet, because it may be a replay."""
         nonce, dialled, packed, padding = message.body
         if len(packed) + len(padding) < MEET_PADDED_BYTES:
@@ -189,7 +189,7 @@ class Membership:
         self.schedule_sync(node)
         self._outbox.persist()
 
-    def on_proof(self, sender: Node | None, message: Message, source: Address) -> None:
+    def on_proof(self, sender: ClusterNode | None, message: Message, source: Address) -> None:
         """Accept a new process or member that has answered its challenge."""
         challenge = self._replay_protection.take_challenge(message)
         self._records.observe_epoch(message.epoch)
@@ -235,14 +235,14 @@ class Membership:
 
     # FORGET
 
-    def forget(self, node: Node) -> None:
+    def forget(self, node: ClusterNode) -> None:
         """Remove `node` from the cluster and ban it for BLACKLIST_MS."""
         self._ban(node.id, BLACKLIST_MS)
         self._merger.remove_node(node)
         self._blacklist.broadcast_ban(node.id, origin=True)
         self._outbox.persist()
 
-    def on_forget(self, node: Node | None, node_id: str, left_ms: int) -> None:
+    def on_forget(self, node: ClusterNode | None, node_id: str, left_ms: int) -> None:
         """Apply a FORGET rumor whose ban ends in `left_ms`."""
         if node is self._myself or self._blacklist.is_blacklisted(node_id):
             return
@@ -270,7 +270,7 @@ class Membership:
 
     # Anti-entropy
 
-    def compare_digest(self, sender: Node, digest: int) -> bool:
+    def compare_digest(self, sender: ClusterNode, digest: int) -> bool:
         """Return whether `digest` matches the local one, and schedule a sync after repeated mismatches."""
         if digest == self._view.digest:
             self._mismatches = 0
@@ -280,7 +280,7 @@ class Membership:
             self.schedule_sync(sender)
         return False
 
-    def schedule_sync(self, node: Node) -> None:
+    def schedule_sync(self, node: ClusterNode) -> None:
         if self._clock.now_ms < self._next_sync_at_ms:
             return
         wait_ms = self._clock.retry_delay_ms(max(SYNC_INTERVAL_MS, SYNC_PER_MEMBER_MS * len(self._view.nodes)))

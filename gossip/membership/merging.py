@@ -5,7 +5,7 @@ from __future__ import annotations
 from ..detection.detector import Detector
 from ..failover.roles import Roles
 from ..model.effects import SlotMapChanged
-from ..model.member import Node, NodeRecord
+from ..model.member import ClusterNode, NodeRecord
 from ..model.view import ClusterView
 from ..ownership.config_epoch import ConfigEpoch
 from ..state.broadcast import EAGER_ALL_MAX
@@ -67,14 +67,14 @@ class Merger:
         if failed and record.version == node.record.version:
             self.mark_failed(node, origin=False)
 
-    def _on_record_merged(self, node: Node, record: NodeRecord, changed: int) -> None:
+    def _on_record_merged(self, node: ClusterNode, record: NodeRecord, changed: int) -> None:
         self._outbox.announce(node, origin=False)
         self._outbox.persist_lazily()
         self._roles.on_slots_changed(changed, node)
         self._config_epoch.check_epoch_collision(node)
         self._roles.follow_primary()
 
-    def mark_failed(self, node: Node, *, origin: bool) -> None:
+    def mark_failed(self, node: ClusterNode, *, origin: bool) -> None:
         """Mark a member as FAIL, or refute the mark if it is this node."""
         if node is self._myself:
             self._refute(node.record, failed=True)
@@ -89,7 +89,7 @@ class Merger:
         if not self._roles.resume(record):
             self._records.change_self(version=record.version + 1)
 
-    def remove_node(self, node: Node) -> None:
+    def remove_node(self, node: ClusterNode) -> None:
         self._clock.mark_dirty()
         del self._view.nodes[node.id]
         self._view.member_index.on_leave(node)

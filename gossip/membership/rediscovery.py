@@ -19,7 +19,7 @@ from ..detection.detector import Detector
 from ..model.config import ClusterConfig
 from ..model.effects import Resolve
 from ..model.errors import Dropped
-from ..model.member import NEVER, Node, is_valid_host
+from ..model.member import NEVER, ClusterNode, is_valid_host
 from ..model.messages import Kind, RumorKind
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -60,7 +60,7 @@ class Rediscovery:
         self._report_moves(unreachable)
         self._last_round_ms = self._clock.now_ms
 
-    def _look_up(self, unreachable: list[Node]) -> None:
+    def _look_up(self, unreachable: list[ClusterNode]) -> None:
         """Resolve a few hostnames, in turn.
 
         A node in the majority skips members that it has reached before. If they come back, they will find it.
@@ -85,7 +85,7 @@ class Rediscovery:
             self._outbox.request_sync(node, address)
             self._outbox.send(address, Kind.GOSSIP, (), ())  # lets the member see our source address
 
-    def _report_moves(self, unreachable: list[Node]) -> None:
+    def _report_moves(self, unreachable: list[ClusterNode]) -> None:
         """Notify members whose recorded address has stayed dead for a node timeout although they kept sending."""
         # Entries outlive `unreachable`: a member that refutes its FAIL mark leaves that list without having answered.
         self._moved_since_ms = {

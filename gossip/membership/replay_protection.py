@@ -14,7 +14,7 @@ from ..detection.detector import Detector
 from ..model.config import ClusterConfig
 from ..model.errors import Dropped
 from ..model.interfaces import Rng
-from ..model.member import Address, Node
+from ..model.member import Address, ClusterNode
 from ..model.messages import Kind, Message, RumorKind
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -72,7 +72,7 @@ class ReplayProtection:
         self._joined_at_ms: float | None = None
 
     @staticmethod
-    def check_fresh(sender: Node, sequence: int) -> None:
+    def check_fresh(sender: ClusterNode, sequence: int) -> None:
         """Record a sequence number, or raise Dropped if it is a duplicate or too old."""
         ahead = sequence - sender.sequence
         if ahead > 0:
@@ -84,14 +84,14 @@ class ReplayProtection:
             sender.window |= 1 << -ahead
 
     @staticmethod
-    def check_fresh_busy(sender: Node, sequence: int) -> None:
+    def check_fresh_busy(sender: ClusterNode, sequence: int) -> None:
         """Like `check_fresh` for BUSY datagrams, which are signed in advance and so have their own numbers."""
         boot, highest = sender.busy_sequence
         if boot == sender.boot and sequence <= highest:
             raise Dropped("replayed")
         sender.busy_sequence = sender.boot, sequence
 
-    def mark_verified(self, node: Node, message: Message, source: Address) -> None:
+    def mark_verified(self, node: ClusterNode, message: Message, source: Address) -> None:
         """Accept the sender of `message`, which answers a probe or a challenge, as the current process of `node`."""
         node.boot = message.boot
         node.sequence = message.sequence
@@ -108,7 +108,7 @@ class ReplayProtection:
         """Start the period in which this node introduces itself to other members."""
         self._joined_at_ms = self._clock.now_ms
 
-    def admit(self, sender: Node | None, message: Message, source: Address) -> bool:
+    def admit(self, sender: ClusterNode | None, message: Message, source: Address) -> bool:
         """Challenge an unverified process, and return whether to handle its message (true only for a probe's reply).
 
         Raises:
@@ -156,7 +156,7 @@ class ReplayProtection:
         found.met_at = met_at or found.met_at
         return found
 
-    def _on_unverified_challenge(self, sender: Node | None, message: Message, source: Address) -> None:
+    def _on_unverified_challenge(self, sender: ClusterNode | None, message: Message, source: Address) -> None:
         nonce, is_unknown_to_sender = message.body
         if not is_unknown_to_sender:
             self._outbox.send_bare(source, Kind.PROOF, (nonce,))
@@ -169,7 +169,7 @@ class ReplayProtection:
         joined_at_ms = self._joined_at_ms
         return joined_at_ms is not None and self._clock.now_ms - joined_at_ms < INTRODUCTION_MS
 
-    def on_challenge(self, sender: Node, message: Message) -> None:
+    def on_challenge(self, sender: ClusterNode, message: Message) -> None:
         """Answer a verified member that does not know this process or this node yet."""
         nonce, is_unknown_to_sender = message.body
         if not is_unknown_to_sender or self._is_newcomer():

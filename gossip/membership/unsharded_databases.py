@@ -16,7 +16,7 @@ from ..model.config import ClusterConfig
 from ..model.effects import KeepEmpty, UnshardedDatabasesChanged, UnshardedDatabasesDecided
 from ..model.errors import ClusterError, Dropped
 from ..model.interfaces import LocalReplication
-from ..model.member import DIGEST_BITS, Node
+from ..model.member import DIGEST_BITS, ClusterNode
 from ..model.messages import Kind, Message, RumorKind
 from ..model.nodes_conf import SavedState
 from ..model.view import ClusterView
@@ -85,7 +85,7 @@ class UnshardedDatabases:
         """Reset the epoch, so that the value of the next cluster that this node joins wins."""
         self._set(0, self.databases)
 
-    def merge(self, epoch: int, databases: int, sender: Node) -> None:
+    def merge(self, epoch: int, databases: int, sender: ClusterNode) -> None:
         """Merge the value that `sender` has, or raise Dropped."""
         if databases >> DATABASES_MAX:
             raise Dropped("malformed")
@@ -152,7 +152,7 @@ class UnshardedDatabases:
                     node, Kind.UNSHARDED_REQUEST, (change.epoch, pack_databases(change.databases), True)
                 )
 
-    def _holders(self) -> list[Node]:
+    def _holders(self) -> list[ClusterNode]:
         """Return the primaries that may have keys. One without slots may be importing its first."""
         nodes = self._view.nodes.values()
         if not any(node.owned for node in nodes):
@@ -195,7 +195,7 @@ class UnshardedDatabases:
             self._promised_until_ms = -inf
             self._outbox.emit(KeepEmpty(0, self._clock.now_ms))
 
-    def on_request(self, sender: Node, message: Message) -> None:
+    def on_request(self, sender: ClusterNode, message: Message) -> None:
         """Handle a peer's request for a promise, or its cancellation."""
         epoch, packed, is_wanted = message.body
         if not is_wanted:
@@ -204,13 +204,13 @@ class UnshardedDatabases:
         promised, in_use = self._promise(epoch, sender.id, int.from_bytes(packed, "little"))
         self._outbox.send_to(sender, Kind.UNSHARDED_ANSWER, (epoch, promised, pack_databases(in_use)))
 
-    def on_answer(self, sender: Node, message: Message) -> None:
+    def on_answer(self, sender: ClusterNode, message: Message) -> None:
         """Handle a slot owner's reply to a request for a promise."""
         epoch, promised, in_use = message.body
         if self._change is not None and self._change.epoch == epoch:
             self._handle_answer(sender, promised, int.from_bytes(in_use, "little"))
 
-    def _handle_answer(self, sender: Node, promised: bool, in_use: int) -> None:
+    def _handle_answer(self, sender: ClusterNode, promised: bool, in_use: int) -> None:
         assert self._change is not None
         if promised:
             self._change.promised[sender.id] = None

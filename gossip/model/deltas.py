@@ -14,14 +14,14 @@ import msgpack
 
 from . import slot_set
 from .errors import Dropped
-from .member import UNPACK_ERRORS, Node, NodeRecord, unpack_record
+from .member import UNPACK_ERRORS, ClusterNode, NodeRecord, unpack_record
 from .messages import RUMOR_RECORD_MAX_BYTES, Rumor, RumorKind
 
 STEPS_MAX = 16
 """The most changes in one delta."""
 
 
-class History:
+class SlotChanges:
     """The recent slot changes of this node's own record."""
 
     def __init__(self, record: NodeRecord) -> None:
@@ -82,7 +82,7 @@ def _steps(packed: bytes) -> list[tuple[int, bytes]]:
     return list(steps)
 
 
-def record_rumor(node: Node) -> Rumor:
+def record_rumor(node: ClusterNode) -> Rumor:
     """Return a rumor with the node's record or, if that is too large, with a delta or only its version."""
     record = node.record
     if len(record.packed) <= RUMOR_RECORD_MAX_BYTES:

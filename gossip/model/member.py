@@ -247,7 +247,7 @@ class SavedLine:
 
 
 @dataclass(slots=True, eq=False)
-class Node:
+class ClusterNode:
     """A member as this node sees it. Times are in milliseconds of the driver's clock."""
 
     # For cache locality, the fields that every datagram uses come first, then those that every PONG uses.

@@ -20,7 +20,7 @@ from .member import (
     NEVER,
     NOFAILOVER,
     WITNESS,
-    Node,
+    ClusterNode,
     NodeRecord,
     SavedLine,
 )
@@ -42,7 +42,7 @@ RANGES_CACHED_MAX = 64
 """How many rendered slot sets are cached. They change far less often than the rest of a line."""
 
 
-def describe(view: ClusterView, node: Node, wall: Callable[[float], int], *, is_suspect: bool, tls: bool) -> str:
+def describe(view: ClusterView, node: ClusterNode, wall: Callable[[float], int], *, is_suspect: bool, tls: bool) -> str:
     """Return one line of CLUSTER NODES, without a newline.
 
     `wall` converts the core's timestamps to Unix milliseconds, and `tls` selects the TLS client port.
@@ -91,7 +91,7 @@ def _moves_text(view: ClusterView, owned: int) -> str:
     )
 
 
-def is_connected(node: Node) -> bool:
+def is_connected(node: ClusterNode) -> bool:
     """Return the equivalent of Redis's link state: whether `node` has answered and not refused or failed since."""
     return not node.failed and node.refused_at_ms == NEVER and node.contact_at_ms != NEVER
 
@@ -156,7 +156,7 @@ def _render(lines: list[SavedLine], moves: str, current_epoch: int, last_vote_ep
     return text + optional_vars + "\n"
 
 
-def _saved_line(view: ClusterView, node: Node, owned: int) -> SavedLine:
+def _saved_line(view: ClusterView, node: ClusterNode, owned: int) -> SavedLine:
     line = node.saved_line
     if line is None or line.record is not node.record or line.failed != node.failed or line.owned != owned:
         node.saved_line = line = SavedLine(node.record, node is view.myself, node.failed, owned)

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from . import slot_set
 from .interfaces import OpenSlot
-from .member import Node
+from .member import ClusterNode
 from .slots import SLOT_COUNT
 
 HINT_MAX_MS = 5000
@@ -30,18 +30,18 @@ class SlotMap:
         unreleased: The slots that this node has claimed, but their previous owner may still serve.
     """
 
-    def __init__(self, myself: Node) -> None:
+    def __init__(self, myself: ClusterNode) -> None:
         self.myself = myself
-        self.owners: list[Node | None] = [None] * SLOT_COUNT
+        self.owners: list[ClusterNode | None] = [None] * SLOT_COUNT
         self.owned = bytearray(SLOT_COUNT)
-        self.migrating: dict[int, Node] = {}
-        self.importing: dict[int, Node] = {}
+        self.migrating: dict[int, ClusterNode] = {}
+        self.importing: dict[int, ClusterNode] = {}
         self.unassigned = slot_set.ALL_SLOTS
         self.unreleased = 0
-        self.hints: dict[int, tuple[Node | None, float]] = {}
+        self.hints: dict[int, tuple[ClusterNode | None, float]] = {}
 
     def restore_moves(
-        self, migrating: Mapping[int, str], importing: Mapping[int, str], nodes: Mapping[str, Node]
+        self, migrating: Mapping[int, str], importing: Mapping[int, str], nodes: Mapping[str, ClusterNode]
     ) -> None:
         """Restore the saved migrating and importing slots, except for those whose peer is unknown."""
         for saved, moves in ((migrating, self.migrating), (importing, self.importing)):
@@ -53,7 +53,7 @@ class SlotMap:
         migrating = {slot: OpenSlot(False, node.id) for slot, node in self.migrating.items()}
         return migrating | {slot: OpenSlot(True, node.id) for slot, node in self.importing.items()}
 
-    def update(self, node: Node, nodes: Iterable[Node]) -> int:
+    def update(self, node: ClusterNode, nodes: Iterable[ClusterNode]) -> int:
         """Apply a new record of `node`, and return the slots whose owner changed. `nodes` are all members.
 
         A hint survives a new record of the hinted owner or of this node.
@@ -75,7 +75,7 @@ class SlotMap:
         self.assign(won, node)
         return won | (self.recompute(given_up, nodes) if given_up else 0)
 
-    def recompute(self, slots: int, nodes: Iterable[Node]) -> int:
+    def recompute(self, slots: int, nodes: Iterable[ClusterNode]) -> int:
         """Give each of `slots` to its strongest claimant, if any, and return those whose owner changed."""
         changed, left = 0, slots
         for node, taken in _strongest_claims(slots, nodes).items():
@@ -86,7 +86,7 @@ class SlotMap:
         self.assign(left, None)
         return changed
 
-    def assign(self, slots: int, node: Node | None) -> None:
+    def assign(self, slots: int, node: ClusterNode | None) -> None:
         """Assign `slots` to `node`, or unassign them if it is None.
 
         Their hints lose their owner but still expire, because they may have hidden a stronger claim.
@@ -107,9 +107,9 @@ class SlotMap:
         for slot in [slot for slot in self.hints if slots >> slot & 1]:
             self.hints[slot] = (None, self.hints[slot][1])
 
-    def owners_of(self, slots: int) -> list[Node]:
+    def owners_of(self, slots: int) -> list[ClusterNode]:
         """Return the owners of a set of slots, in slot order. O(owners)."""
-        found: list[Node] = []
+        found: list[ClusterNode] = []
         left = slots & ~self.unassigned
         while left:
             owner = self.owners[(left & -left).bit_length() - 1]
@@ -118,7 +118,7 @@ class SlotMap:
             left &= ~owner.owned
         return found
 
-    def hint(self, slots: int, node: Node | None, now_ms: float) -> None:
+    def hint(self, slots: int, node: ClusterNode | None, now_ms: float) -> None:
         """Assign `slots` until the records confirm that or the hint expires."""
         self.assign(slots, node)
         until_ms = now_ms + (UNBOUND_HINT_MAX_MS if node is None else HINT_MAX_MS)
@@ -137,7 +137,7 @@ class SlotMap:
         """Return the slots that a hint assigns to a node."""
         return slot_set.mask_of(slot for slot, (owner, _) in self.hints.items() if owner is not None)
 
-    def owned_without_hints(self, nodes: Collection[Node]) -> dict[Node, int]:
+    def owned_without_hints(self, nodes: Collection[ClusterNode]) -> dict[ClusterNode, int]:
         """Return the slots that each node would own if all hints expired now."""
         if not self.hints:
             return {node: node.owned for node in nodes}
@@ -145,7 +145,7 @@ class SlotMap:
         claims = _strongest_claims(hinted, nodes)
         return {node: node.owned & ~hinted | claims.get(node, 0) for node in nodes}
 
-    def expire_hints(self, now_ms: float, nodes: Iterable[Node]) -> int:
+    def expire_hints(self, now_ms: float, nodes: Iterable[ClusterNode]) -> int:
         """Drop expired hints, and return the slots whose owner changed."""
         due = slot_set.mask_of(slot for slot, (_, until_ms) in self.hints.items() if until_ms <= now_ms)
         if not due:
@@ -154,14 +154,14 @@ class SlotMap:
             del self.hints[slot]
         return self.recompute(due, nodes)
 
-    def forget(self, node: Node, nodes: Iterable[Node]) -> int:
+    def forget(self, node: ClusterNode, nodes: Iterable[ClusterNode]) -> int:
         """Remove a node that is no longer among `nodes`, and return the slots whose owner changed."""
         for partners in (self.migrating, self.importing):
             for slot in [slot for slot, partner in partners.items() if partner is node]:
                 del partners[slot]
         return self.recompute(node.owned, nodes)
 
-    def check(self, nodes: Iterable[Node]) -> None:
+    def check(self, nodes: Iterable[ClusterNode]) -> None:
         """Assert that the three views of ownership agree. For tests and the simulator. O(slots)."""
         seen = 0
         for node in nodes:
@@ -173,7 +173,7 @@ class SlotMap:
         assert self.owned == bytes(owner is self.myself for owner in self.owners)
 
 
-def drop_moves(moves: dict[int, Node], slots: int) -> bool:
+def drop_moves(moves: dict[int, ClusterNode], slots: int) -> bool:
     """Remove `slots` from a table of migrating or importing slots, and return whether it had any."""
     dropped = [slot for slot in moves if slots >> slot & 1]
     for slot in dropped:
@@ -181,7 +181,7 @@ def drop_moves(moves: dict[int, Node], slots: int) -> bool:
     return bool(dropped)
 
 
-def _strongest_claims(slots: int, nodes: Iterable[Node]) -> dict[Node, int]:
+def _strongest_claims(slots: int, nodes: Iterable[ClusterNode]) -> dict[ClusterNode, int]:
     """Divide `slots` among their strongest claimants."""
     claimants = [node for node in nodes if node.is_primary and node.record.slots & slots]
     claims = {}
@@ -191,7 +191,7 @@ def _strongest_claims(slots: int, nodes: Iterable[Node]) -> dict[Node, int]:
     return claims
 
 
-def beats(claimant: Node, owner: Node) -> bool:
+def beats(claimant: ClusterNode, owner: ClusterNode) -> bool:
     """Return whether the claim of `claimant` is stronger than that of `owner`."""
     if claimant.config_epoch != owner.config_epoch:
         return claimant.config_epoch > owner.config_epoch

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from .messages import Kind
 
 if TYPE_CHECKING:
-    from .member import Node
+    from .member import ClusterNode
 
 _SUB_BITS: Final = 3
 """Each power of two has eight buckets, so quantiles are accurate to 12.5%."""
@@ -111,7 +111,7 @@ class BusStats:
         self.round_trips = RoundTrips()
         self.probes_unanswered = 0
 
-    def record_round_trip(self, node: Node, trip_ms: float) -> None:
+    def record_round_trip(self, node: ClusterNode, trip_ms: float) -> None:
         """Record a reply to a direct probe."""
         self.round_trips.add(trip_ms)
         node.rtt_ms = node.rtt_ms * 0.875 + trip_ms * 0.125 if node.rtt_ms else trip_ms

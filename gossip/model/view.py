@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from .config import ClusterConfig
-from .member import Node, NodeRecord
+from .member import ClusterNode, NodeRecord
 from .member_index import MemberIndex
 from .slot_map import SlotMap
 
@@ -24,10 +24,10 @@ class ClusterView:
     def __init__(self, config: ClusterConfig, myself: NodeRecord) -> None:
         self._config = config
         self.boot = myself.boot
-        self.myself = Node(myself, boot=myself.boot)
-        self.nodes: dict[str, Node] = {myself.id: self.myself}
+        self.myself = ClusterNode(myself, boot=myself.boot)
+        self.nodes: dict[str, ClusterNode] = {myself.id: self.myself}
         self.member_index = MemberIndex(self.nodes)
-        self.failed: dict[str, Node] = {}
+        self.failed: dict[str, ClusterNode] = {}
         self.slot_map = SlotMap(self.myself)
         self.digest = self.myself.digest
         self.current_epoch = self.last_vote_epoch = 0
@@ -42,13 +42,13 @@ class ClusterView:
 
     # Voters
 
-    def voters(self) -> list[Node]:
+    def voters(self) -> list[ClusterNode]:
         """Return the members whose votes and reports count, including failed ones. Do not modify the list."""
         if self._config.voters_primaries_only:
             return [node for node in self.nodes.values() if node.serves_slots]
         return self.member_index.voters()
 
-    def voter_ids(self) -> dict[str, Node]:
+    def voter_ids(self) -> dict[str, ClusterNode]:
         if self._config.voters_primaries_only:
             return {node.id: node for node in self.voters()}
         return self.member_index.voter_ids()
@@ -68,11 +68,11 @@ class ClusterView:
         """Return whether clients can write to this node, because it is a primary that owns or is importing a slot."""
         return self.myself.serves_slots or bool(self.slot_map.importing)
 
-    def my_primary(self) -> Node | None:
+    def my_primary(self) -> ClusterNode | None:
         """Return this replica's primary, or None if it is unknown or this node is a primary."""
         return self.nodes.get(self.myself.primary_id) if self.myself.primary_id else None
 
-    def successor(self, old_primary: Node) -> Node | None:
+    def successor(self, old_primary: ClusterNode) -> ClusterNode | None:
         """Return the primary that leads the shard of `old_primary`, which has no slots, in its place, or None."""
         others = (
             node
@@ -82,11 +82,11 @@ class ClusterView:
         )
         return max(others, key=lambda node: (node.owned != 0, node.promotion_epoch, node.id), default=None)
 
-    def leads_shard(self, node: Node) -> bool:
+    def leads_shard(self, node: ClusterNode) -> bool:
         """Return whether `node` is a primary that has not been replaced."""
         return node.is_primary and (node.owned != 0 or self.successor(node) is None)
 
-    def current_primary(self, node: Node) -> Node:
+    def current_primary(self, node: ClusterNode) -> ClusterNode:
         """Return the primary that has replaced `node` in its shard, or else `node` itself."""
         if node.serves_slots:
             return node

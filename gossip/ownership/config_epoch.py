@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.view import ClusterView
 from ..state.records import Records
 from .epoch_reservation import EpochReservation
@@ -31,7 +31,7 @@ class ConfigEpoch:
         if self._handoff.blocks_failover() and not self._handoff.is_in_progress():
             self.renew_epoch()
 
-    def check_epoch_collision(self, node: Node) -> None:
+    def check_epoch_collision(self, node: ClusterNode) -> None:
         """Record whether the new record of `node` collides with this node's config epoch."""
         mine = self._myself
         if node.config_epoch == mine.config_epoch and node.is_primary and mine.is_primary:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from ..model.effects import EpochReserved
 from ..model.interfaces import Rng
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.messages import Kind, Message
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -55,7 +55,7 @@ class EpochReservation:
         self._attempts = 0
         self._not_before_ms = 0.0
 
-    def request_epoch(self, node: Node) -> int:
+    def request_epoch(self, node: ClusterNode) -> int:
         """Return a reserved epoch for `node`, which is this primary or a migration target, or 0 if none is ready.
 
         Poll at least every 200 ms and after `EpochReserved`. Each epoch is returned once. Its voters knew of no
@@ -77,7 +77,7 @@ class EpochReservation:
     def _is_won(self, ballot: _Ballot) -> bool:
         return valid_votes(self._view, ballot.granted) >= self._view.majority()
 
-    def _begin(self, node: Node) -> _Ballot:
+    def _begin(self, node: ClusterNode) -> _Ballot:
         now_ms = self._clock.now_ms
         self._ballots = {key: ballot for key, ballot in self._ballots.items() if now_ms < ballot.expires_at_ms}
         # Primaries whose epochs collide ask for different ones, by the order of their IDs.
@@ -95,7 +95,7 @@ class EpochReservation:
         self._ask(node, ballot)
         return ballot
 
-    def _ask(self, node: Node, ballot: _Ballot) -> None:
+    def _ask(self, node: ClusterNode, ballot: _Ballot) -> None:
         ballot.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(REPEAT_MS, len(self._view.nodes))
         body = (ballot.epoch, bytes.fromhex(node.id), slots_digest(self._myself.owned))
         rumors = slot_rumors(self._view, self._myself)
@@ -109,7 +109,7 @@ class EpochReservation:
     def has_ballot(self, epoch: int) -> bool:
         return self._ballot(epoch) is not None
 
-    def on_ack(self, sender: Node, message: Message) -> None:
+    def on_ack(self, sender: ClusterNode, message: Message) -> None:
         """Count a vote."""
         ballot = self._ballot(message.body[0])
         if ballot is not None:
@@ -117,7 +117,7 @@ class EpochReservation:
             if self._is_won(ballot):
                 self._outbox.emit(EpochReserved())
 
-    def on_nack(self, sender: Node, message: Message) -> None:
+    def on_nack(self, sender: ClusterNode, message: Message) -> None:
         """Count a rejection. If no majority is possible any more, back off and then try a later epoch."""
         epoch, floor, _ = message.body
         ballot = self._ballot(epoch)

@@ -15,7 +15,7 @@ from ..detection.cluster_state import Health
 from ..model import slot_set
 from ..model.effects import KeysCounted, SlotMapChanged
 from ..model.interfaces import LocalReplication, OpenSlot, Rng
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.messages import Kind, Message
 from ..model.slots import SLOT_COUNT
 from ..model.view import ClusterView
@@ -64,15 +64,15 @@ class KeyMigration:
         self._slot_map = view.slot_map
         self.last_probe_before_claim = -1
         """A member that answers a later probe knows the epoch of this node's last CLUSTER SETSLOT NODE."""
-        self.imported: dict[int, Node] = {}
+        self.imported: dict[int, ClusterNode] = {}
         self.can_take: Callable[[str, int], bool] = lambda node_id, slot: True
-        self._queries: dict[tuple[Node, int], _Query] = {}
+        self._queries: dict[tuple[ClusterNode, int], _Query] = {}
         self._unresolved: dict[int, OpenSlot] = {}
         """The open slots in the data that do not fit the slot map, which may come from an old nodes.conf."""
 
     # Before the claim
 
-    def count_keys_at(self, owner: Node, slot: int) -> int | None:
+    def count_keys_at(self, owner: ClusterNode, slot: int) -> int | None:
         """Return how many keys `owner` has in a slot or ANY_SLOT, in all databases, or None if it has not answered yet.
 
         Poll regularly and after `KeysCounted`. Each answer is returned once.
@@ -89,13 +89,13 @@ class KeyMigration:
             self._outbox.send_to(owner, Kind.KEYS_REQUEST, (slot, query.nonce))
         return query.keys
 
-    def on_request(self, sender: Node, message: Message) -> None:
+    def on_request(self, sender: ClusterNode, message: Message) -> None:
         slot, nonce = message.body
         if not self._replication.loading() and self.can_take(sender.id, slot):
             keys = self._replication.count_keys(slot if slot < ANY_SLOT else None)
             self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys))
 
-    def on_answer(self, sender: Node, message: Message) -> None:
+    def on_answer(self, sender: ClusterNode, message: Message) -> None:
         slot, nonce, keys = message.body
         query = self._queries.get((sender, slot))
         if query is not None and query.nonce == nonce:

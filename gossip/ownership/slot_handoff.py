@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from ..detection.convergence import ConvergenceCheck
 from ..model.effects import SlotMapChanged
 from ..model.interfaces import LocalReplication
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.view import ClusterView
 from ..state.clock import Clock
 from ..state.outbox import Outbox
@@ -55,10 +55,10 @@ class SlotHandoff:
         self._claimed: dict[str, int] = {}
         """The claimed slots, by the ID of the node that has yet to release them."""
         self._convergence = start_check()
-        self._offers: dict[tuple[Node, Node], _Offer] = {}
+        self._offers: dict[tuple[ClusterNode, ClusterNode], _Offer] = {}
         """The offers whose outcome is unknown, by source and target."""
 
-    def record_offer(self, source: Node, target: Node, epoch: int) -> None:
+    def record_offer(self, source: ClusterNode, target: ClusterNode, epoch: int) -> None:
         """Remember that `target` may claim slots of `source` under `epoch`."""
         known = self._offers.get((source, target))
         if source is not target and (known is None or known.epoch < epoch):
@@ -76,7 +76,7 @@ class SlotHandoff:
             if source_id in nodes and target_id in nodes:
                 self.record_offer(nodes[source_id], nodes[target_id], epoch)
 
-    def _is_open(self, source: Node, target: Node, offer: _Offer) -> bool:
+    def _is_open(self, source: ClusterNode, target: ClusterNode, offer: _Offer) -> bool:
         """Return whether a claim under the offered epoch could still turn up and win."""
         return (
             target.is_primary
@@ -87,14 +87,14 @@ class SlotHandoff:
             and source.contact_at_ms < offer.expires_at_ms
         )
 
-    def _has_offer(self, primary: Node) -> bool:
+    def _has_offer(self, primary: ClusterNode) -> bool:
         return any(target is primary for _, target in self._offers)
 
-    def may_have_unseen_claim(self, primary: Node) -> bool:
+    def may_have_unseen_claim(self, primary: ClusterNode) -> bool:
         """Return whether `primary` may have failed with an unannounced claim, which a successor would not inherit."""
         return primary.failed and self._has_offer(primary)
 
-    def blocks_manual_failover(self, primary: Node) -> bool:
+    def blocks_manual_failover(self, primary: ClusterNode) -> bool:
         """Return whether sync mode forbids replacing `primary` even on request, because it may have an unseen claim.
 
         The source may have deleted its keys by now, and a successor without the claim would delete the imported ones.
@@ -123,7 +123,7 @@ class SlotHandoff:
         """Return whether the given node has yet to release slots to this one."""
         return node_id in self._claimed
 
-    def await_release(self, slots: int, succeeded: Node | None = None) -> None:
+    def await_release(self, slots: int, succeeded: ClusterNode | None = None) -> None:
         """Withhold newly owned `slots` until all other claimants, except the `succeeded` primary, release them."""
         for node in self._view.nodes.values():
             contested = slots & node.record.slots if node.is_primary else 0

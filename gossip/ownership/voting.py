@@ -16,7 +16,7 @@ from typing import Final
 
 from ..model.config import ClusterConfig
 from ..model.deltas import record_rumor
-from ..model.member import Node
+from ..model.member import ClusterNode
 from ..model.messages import Kind, Message, Rumor
 from ..model.nodes_conf import SavedState
 from ..model.position import NO_DATA
@@ -118,7 +118,7 @@ class Voter:
         self.update()
         return self._floor
 
-    def vote_for_replica(self, epoch: int, candidate_id: str, primary: Node) -> None:
+    def vote_for_replica(self, epoch: int, candidate_id: str, primary: ClusterNode) -> None:
         """Vote for a replica to replace `primary`."""
         now_ms = self._clock.now_ms
         since_ms = now_ms - 2 * request_timeout_ms(self._view)
@@ -140,12 +140,12 @@ class Voter:
             self._floor = min(self._votes)
             del self._votes[self._floor]
 
-    def has_granted_later(self, primary: Node) -> bool:
+    def has_granted_later(self, primary: ClusterNode) -> bool:
         """Return whether this node may have voted for a later epoch for any slot of `primary`."""
         epoch = primary.config_epoch
         return epoch < self._forgotten_epoch or any(at > epoch and slots & primary.owned for at, slots in self._grants)
 
-    def on_request(self, sender: Node, message: Message, *, is_paused: bool) -> None:
+    def on_request(self, sender: ClusterNode, message: Message, *, is_paused: bool) -> None:
         """Answer a candidate. `is_paused` means that this node has paused writes for a manual failover."""
         epoch, raw, slots_epoch, claim, manual = message.body
         primary = self._view.nodes.get(raw.hex())
@@ -173,7 +173,7 @@ class Voter:
         self._outbox.send_to(sender, Kind.AUTH_ACK, (epoch,), mode)
         self._outbox.log("notice", f"Failover auth granted to {sender.label} for epoch {epoch}")
 
-    def _agrees(self, sender: Node, primary: Node | None, slots_epoch: int, claim: int) -> bool:
+    def _agrees(self, sender: ClusterNode, primary: ClusterNode | None, slots_epoch: int, claim: int) -> bool:
         """Return whether the candidate replicates `primary` and claims exactly its slots, by the local slot map."""
         return (
             primary is not None
@@ -183,7 +183,7 @@ class Voter:
             and slots_digest(primary.owned) == claim
         )
 
-    def _may_vote(self, sender: Node, epoch: int, primary: Node, *, manual: bool) -> bool:
+    def _may_vote(self, sender: ClusterNode, epoch: int, primary: ClusterNode, *, manual: bool) -> bool:
         if not self.is_epoch_open(epoch) or epoch <= primary.reserved_epoch:
             return False
         if (sync_set := self._registry.set_of(primary)) is not None:
@@ -197,13 +197,13 @@ class Voter:
         chosen, at_ms = self._last_choice.get(primary.id, (sender.id, 0.0))
         return chosen == sender.id or self._clock.now_ms - at_ms >= VOTE_HOLD_MS
 
-    def _is_empty_candidate(self, candidate: Node, primary: Node) -> bool:
+    def _is_empty_candidate(self, candidate: ClusterNode, primary: ClusterNode) -> bool:
         """Return whether the candidate has no data while an electable sibling has some."""
         siblings = self._view.member_index.replicas_of(primary.id)
         has_data = any(node.position > NO_DATA and not node.failed and node.electable for node in siblings)
         return has_data and candidate.position == NO_DATA
 
-    def on_epoch_request(self, sender: Node, message: Message) -> None:
+    def on_epoch_request(self, sender: ClusterNode, message: Message) -> None:
         """Handle a primary's request for an epoch, for itself or for the target of a slot migration."""
         epoch, raw, claim = message.body
         target = self._view.nodes.get(raw.hex())
@@ -216,12 +216,12 @@ class Voter:
             rumors = None if agreed else slot_rumors(self._view, sender)
             self._outbox.send_to(sender, Kind.AUTH_NACK, (epoch, self._floor, not agreed), rumors)
 
-    def may_elect_successor(self, primary: Node) -> bool:
+    def may_elect_successor(self, primary: ClusterNode) -> bool:
         """Return whether a recent vote of this node may still elect a successor to `primary`."""
         choice = self._last_choice.get(primary.id)
         return choice is not None and self._clock.now_ms - choice[1] < 2 * request_timeout_ms(self._view)
 
-    def reserve(self, epoch: int, primary: Node, target: Node) -> bool:
+    def reserve(self, epoch: int, primary: ClusterNode, target: ClusterNode) -> bool:
         """Vote to reserve `epoch` for `target`, which is `primary` itself or will claim slots from it.
 
         Returns False if either has failed, or a recent vote may still elect a successor to either.
@@ -258,7 +258,7 @@ def slots_digest(slots: int) -> int:
     return int.from_bytes(blake2b(slots.to_bytes(SLOT_COUNT // 8, "little"), digest_size=8).digest(), "big")
 
 
-def slot_rumors(view: ClusterView, primary: Node) -> tuple[Rumor, ...]:
+def slot_rumors(view: ClusterView, primary: ClusterNode) -> tuple[Rumor, ...]:
     """Return the records that determine which slots `primary` owns, including those of its rivals."""
     contested = primary.record.slots & ~primary.owned
     rivals = [node for node in view.nodes.values() if node.owned & contested] if contested else []

@@ -11,7 +11,7 @@ from collections.abc import Callable, Container
 
 from ..model.config import ClusterConfig
 from ..model.interfaces import LocalReplication, Rng
-from ..model.member import NEVER, Node
+from ..model.member import NEVER, ClusterNode
 from ..model.messages import Kind
 from ..model.position import CAN_LEAD, INTACT, LEADING, LOADING, NO_DATA, UNHEALTHY, CopyStatus, Position, shard_tag
 from ..model.view import ClusterView
@@ -45,7 +45,7 @@ class Copies:
         self._may_be_leading = may_be_leading
         self.is_shutting_down = False
         self.synced_at_ms = NEVER
-        self._keeper: tuple[Node, int] | None = None
+        self._keeper: tuple[ClusterNode, int] | None = None
         """The node that had this copy's writes when this one left their shard, and its boot ID."""
 
     # This node's copy
@@ -97,7 +97,7 @@ class Copies:
         is_same_history = (mine.config_epoch, mine.epoch) == (theirs.config_epoch, theirs.epoch)
         return is_same_history and (primary.has_reported(LEADING) or theirs >= mine)
 
-    def on_following(self, primary: Node) -> None:
+    def on_following(self, primary: ClusterNode) -> None:
         """Record who keeps this copy's writes, if this node is about to leave their shard to follow `primary`."""
         shard_id, old_primary = self._replication.position()[0], self._view.my_primary() or self._myself
         if shard_id == primary.record.shard_id:
@@ -127,13 +127,13 @@ class Copies:
 
     # All copies
 
-    def offset_of(self, node: Node) -> int:
+    def offset_of(self, node: ClusterNode) -> int:
         """Return a member's replication offset, or 0 if its data is from before its shard's last failover."""
         position = self.position() if node is self._myself else node.position
         primary = self._view.nodes.get(node.primary_id, node)
         return position.offset if position.config_epoch >= primary.promotion_epoch else 0
 
-    def holders(self, primary: Node) -> list[Node]:
+    def holders(self, primary: ClusterNode) -> list[ClusterNode]:
         """Return the nodes that may have data of the shard of `primary`, including itself."""
         known = self._registry.set_of(primary)
         nodes = self._view.member_index.shard(primary.record.shard_id)
@@ -146,7 +146,7 @@ class Copies:
             nodes = [node for node in nodes if not _is_rival(self._view.nodes.get(node.primary_id, node), primary)]
         return [*dict.fromkeys([primary, *self._view.member_index.replicas_of(primary.id), *nodes])]
 
-    def describe(self, node: Node, primary: Node) -> Copy:
+    def describe(self, node: ClusterNode, primary: ClusterNode) -> Copy:
         """Return what a node has last reported about its copy of the shard of `primary`."""
         status = self.status() if node is self._myself else node.copy
         is_member = node.record.shard_id == primary.record.shard_id
@@ -163,7 +163,7 @@ class Copies:
             priority=node.record.priority,
         )
 
-    def after_failure(self, primary: Node) -> list[Copy]:
+    def after_failure(self, primary: ClusterNode) -> list[Copy]:
         """Return the copies as a replica of the failed `primary` sees them."""
         known = self._registry.set_of(primary)
         copies = []
@@ -205,7 +205,7 @@ class Copies:
             copies.append(copy)
         return copies if known is not None else self._mark_intact_by_position(copies, myself)
 
-    def _mark_intact_by_position(self, copies: list[Copy], primary: Node) -> list[Copy]:
+    def _mark_intact_by_position(self, copies: list[Copy], primary: ClusterNode) -> list[Copy]:
         """Count as intact the copies that have as much as an intact replica, and all that `primary` has published.
 
         Its config epoch covers the slots that it has imported. As in Redis, a validity factor of 0 waives that.
@@ -219,11 +219,11 @@ class Copies:
         return copies
 
 
-def _is_answering(node: Node) -> bool:
+def _is_answering(node: ClusterNode) -> bool:
     return not node.failed and not node.suspected and node.refused_at_ms == NEVER
 
 
-def _is_rival(node: Node, primary: Node) -> bool:
+def _is_rival(node: ClusterNode, primary: ClusterNode) -> bool:
     """Return whether `node` is another primary with the same shard ID that is not going to follow `primary`."""
     return (
         node is not primary and node.is_primary and (node.owned != 0 or node.promotion_epoch >= primary.promotion_epoch)

@@ -10,7 +10,7 @@ from typing import Any, Final
 from ..model.deltas import record_rumor
 from ..model.effects import Effect, Log, Persist, Send, SlotMapChanged, Sync
 from ..model.interfaces import Rng
-from ..model.member import Address, Node
+from ..model.member import Address, ClusterNode
 from ..model.messages import Kind, Message, Rumor
 from ..model.position import CopyStatus
 from ..model.stats import BusStats
@@ -98,18 +98,20 @@ class Outbox:
         """
         return Message(_BUSY, self._myself.id, self._view.boot, next(self._busy_sequences), 0, 0, None, ())
 
-    def send_to(self, node: Node, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...] | None = None) -> None:
+    def send_to(
+        self, node: ClusterNode, kind: int, body: tuple[Any, ...], rumors: tuple[Rumor, ...] | None = None
+    ) -> None:
         if node.address is not None:
             self.send(node.address, kind, body, rumors)
 
-    def request_sync(self, node: Node, address: Address | None = None) -> None:
+    def request_sync(self, node: ClusterNode, address: Address | None = None) -> None:
         """Exchange states with a member, by default at its known address."""
         address = address or node.address
         if address is not None:
             self._clock.mark_dirty()
             self._syncs.append(Sync(address, node.id))
 
-    def announce(self, node: Node, *, origin: bool) -> None:
+    def announce(self, node: ClusterNode, *, origin: bool) -> None:
         self.broadcast(record_rumor(node), bytes.fromhex(node.id), origin=origin)
 
     def broadcast(self, rumor: Rumor, subject: bytes, *, origin: bool) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from ..model.deltas import History
+from ..model.deltas import SlotChanges
 from ..model.effects import SlotMapChanged
 from ..model.member import (
     COUNTER_STEP_MAX,
     VERSION_MAJOR_STEP,
-    Node,
+    ClusterNode,
     NodeRecord,
     check_step,
     first_version,
@@ -34,19 +34,19 @@ class Records:
         self._registry = registry
         self._myself = view.myself
         self._slot_map = view.slot_map
-        self._history = History(self._myself.record)
+        self._history = SlotChanges(self._myself.record)
         self._myself.delta = self._history.delta(self._myself.record)
 
-    def add_node(self, record: NodeRecord) -> Node:
+    def add_node(self, record: NodeRecord) -> ClusterNode:
         self._clock.mark_dirty()
-        node = Node(record, boot=record.boot, joined_at_ms=self._clock.now_ms)
+        node = ClusterNode(record, boot=record.boot, joined_at_ms=self._clock.now_ms)
         self._view.nodes[record.id] = node
         self._view.member_index.on_join(node)
         self._view.digest ^= node.digest
         self._slot_map.update(node, self._view.nodes.values())
         return node
 
-    def replace_record(self, node: Node, record: NodeRecord) -> int:
+    def replace_record(self, node: ClusterNode, record: NodeRecord) -> int:
         """Store a new record of `node`, and return the slots whose owner changed."""
         self._clock.mark_dirty()
         self._view.digest ^= node.digest

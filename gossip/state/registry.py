@@ -14,7 +14,7 @@ from ..model.config import ClusterConfig
 from ..model.effects import DurabilityChanged
 from ..model.errors import Dropped
 from ..model.interfaces import LocalReplication
-from ..model.member import COUNTER_MAX, DIGEST_BITS, Node, check_step
+from ..model.member import COUNTER_MAX, DIGEST_BITS, ClusterNode, check_step
 from ..model.messages import Rumor, RumorKind
 from ..model.nodes_conf import SavedState
 from ..model.sync_set import SyncSet, unpack_sync_set
@@ -115,7 +115,7 @@ class Registry:
 
     # The sets
 
-    def set_of(self, node: Node) -> SyncSet | None:
+    def set_of(self, node: ClusterNode) -> SyncSet | None:
         """Return the set of a member's shard, or None if it has none."""
         return self.sets.get(node.record.shard_id)
 
@@ -125,7 +125,7 @@ class Registry:
         return known is not None and (self._myself.id, self.incarnation) in known.members
 
     @staticmethod
-    def is_current_incarnation(node: Node, incarnation: int) -> bool:
+    def is_current_incarnation(node: ClusterNode, incarnation: int) -> bool:
         """Return whether `incarnation` belongs to the running process of `node`, and not to an earlier one."""
         return 0 <= incarnation - node.boot < SHARD_CHANGES_MAX
 
@@ -156,7 +156,7 @@ class Registry:
         self.sets[sync_set.shard_id] = sync_set
         self._mix_digest(sync_set.digest() ^ (before.digest() if before is not None else 0))
 
-    def on_shard_changed(self, node: Node, old_shard_id: str) -> None:
+    def on_shard_changed(self, node: ClusterNode, old_shard_id: str) -> None:
         if node is self._myself:
             self.incarnation += 1
         self.drop_if_empty(old_shard_id)

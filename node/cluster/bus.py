@@ -102,7 +102,7 @@ class SlotMigrations(Protocol):
 
     @property
     def is_handing_off(self) -> bool: ...
-    def advance_exports(self) -> None: ...
+    def advance_outgoing(self) -> None: ...
     def on_slot_map_changed(self) -> None: ...
     def on_slots_lost(self, slots: Iterable[int]) -> None: ...
     def on_promotion(self) -> None: ...
@@ -445,10 +445,10 @@ class Bus(LocalReplication):
             effects.ResumeWrites: lambda effect: self._resume_writes(),
             effects.SlotsLost: self._delete_slots,
             effects.SlotMapChanged: lambda effect: self._slot_map_changed(),
-            effects.EpochReserved: lambda effect: self._migrations.advance_exports(),
+            effects.EpochReserved: lambda effect: self._migrations.advance_outgoing(),
             effects.KeysCounted: lambda effect: self.dispatcher.blocking.check_conditions(),
             effects.StateChanged: lambda effect: self.router.refresh(),
-            effects.DurabilityChanged: lambda effect: self._migrations.advance_exports(),
+            effects.DurabilityChanged: lambda effect: self._migrations.advance_outgoing(),
             effects.EpochStarted: lambda effect: self.durability.start_epoch(effect),
             effects.DiscardUncommitted: lambda effect: self.durability.discard(effect.reason),
             effects.DropData: self._drop_data,

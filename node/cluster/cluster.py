@@ -199,7 +199,7 @@ class Cluster:
     def reserve_epoch(self, node_id: str) -> int:
         """Return an epoch under which the given node may claim slots of this one, or 0 if there is none yet.
 
-        `Migrations.advance_exports` signals when to try again. Raises CommandError for an unknown node.
+        `Migrations.advance_outgoing` signals when to try again. Raises CommandError for an unknown node.
         """
         if not self.can_hand_off():
             return 0

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from pyredis_cluster.gossip.core import ClusterCore
-from pyredis_cluster.gossip.model.member import Node
+from pyredis_cluster.gossip.model.member import ClusterNode
 
 from ..execution.dispatch.dispatcher import Dispatcher
 from ..modules.shard_functions import RETRIED_CODES
@@ -71,7 +71,7 @@ class MetadataSharing:
             return False
         return True
 
-    def _home_of(self, database: Database) -> Node | None:
+    def _home_of(self, database: Database) -> ClusterNode | None:
         return self._core.slot_map.owners[database.home_slot]
 
     def on_time_slice(self) -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.member import Node
+from pyredis_cluster.gossip.model.member import ClusterNode
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..execution.acl.database_rules import databases_used
@@ -276,7 +276,7 @@ class ClusterRouter:
         return None if owner is core.myself else self.moved(client, slot, owner)
 
     def _route_replica_read(
-        self, client: Client, slot: int, keys: list[DatabaseKey], owner: Node
+        self, client: Client, slot: int, keys: list[DatabaseKey], owner: ClusterNode
     ) -> RedirectError | None:
         """Redirect a read of keys that this replica's primary may have moved to another node with MIGRATE."""
         move = self.dispatcher.journal.open_slots.by_slot.get(slot)
@@ -308,10 +308,10 @@ class ClusterRouter:
 
     # Redirect addresses
 
-    def moved(self, client: Client, slot: int, node: Node) -> RedirectError:
+    def moved(self, client: Client, slot: int, node: ClusterNode) -> RedirectError:
         return RedirectError(f"{slot} {self.endpoint(node)}:{node.record.client_port(self.uses_tls(client))}", "MOVED")
 
-    def ask(self, client: Client, slot: int, node: Node) -> RedirectError:
+    def ask(self, client: Client, slot: int, node: ClusterNode) -> RedirectError:
         return RedirectError(f"{slot} {self.endpoint(node)}:{node.record.client_port(self.uses_tls(client))}", "ASK")
 
     def uses_tls(self, client: Client) -> bool:
@@ -320,7 +320,7 @@ class ClusterRouter:
         connection = client.connection or (caller.connection if caller is not None else None)
         return connection.is_tls if connection is not None else self.dispatcher.config.tls_cluster
 
-    def endpoint(self, node: Node) -> str:
+    def endpoint(self, node: ClusterNode) -> str:
         """Return the host that clients are given for `node` (`cluster-preferred-endpoint-type`)."""
         kind = self.dispatcher.config.cluster_preferred_endpoint_type
         if kind == "hostname":

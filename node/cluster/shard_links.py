@@ -10,7 +10,7 @@ from typing import Final
 
 import hiredis
 from pyredis_cluster.gossip.core import ClusterCore
-from pyredis_cluster.gossip.model.member import Node
+from pyredis_cluster.gossip.model.member import ClusterNode
 
 from ..modules.replies import parse_error
 from ..modules.services import OnReply
@@ -25,7 +25,7 @@ UNSENT_MAX_BYTES: Final = 64 << 20
 class _Link:
     """A connection on which requests are pipelined. Once lost, it is replaced."""
 
-    def __init__(self, connector: Connector, node: Node) -> None:
+    def __init__(self, connector: Connector, node: ClusterNode) -> None:
         tls = connector.config.tls_cluster
         address = node.known_ip, node.record.client_port(tls)
         self.connection = connector.create(self, address, tls=tls, output_max_bytes=UNSENT_MAX_BYTES)
@@ -93,7 +93,7 @@ class ShardLinks:
     def split(self, slots: int) -> dict[str, int]:
         return {node.id: node.owned & slots for node in self.other_primaries() if node.owned & slots}
 
-    def other_primaries(self) -> list[Node]:
+    def other_primaries(self) -> list[ClusterNode]:
         nodes, myself = self._core.nodes.values(), self._core.myself
         return [each for each in nodes if each.is_primary and not (each is myself or each.failed or each.is_witness)]
 

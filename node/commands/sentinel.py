@@ -21,7 +21,7 @@ from ..protocol.errors import CommandError, NotIntegerError, as_text
 from ..protocol.reply import OK, array, bulk, bulk_array, integer, simple
 from ..replication.restart_guard import HELLO_CHANNEL
 from ..sentinel.core.hosts import parse_ip
-from ..sentinel.core.instances import Instance, Node, Vote
+from ..sentinel.core.instances import DataServer, Instance, Vote
 from ..sentinel.core.messages import EPOCH_MAX, Address
 from ..sentinel.core.monitor import Monitor
 from ..sentinel.core.settings import Options, Settings
@@ -403,7 +403,7 @@ def info_cache(client: Client, service: SentinelService, args: list[str]) -> byt
     Complexity: O(N) where N is the number of servers
     """
 
-    def entry(node: Node) -> bytes:
+    def entry(node: DataServer) -> bytes:
         text = client.resp.bulk_or_null(to_bytes(node.report.text) or None)
         return array([integer(report_age_ms(service.context, node)), text])
 

@@ -30,7 +30,7 @@ CLIENT_BLOCKED = 64
 CLIENT_CLOSING = 128
 CLIENT_NO_TOUCH = 256
 CLIENT_SCRIPT = 512
-CLIENT_IMPORT = 1024
+CLIENT_MIGRATION = 1024
 CLIENT_REPLICA = 2048
 CLIENT_PUBSUB = 4096
 CLIENT_TRACKING = 8192
@@ -42,12 +42,12 @@ CLIENT_SCOPED = 1 << 18
 CLIENT_JOINING = 1 << 19
 CLIENT_NO_LISTENERS = 1 << 20
 CLIENT_RECEIVES_PUSHES = CLIENT_PUBSUB | CLIENT_TRACKING | CLIENT_MONITOR
-CLIENT_TRUSTED = CLIENT_PRIMARY | CLIENT_IMPORT
+CLIENT_TRUSTED = CLIENT_PRIMARY | CLIENT_MIGRATION
 """The bits of `Client.flags`, which must stay below `permits.DATABASE_SHIFT`.
 
 CLIENT_AUTH: Has not authenticated yet.
 CLIENT_REPLY: CLIENT REPLY OFF or SKIP is in effect.
-CLIENT_IMPORT: Carries the commands of an incoming slot migration.
+CLIENT_MIGRATION: Carries the commands of an incoming slot migration.
 CLIENT_TRUSTED: A stream from our primary or a migration source. It is never redirected or paused.
 CLIENT_SCRIPT: Makes the calls of a running script or module, which must not block.
 CLIENT_REPLICA: Receives the replication stream, and therefore no replies.

@@ -1,4 +1,4 @@
-"""Logging in Redis's line format to standard output, `logfile` or syslog.
+"""Logging in Redis's line format.
 
 All modules use `logging.getLogger("pyredis")` with the levels debug, VERBOSE, info (Redis's notice) and warning.
 Anything that may contain keys, values, client names or user names is passed through `user_data`.
@@ -8,25 +8,10 @@ from __future__ import annotations
 
 import logging
 import os
-import sys
 import time
 import traceback
-from logging.handlers import SysLogHandler, WatchedFileHandler
-from typing import TextIO
-
-from ..config.config import Config
-from .files import TrackedPath
-from .platform import SYSLOG_SOCKET
 
 VERBOSE = 15
-NOTHING = logging.CRITICAL + 10
-LEVELS = {
-    "debug": logging.DEBUG,
-    "verbose": VERBOSE,
-    "notice": logging.INFO,
-    "warning": logging.WARNING,
-    "nothing": NOTHING,
-}
 
 PRIMARY, REPLICA, CHILD, SENTINEL = "M", "S", "C", "X"
 """The role letters in log lines."""
@@ -64,73 +49,20 @@ def _format_without_messages(error: BaseException) -> str:
     return "\n".join([text, *map(_format_without_messages, members)])
 
 
-_formatter = LineFormatter()
+formatter = LineFormatter()
 
 
 def user_data(text: str) -> str:
     """Return `text` for a log line, or a placeholder under `hide-user-data-from-log yes`."""
-    return REDACTED if _formatter.hides_user_data else text
+    return REDACTED if formatter.hides_user_data else text
 
 
 def set_role(letter: str) -> None:
     """Set the role letter for this process's log lines."""
-    _formatter.role = letter
-
-
-class _LogFileHandler(WatchedFileHandler):
-    """Follows log rotation, and a rename of the working directory."""
-
-    def __init__(self, path: str) -> None:
-        super().__init__(path)
-        self._path = TrackedPath(path)
-
-    def emit(self, record: logging.LogRecord) -> None:
-        self.baseFilename = str(self._path.locate())
-        super().emit(record)
-
-
-def open_log(config: Config) -> TextIO:
-    """Open the log destination for direct writes. The returned file does not follow log rotation."""
-    return open(config.logfile, "a") if config.logfile else sys.stdout
+    formatter.role = letter
 
 
 def log_descriptors() -> set[int]:
     """Return the log's file descriptors, which a forked child must keep open."""
     streams = (getattr(handler, "stream", None) for handler in logging.getLogger("pyredis").handlers)
     return {stream.fileno() for stream in streams if stream is not None}
-
-
-def configure_logging(config: Config) -> None:
-    """Set up the configured log handlers, and follow changes to `loglevel` and `hide-user-data-from-log`."""
-    if config.is_sentinel:
-        set_role(SENTINEL)
-    logger = logging.getLogger("pyredis")
-    for handler in logger.handlers[:]:
-        logger.removeHandler(handler)
-        handler.close()
-    target = _LogFileHandler(config.logfile) if config.logfile else logging.StreamHandler(sys.stdout)
-    target.setFormatter(_formatter)
-    logger.addHandler(target)
-    if config.syslog_enabled:
-        logger.addHandler(_syslog(config.syslog_ident, config.syslog_facility))
-    logger.propagate = False
-
-    def apply() -> None:
-        logger.setLevel(LEVELS[config.loglevel])
-        _formatter.hides_user_data = config.hide_user_data_from_log
-
-    apply()
-    config.on_change("loglevel", apply)
-    config.on_change("hide-user-data-from-log", apply)
-
-
-class _SysLog(SysLogHandler):
-    """A syslog handler that maps our levels to syslog priorities."""
-
-    priority_map = SysLogHandler.priority_map | {"VERBOSE": "info", "INFO": "notice"}
-
-
-def _syslog(ident: str, facility: str) -> SysLogHandler:
-    handler = _SysLog(SYSLOG_SOCKET, SysLogHandler.facility_names[facility])
-    handler.ident = f"{ident}[{os.getpid()}]: "
-    return handler

@@ -35,7 +35,7 @@ def find_linked(client: Client, key: bytes, name: bytes, box: type[Any]) -> Any:
     return stored.value if type(stored) is box and key in stored.value.linked_keys() else None
 
 
-def rename_links(client: Client, old: bytes, new: bytes) -> None:
+def rename_in_linked_keys(client: Client, old: bytes, new: bytes) -> None:
     """Update the values that are linked to a key that the client is about to rename.
 
     Raises:

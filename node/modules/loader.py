@@ -20,33 +20,33 @@ from .module import Directive, Listener, Module
 from .observers import ObserverType
 from .replies import encode_reply
 from .shard_functions import ShardFunction
-from .sources import BUILT_IN, ModuleError, forget, import_module
+from .sources import ModuleError, forget, load_source
 
 log = logging.getLogger("pyredis")
 
 
 class LoadedModule(NamedTuple):
-    """A module, and the file name or import path from which it was loaded."""
+    """A module, and the file name or import path from which it was loaded, which a built-in module lacks."""
 
     module: Module
     source: str
 
     @property
     def is_built_in(self) -> bool:
-        return self.source in BUILT_IN
+        return not self.source
 
 
 class Modules:
     """Adds the definitions of modules to a command table and a configuration. It starts with the built-in modules."""
 
-    def __init__(self, config: Config, table: CommandTable) -> None:
+    def __init__(self, config: Config, table: CommandTable, built_in: Sequence[Module]) -> None:
         self._config = config
         self._table = table
         self._loaded: dict[str, LoadedModule] = {}
         self.on_change: list[Callable[[], None]] = []
         """Called after a module has been loaded or unloaded."""
-        for source in () if config.is_sentinel else BUILT_IN:
-            self.load(source)
+        for module in built_in:
+            self._add(module, "", ())
 
     def __iter__(self) -> Iterator[LoadedModule]:
         return iter(self._loaded.values())
@@ -108,11 +108,14 @@ class Modules:
             ModuleError: If that fails. The node's commands and directives are then unchanged.
         """
         try:
-            module = import_module(source)
+            module = load_source(source)
         except ModuleError as error:
             if error.__cause__ is not None:
                 log.warning("The module %s failed to load", source, exc_info=error.__cause__)
             raise
+        self._add(module, source, settings)
+
+    def _add(self, module: Module, source: str, settings: Sequence[tuple[str, str]]) -> None:
         try:
             self._check_conflicts(module)
             values = _parse_settings(module, settings)

@@ -9,25 +9,15 @@ import os
 import sys
 from pathlib import Path
 from types import ModuleType
-from typing import Final
 
 from .module import Module
-
-BUILT_IN: Final = (
-    "pyredis_cluster.node.modules.builtin.json",
-    "pyredis_cluster.node.modules.builtin.probabilistic",
-    "pyredis_cluster.node.modules.builtin.search",
-    "pyredis_cluster.node.modules.builtin.timeseries",
-    "pyredis_cluster.node.modules.builtin.vectorset",
-)
-"""The modules that every node loads."""
 
 
 class ModuleError(Exception):
     """A module cannot be loaded or unloaded."""
 
 
-def import_module(source: str) -> Module:
+def load_source(source: str) -> Module:
     """Return the `Module` of a Python file or an import path. A file is run once, unless `forget` is called.
 
     Raises:
@@ -52,7 +42,7 @@ def is_file_name(source: str) -> bool:
 
 
 def forget(source: str) -> None:
-    """Make the next `import_module` run the module's code again."""
+    """Make the next `load_source` run the module's code again."""
     sys.modules.pop(_locate(Path(source).resolve())[0] if is_file_name(source) else source, None)
 
 

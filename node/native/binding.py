@@ -10,6 +10,7 @@ defragment, sends no heartbeat while a call holds the GIL, and its forked snapsh
 from __future__ import annotations
 
 import os
+import select
 import sysconfig
 from collections.abc import Callable
 from importlib import import_module
@@ -17,7 +18,6 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, TypeVar
 
-from ..host.platform import IS_LINUX
 from ..version import VERSION
 from .sources import sources_digest
 
@@ -36,7 +36,7 @@ class BindError(ImportError):
 
 def _load() -> tuple[ModuleType | None, str]:
     """Return the extension module, or None and the reason why it cannot be used."""
-    if not IS_LINUX:
+    if not hasattr(select, "epoll"):
         return None, "it needs Linux"
     if os.environ.get(DISABLED_BY):
         return None, f"{DISABLED_BY} is set"

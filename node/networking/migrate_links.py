@@ -24,7 +24,7 @@ class LinkError(Exception):
         self.why = why
 
 
-class Link:
+class MigrateLink:
     """A connection to one node, and the database selected on it (-1 if unknown)."""
 
     def __init__(self, connector: Connector, target: Address) -> None:
@@ -89,14 +89,14 @@ class MigrateLinks:
 
     def __init__(self, connector: Connector) -> None:
         self._connector = connector
-        self._links: dict[Address, Link] = {}
+        self._links: dict[Address, MigrateLink] = {}
         self.open_copies: Callable[[int], Callable[[bytes], None] | None] | None = None
         """`MovedKeys.open`, in a cluster."""
 
     def __len__(self) -> int:
         return len(self._links)
 
-    def get(self, target: Address, timeout_ms: int) -> Link:
+    def get(self, target: Address, timeout_ms: int) -> MigrateLink:
         """Return a cached link or connect a new one, blocking the node meanwhile. Raise `LinkError` on failure."""
         link = self._links.get(target)
         if link is not None and not link.is_usable:
@@ -105,7 +105,7 @@ class MigrateLinks:
         if link is None:
             if len(self._links) >= LINKS_MAX:
                 self.drop(min(self._links, key=lambda name: self._links[name].last_used_ms))
-            link = self._links[target] = Link(self._connector, target)
+            link = self._links[target] = MigrateLink(self._connector, target)
             try:
                 link.connect(timeout_ms)
             except LinkError:

@@ -22,7 +22,7 @@ from ..storage.journal.backlog import Backlog
 from .full_sync import FullSync
 from .identity import ID_LENGTH
 from .replica_link import ReplicaLink, SyncState
-from .restart_guard import History
+from .restart_guard import ReplicationProgress
 
 if TYPE_CHECKING:
     from .replication import Replication
@@ -168,7 +168,7 @@ class PrimarySide:
             return NO_REPLY
         if self._replication.shard and self._replication.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
-        self._replication.restart_guard.admit(link.address, History(replid, offset - 1), link.claim)
+        self._replication.restart_guard.admit(link.address, ReplicationProgress(replid, offset - 1), link.claim)
         backlog = self.backlog
         if backlog is not None and self.identity.shares_history(replid, offset) and backlog.holds(offset):
             self._enter(link)

@@ -30,7 +30,7 @@ from .identity import Identity
 from .local_expiry import expire_local_keys
 from .primary import PrimarySide
 from .primary_link import LinkState, PrimaryLink
-from .restart_guard import History, RestartGuard
+from .restart_guard import ReplicationProgress, RestartGuard
 from .transfer import Transfer
 
 log = logging.getLogger("pyredis")
@@ -259,7 +259,7 @@ class Replication:
         # Data that was saved without an offset cannot be compared with a replica's.
         is_comparable = loaded_offset or not any(map(len, self.dispatcher.keyspace.databases))
         if is_comparable and not self._config.cluster_enabled:
-            self.restart_guard.arm(History(self.identity.replid2, loaded_offset))
+            self.restart_guard.arm(ReplicationProgress(self.identity.replid2, loaded_offset))
 
     def restore(self, replid: str, offset: int, stream_database: int) -> None:
         """Restore the replication state that was saved with the loaded dataset."""

@@ -39,14 +39,14 @@ _MESSAGE: Final = (
 )
 
 
-class History(NamedTuple):
+class ReplicationProgress(NamedTuple):
     """How much a server has of the writes under a replication ID."""
 
     replid: str
     offset: int
 
 
-def is_ahead(replica: History, loaded: History, claim: bytes) -> bool:
+def is_ahead(replica: ReplicationProgress, loaded: ReplicationProgress, claim: bytes) -> bool:
     """Return whether a replica has writes that its primary has lost.
 
     Offsets are comparable only if the replica's history includes the loaded one. A replica that has not synced yet may
@@ -70,7 +70,7 @@ class RestartGuard:
         self._dispatcher = dispatcher
         self._pubsub = pubsub
         self._monitored_until_ms = self._armed_until_ms = 0
-        self._loaded = History("", 0)
+        self._loaded = ReplicationProgress("", 0)
         self._admitted: set[tuple[str, int]] = set()
         """The replicas that have synced since the restart, whose offsets therefore include new writes."""
 
@@ -83,7 +83,7 @@ class RestartGuard:
         if self._pubsub.channels.count(HELLO_CHANNEL.encode()):
             self._monitored_until_ms = self._clock.monotonic_ms + WINDOW_MS
 
-    def arm(self, loaded: History) -> None:
+    def arm(self, loaded: ReplicationProgress) -> None:
         """Start comparing replicas with the data that this primary has loaded."""
         self._loaded, self._armed_until_ms = loaded, self._clock.monotonic_ms + WINDOW_MS
 
@@ -92,7 +92,7 @@ class RestartGuard:
         self._armed_until_ms, self.ahead = 0, None
         self._dispatcher.remove_admission_check(Admission.RESTART_GUARD)
 
-    def admit(self, replica: tuple[str, int], history: History, claim: bytes) -> None:
+    def admit(self, replica: tuple[str, int], history: ReplicationProgress, claim: bytes) -> None:
         """Check a replica that asks for a sync. If it shows that this primary is behind, raise CommandError."""
         if self._clock.monotonic_ms >= self._armed_until_ms or replica in self._admitted:
             return

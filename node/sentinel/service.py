@@ -20,7 +20,7 @@ from ..networking.outgoing import Connector, DisconnectReason, Outgoing
 from ..networking.resolver import LOOKUPS_MAX, Resolver
 from .core import conf
 from .core.context import NEVER, Context
-from .core.effects import Close, Connect, Effect, Event, Link, Resolve, RunScript, Send
+from .core.effects import Close, Connect, Effect, Event, InstanceLink, Resolve, RunScript, Send
 from .core.hosts import HOSTS_MAX
 from .core.sentinel import Sentinel
 from .scripts import Scripts, find_script_problem
@@ -59,7 +59,7 @@ class SentinelService:
         self._connector = connector
         self._pubsub = pubsub
         self._user_lines = user_lines
-        self._connections: dict[Link, Outgoing] = {}
+        self._connections: dict[InstanceLink, Outgoing] = {}
         self._lookups: deque[str] = deque(maxlen=HOSTS_MAX)
         self._resolver = Resolver()
         self._save_failed_ms = NEVER
@@ -155,7 +155,7 @@ class SentinelService:
                     log.warning("Sentinel CRASH because of SENTINEL simulate-failure")
                     os._exit(CRASH_STATUS)
 
-    def on_connected(self, link: Link) -> None:
+    def on_connected(self, link: InstanceLink) -> None:
         link.on_connected(self._connections[link].local_ip)
 
     def info_fields(self) -> Fields:
@@ -177,7 +177,7 @@ class SentinelService:
 class _Receiver:
     """The owner of a link's `Outgoing` connection, which decodes its replies."""
 
-    def __init__(self, service: SentinelService, link: Link) -> None:
+    def __init__(self, service: SentinelService, link: InstanceLink) -> None:
         self._service = service
         self._link = link
         self._decoder = ReplyDecoder(decode_responses=True)

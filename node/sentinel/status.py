@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from .core.context import Context
-from .core.instances import Instance, Node, Peer
+from .core.instances import DataServer, Instance, Peer
 from .core.monitor import Monitor
 
 Fields = dict[str, object]
@@ -21,7 +21,7 @@ def describe(context: Context, monitor: Monitor, instance: Instance) -> Fields:
         "name": group.name_of(instance),
         "ip": host,
         "port": port,
-        "runid": instance.report.run_id if isinstance(instance, Node) else group.name_of(instance),
+        "runid": instance.report.run_id if isinstance(instance, DataServer) else group.name_of(instance),
         "flags": ",".join(_flags(monitor, instance)),
         "link-pending-commands": len(instance.link.pending),
         "link-refcount": 1,
@@ -33,7 +33,7 @@ def describe(context: Context, monitor: Monitor, instance: Instance) -> Fields:
         "o-down-time": age_ms(monitor.election.odown_since_ms) if is_primary else None,
         "down-after-milliseconds": group.settings.down_after_ms,
     }
-    if isinstance(instance, Node):
+    if isinstance(instance, DataServer):
         fields["info-refresh"] = report_age_ms(context, instance)
         fields["role-reported"] = instance.report.role or group.role_of(instance)
         fields["role-reported-time"] = age_ms(instance.role_since_ms)
@@ -45,7 +45,7 @@ def describe(context: Context, monitor: Monitor, instance: Instance) -> Fields:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def report_age_ms(context: Context, node: Node) -> int:
+def report_age_ms(context: Context, node: DataServer) -> int:
     """Return the age of a server's last INFO, or 0 if there is none."""
     return context.age_ms(node.reported_ms) if node.report.text else 0
 
@@ -90,7 +90,7 @@ def _primary_fields(monitor: Monitor) -> Fields:
     }
 
 
-def _replica_fields(node: Node) -> Fields:
+def _replica_fields(node: DataServer) -> Fields:
     report = node.report
     host, port = report.upstream or ("?", 0)
     return {

@@ -63,6 +63,7 @@ from ..host.allocated import Allocated
 from ..host.clock import Clock
 from ..host.internal_errors import restart_on_error, run_logging_errors
 from ..host.platform import POLLER_NAME
+from ..modules.builtin import BUILT_IN_MODULES
 from ..modules.listeners import KeyspaceListeners
 from ..modules.loader import Modules
 from ..modules.observers import Observers
@@ -155,7 +156,7 @@ class Server:
         config.on_change("proto-max-bulk-len", self._limit_requests)
 
         # Command execution
-        self.modules = Modules(config, table)
+        self.modules = Modules(config, table, () if config.is_sentinel else BUILT_IN_MODULES)
         if not config.is_sentinel:
             self.modules.load_configured()
         _rename_commands(config, table)
@@ -217,7 +218,7 @@ class Server:
             self.defragmenter,
             self.client_eviction,
             self._not_counted_bytes,
-            lambda: None if self._migrations is None else self._migrations.reject_imports(),
+            lambda: None if self._migrations is None else self._migrations.reject_incoming(),
         )
         self.reclaimer = Reclaimer(
             dispatcher, reactor, stats, latency, self.lazy_free, self.defragmenter, self.eviction, self.heap
@@ -477,7 +478,7 @@ class Server:
         for client in [*self.clients.values()]:
             idle = client.last_interaction_ms < oldest_ms and client.backend is None and not client.flags & _NEVER_IDLE
             # A rate-limited migration can be silent for long.
-            if idle and client.connection and not (self._migrations and self._migrations.slots_imported_by(client)):
+            if idle and client.connection and not (self._migrations and self._migrations.slots_sent_by(client)):
                 client.connection.close("idle timeout")
 
     def reset_stats(self) -> None:

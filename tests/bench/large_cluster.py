@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from pyredis_cluster.admin.bootstrap import create_cluster
-from pyredis_cluster.admin.connections import NodeLink
+from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.plan import plan_layout
 from pyredis_cluster.admin.waiting import wait_for
 from pyredis_cluster.errors import OperatorError
@@ -85,7 +85,7 @@ def _wait_until_healthy(cluster: LaunchedCluster) -> None:
         wait_for(lambda: next(filter(None, map(_describe_unhealthy, links)), None), READY_TIMEOUT_S)
 
 
-def _describe_unhealthy(link: NodeLink) -> str | None:
+def _describe_unhealthy(link: AdminConnection) -> str | None:
     with suppress(OperatorError):
         is_linked = "master_link_status:down" not in link.text("INFO", "replication")
         if is_linked and "cluster_state:ok" in link.text("CLUSTER", "INFO"):

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import parse_info
 from pyredis_cluster.admin.waiting import wait_for
@@ -33,7 +33,7 @@ class Server:
     """A running server and a connection to it."""
 
     process: psutil.Popen
-    link: NodeLink
+    link: AdminConnection
 
     @property
     def port(self) -> int:
@@ -54,8 +54,8 @@ def read_cpu_ns(pid: int) -> int:
     return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
 
 
-def connect(port: int, access: Access = DEFAULT_USER) -> NodeLink:
-    return NodeLink(Address(HOST, port), access)
+def connect(port: int, access: Access = DEFAULT_USER) -> AdminConnection:
+    return AdminConnection(Address(HOST, port), access)
 
 
 @contextmanager

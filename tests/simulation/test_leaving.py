@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.model.member import Node
+from pyredis_cluster.gossip.model.member import ClusterNode
 from pyredis_cluster.gossip.recovery.copies import Copies
 
 from tests.simulator.cluster import Simulation
@@ -42,7 +42,7 @@ def leave_shard(seed: int, *, with_faults: bool) -> list[bool]:
     decisions: list[bool] = []
     on_following = Copies.on_following
 
-    def check(copies: Copies, new_primary: Node) -> None:
+    def check(copies: Copies, new_primary: ClusterNode) -> None:
         on_following(copies, new_primary)
         decisions.append(copies.is_released())
         (node,) = (each for each in simulation.nodes if each.core and each.core.copies is copies)

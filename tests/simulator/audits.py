@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from pyredis_cluster.gossip.model.member import Node
+from pyredis_cluster.gossip.model.member import ClusterNode
 from pyredis_cluster.gossip.model.messages import Evidence
 
 from .network import DELAY_FAULT_MAX_MS
@@ -62,7 +62,7 @@ class Audits:
                     del self._marked[next(iter(self._marked))]
                 self._check_mark(host, subject)
 
-    def _check_mark(self, host: SimNode, subject: Node) -> None:
+    def _check_mark(self, host: SimNode, subject: ClusterNode) -> None:
         core, now_ms = host.core, self._simulation.now_ms
         assert core is not None
         window_ms = core.config.report_window_ms

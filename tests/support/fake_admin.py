@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import Member, Topology, UnreachableNode, parse_cluster_nodes
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -60,7 +60,7 @@ class FakeCluster:
             ]
             views = {view.node_id: view for view in parse_cluster_nodes("\n".join(lines))}
             if node.alive:
-                link = FakeLink(self, node, access)
+                link = FakeAdminConnection(self, node, access)
                 topology.members[node.node_id] = Member(link, views, {"cluster_state": "ok"}, {})
             else:
                 topology.unreachable[node.node_id] = UnreachableNode(views[node.node_id], "refused")
@@ -69,7 +69,7 @@ class FakeCluster:
         return topology
 
 
-class FakeLink(NodeLink):
+class FakeAdminConnection(AdminConnection):
     """A link to a `FakeCluster` node."""
 
     __slots__ = ("_cluster", "_node")

@@ -10,7 +10,7 @@ from ..._util import interrupts
 from ..._util.invocation import format_command
 from ...admin.acl import copy_users, read_login
 from ...admin.bootstrap import require_empty
-from ...admin.connections import NodeLink
+from ...admin.connections import AdminConnection
 from ...admin.durability import copy_min_replicas
 from ...admin.membership import add_node, choose_primary, fail_over, forget_node, prepare_node
 from ...admin.plan import Address
@@ -103,7 +103,7 @@ def join_node(
 
 
 def _invite(operator: Operator, target: Target, topology: Topology, address: Address, primary: Member | None) -> Member:
-    with closing(NodeLink(address, target.access)) as link, operator.console.status("joining"):
+    with closing(AdminConnection(address, target.access)) as link, operator.console.status("joining"):
         return add_node(topology, link, primary)
 
 
@@ -116,7 +116,7 @@ def _prepare(
         primary = topology.find(replica_of)
         if not primary.is_primary:
             raise OperatorError(f"{primary.address} is a replica, not a primary")
-    with closing(NodeLink(address, target.access)) as link:
+    with closing(AdminConnection(address, target.access)) as link:
         member = read_member(link)
         require_empty(member)
         if replica and primary is None:
@@ -133,7 +133,7 @@ def _prepare(
     return primary
 
 
-def _copy_settings(operator: Operator, link: NodeLink, values: dict[str, str]) -> None:
+def _copy_settings(operator: Operator, link: AdminConnection, values: dict[str, str]) -> None:
     apply_settings(link, values)
     operator.console.print(f"{link.address} now has the cluster's {', '.join(values)}")
     try:

@@ -63,7 +63,7 @@ class Disconnect(Exception):
     """The client's connection must be closed, because a command's outcome is unknown or messages may be lost."""
 
 
-class Topology(Protocol):
+class SlotOwners(Protocol):
     """The gateway's view of the cluster. It may lag, because nodes check every command themselves."""
 
     def owner(self, slot: int) -> str:

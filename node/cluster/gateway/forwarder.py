@@ -20,7 +20,7 @@ from ...execution.command import Command
 from ...host.clock import Clock
 from ...protocol.errors import CommandError, as_text
 from ...protocol.reply import OK, Resp2, array, bulk_array, integer
-from .effects import Batch, Disconnect, Operation, Outcome, Topology, Wait
+from .effects import Batch, Disconnect, Operation, Outcome, SlotOwners, Wait
 from .protocol import Args, control
 from .routes import Route
 
@@ -50,7 +50,7 @@ class Forwarder:
     An operation raises CommandError only if the command had no effect, and Disconnect if its effect is unknown.
     """
 
-    def __init__(self, topology: Topology, clock: Clock, config: Config, rng: Random) -> None:
+    def __init__(self, topology: SlotOwners, clock: Clock, config: Config, rng: Random) -> None:
         self._topology = topology
         self._clock = clock
         self._config = config

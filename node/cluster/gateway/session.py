@@ -35,7 +35,7 @@ from ...protocol.errors import CommandError, RedirectError
 from ...protocol.reply import OK, ZERO
 from ..routing import CROSSSLOT
 from .backend import STATE_COMMANDS
-from .effects import Batch, Disconnect, Driver, Operation, Topology, Wait
+from .effects import Batch, Disconnect, Driver, Operation, SlotOwners, Wait
 from .forwarder import Forwarder, is_error, scope
 from .identity import rules_digest
 from .protocol import Args, control
@@ -51,7 +51,9 @@ _ENDS_PUSHES: Final = frozenset({"unsubscribe", "punsubscribe", "sunsubscribe", 
 class Session:
     """Runs the commands in `queue`, in order. `run` is the generator that the driver advances."""
 
-    def __init__(self, client: Client, driver: Driver, topology: Topology, routes: Routes, eviction: Eviction) -> None:
+    def __init__(
+        self, client: Client, driver: Driver, topology: SlotOwners, routes: Routes, eviction: Eviction
+    ) -> None:
         self.queue: deque[Args] = deque()
         self.is_listening = False
         """Whether the client relies on pushes from every node: subscriptions, MONITOR or BCAST tracking."""

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ...execution.client import CLIENT_BLOCKED, CLIENT_IMPORT, Client
+from ...execution.client import CLIENT_BLOCKED, CLIENT_MIGRATION, Client
 from ...execution.connection import Connection
 from ...host.logging import user_data
 from ...persistence.checkpoints import NOT_SAVED, Checkpoint
@@ -45,11 +45,11 @@ RELEASE_WAIT_MS = 500
 """How long writes wait for the source to release the slots. After that, writes to those slots are rejected."""
 
 
-class SlotImport:
+class IncomingMigration:
     """An incoming job, which takes over reading from the source's `Connection`. `on_end` is called once."""
 
     def __init__(
-        self, migrations: Migrations, connection: Connection, job: Job, on_end: Callable[[SlotImport], None]
+        self, migrations: Migrations, connection: Connection, job: Job, on_end: Callable[[IncomingMigration], None]
     ) -> None:
         self._migrations = migrations
         self._dispatcher = migrations.dispatcher
@@ -79,7 +79,7 @@ class SlotImport:
         """The client that runs the source's commands."""
         return self._connection.client
 
-    def _listen(self, handler: SlotImport | Connection) -> None:
+    def _listen(self, handler: IncomingMigration | Connection) -> None:
         reactor, fd = self._migrations.reactor, self._connection.fd
         reactor.remove(fd)
         reactor.add(fd, handler, self._connection.watching)
@@ -143,7 +143,7 @@ class SlotImport:
     def _run_trusted(self, commands: list[list[bytes]]) -> None:
         """Run checked commands without ACL checks. Those that came with ESTABLISH, or come after FINISH, have them."""
         client, user = self.client, self.client.user
-        client.flags |= CLIENT_IMPORT
+        client.flags |= CLIENT_MIGRATION
         client.user = self._migrations.superuser
         try:
             with self._dispatcher.expiry_rule.applying():
@@ -289,5 +289,5 @@ class SlotImport:
 
     def _leave(self) -> None:
         self._dispatcher.keyspace.importing_slots -= self.slots
-        self.client.flags &= ~CLIENT_IMPORT
+        self.client.flags &= ~CLIENT_MIGRATION
         self._on_end(self)

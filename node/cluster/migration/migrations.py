@@ -31,12 +31,12 @@ from ...replication.replication import Replication
 from ...scripting.scripting import Scripting
 from ...server.shutdown import Shutdown
 from ..cluster import Cluster
-from .incoming import SlotImport
+from .incoming import IncomingMigration
 from .job import JOBS_KEPT_MAX, Job, JobState
 from .moved_keys import MovedKeys
-from .outgoing import SlotExport
+from .outgoing import OutgoingMigration
 from .purge import SlotPurge
-from .requests import ImportTasks
+from .requests import MigrationRequests
 
 EXPORTS_ACTIVE_MAX = 4
 """How many outgoing jobs run at a time. The others are queued."""
@@ -71,10 +71,10 @@ class Migrations:
         self._keyspace = self.dispatcher.keyspace
         self._blocking = self.dispatcher.blocking
         self._state = self.dispatcher.state
-        self._exports: dict[str, SlotExport] = {}
-        self._waiting: deque[SlotExport] = deque()
-        self._imports: dict[Client, SlotImport] = {}
-        self._import_tasks = ImportTasks(self.dispatcher, self.cluster, self.shards)
+        self._outgoing: dict[str, OutgoingMigration] = {}
+        self._waiting: deque[OutgoingMigration] = deque()
+        self._incoming: dict[Client, IncomingMigration] = {}
+        self._requests = MigrationRequests(self.dispatcher, self.cluster, self.shards)
         self._ended: deque[Job] = deque(maxlen=JOBS_KEPT_MAX)
         self._cleaning: list[Job] = []
         self._pausing: dict[Job, int] = {}
@@ -90,7 +90,7 @@ class Migrations:
         self.moved_keys = MovedKeys(self.dispatcher.config, self.cluster, self.shards, lambda: self.is_shard_persistent)
         self._keyspace.is_leftover = self._is_leftover
         self._keyspace.hidden_slots = self.hidden_slots
-        self._keyspace.on_flush.append(lambda: self._abort_imports("the database was flushed"))
+        self._keyspace.on_flush.append(lambda: self._abort_incoming("the database was flushed"))
 
     # Admin commands
 
@@ -110,9 +110,9 @@ class Migrations:
         elif known.state.is_final:
             raise CommandError(f"The slot migration has ended: {known.message}")
 
-    def start_import_task(self, slots: Sequence[int]) -> Job:
+    def request_migration(self, slots: Sequence[int]) -> Job:
         """Ask the owner of `slots` to migrate them to this node (CLUSTER MIGRATION IMPORT), or raise CommandError."""
-        return self._import_tasks.start(slots, self._active_jobs())
+        return self._requests.start(slots, self._active_jobs())
 
     def _queue(self, job: Job) -> None:
         cluster = self.cluster
@@ -125,7 +125,7 @@ class Migrations:
         if len(self._waiting) >= EXPORTS_WAITING_MAX:
             raise CommandError("Too many slot migrations are waiting")
         self._log_event(job, "notice", "started")
-        self._waiting.append(SlotExport(self, job, address, self._export_ended))
+        self._waiting.append(OutgoingMigration(self, job, address, self._on_outgoing_end))
         self._start_waiting()
 
     def _require_not_migrating(self, slots: Sequence[int]) -> None:
@@ -136,35 +136,35 @@ class Migrations:
             raise CommandError("There is already an active migration of these slots")
 
     def _start_waiting(self) -> None:
-        while self._waiting and len(self._exports) < EXPORTS_ACTIVE_MAX:
+        while self._waiting and len(self._outgoing) < EXPORTS_ACTIVE_MAX:
             export = self._waiting.popleft()
-            self._exports[export.job.name] = export
+            self._outgoing[export.job.name] = export
             export.start()
 
     def cancel_all(self) -> None:
         """Cancel every outgoing job whose handoff has not begun (CLUSTER CANCELSLOTMIGRATIONS)."""
-        for export in self._exports_to_end():
+        for export in self._outgoing_to_end():
             export.cancel()
 
     def cancel(self, names: Container[str]) -> None:
         """Cancel the named jobs and import task, unless their handoff has begun (CLUSTER MIGRATION CANCEL)."""
-        if (task := self._import_tasks.active) and task.name in names:
-            self._import_tasks.cancel("user request")
-        for found in [each for each in self._imports.values() if each.job.name in names]:
+        if (task := self._requests.active) and task.name in names:
+            self._requests.cancel("user request")
+        for found in [each for each in self._incoming.values() if each.job.name in names]:
             found.abort("cancelled by the operator", JobState.CANCELLED)
-        exports = [each for each in (*self._waiting, *self._exports.values()) if each.job.name in names]
+        exports = [each for each in (*self._waiting, *self._outgoing.values()) if each.job.name in names]
         self._waiting = deque(each for each in self._waiting if each.job.name not in names)
         for export in exports:
             export.cancel()
 
-    def _exports_to_end(self) -> list[SlotExport]:
+    def _outgoing_to_end(self) -> list[OutgoingMigration]:
         """Return all outgoing jobs, and empty the queue so that ending one does not start another."""
         waiting, self._waiting = self._waiting, deque()
-        return [*waiting, *self._exports.values()]
+        return [*waiting, *self._outgoing.values()]
 
     def _active_jobs(self) -> list[Job]:
-        exports = [export.job for export in [*self._exports.values(), *self._waiting]]
-        return exports + [item.job for item in self._imports.values()]
+        exports = [export.job for export in [*self._outgoing.values(), *self._waiting]]
+        return exports + [item.job for item in self._incoming.values()]
 
     def jobs(self) -> list[Job]:
         """Return the active and the recently ended jobs, newest first."""
@@ -173,7 +173,7 @@ class Migrations:
 
     def tasks(self) -> list[Job]:
         """Like `jobs`, but with one entry for all attempts of an import task: the task, or on its source the latest."""
-        tasks = self._import_tasks
+        tasks = self._requests
         tasks.update()
         by_name: dict[str, Job] = {}
         for job in filter(None, (tasks.active, *tasks.ended, *self.jobs())):
@@ -185,7 +185,7 @@ class Migrations:
 
         Local keys of those slots are half imported or about to be purged. A replica cannot know when that is the case.
         """
-        is_moving_keys = self._imports or self.purge.is_active or self._promotion_check is not None
+        is_moving_keys = self._incoming or self.purge.is_active or self._promotion_check is not None
         return self.cluster.slots_of_other_shards() if self._state.is_replica or is_moving_keys else 0
 
     @property
@@ -197,8 +197,8 @@ class Migrations:
 
     # Source side
 
-    def _export_ended(self, export: SlotExport) -> None:
-        self._exports.pop(export.job.name, None)
+    def _on_outgoing_end(self, export: OutgoingMigration) -> None:
+        self._outgoing.pop(export.job.name, None)
         if export.job.state is JobState.CLEANUP:
             self._log_event(export.job, "notice", f"moved {export.job.keys_moved} keys")
             self._cleaning.append(export.job)
@@ -217,12 +217,12 @@ class Migrations:
     @property
     def has_snapshot_child(self) -> bool:
         """Whether a forked child is writing the snapshot of an outgoing job."""
-        return any(export.is_forked for export in self._exports.values())
+        return any(export.is_forked for export in self._outgoing.values())
 
     @property
     def buffered_bytes(self) -> int:
         """The memory taken by data that outgoing jobs have not sent yet."""
-        return sum(export.buffered_bytes for export in self._exports.values())
+        return sum(export.buffered_bytes for export in self._outgoing.values())
 
     def pause_writes(self, job: Job, duration_ms: int = FOREVER_MS) -> None:
         """Pause client writes for `duration_ms`, or until every job that paused them has resumed them."""
@@ -249,7 +249,7 @@ class Migrations:
 
     def on_slot_map_changed(self) -> None:
         """Resume writes and waiting claims if the claimed slots have been released."""
-        self._import_tasks.update()
+        self._requests.update()
         claimed = [job for job in self._pausing if not job.exporting]
         if claimed and not self.cluster.is_awaiting_release():
             for job in claimed:
@@ -259,15 +259,15 @@ class Migrations:
     def on_slots_lost(self, slots: Iterable[int]) -> None:
         self.purge.add(slots)
 
-    def advance_exports(self) -> None:
+    def advance_outgoing(self) -> None:
         """Advance the outgoing jobs that were waiting for the voters to reserve or confirm an epoch."""
-        for export in [*self._exports.values()]:
+        for export in [*self._outgoing.values()]:
             export.proceed()
             export.continue_take_back()
 
     def fail_overridden_handoffs(self) -> None:
         """Fail all handoffs in progress, because this node has taken an epoch above their reserved ones."""
-        for export in [*self._exports.values()]:
+        for export in [*self._outgoing.values()]:
             export.fail_overridden_handoffs()
 
     def on_purge_progress(self) -> None:
@@ -294,11 +294,11 @@ class Migrations:
             try:
                 self._require_importable(client, job)
                 if job.is_requested:
-                    self._import_tasks.accept(job)
+                    self._requests.accept(job)
             except CommandError as error:
                 return error.encode()
             assert client.connection is not None
-            self._imports[client] = SlotImport(self, client.connection, job, self._import_ended)
+            self._incoming[client] = IncomingMigration(self, client.connection, job, self._on_incoming_end)
             return OK
 
         reply = start_when_empty()
@@ -322,7 +322,7 @@ class Migrations:
     def _require_importable(self, client: Client, job: Job) -> None:
         if self._state.is_replica:
             raise CommandError("Only a master can import slots")
-        if client.connection is None or client in self._imports or not client.may_block:
+        if client.connection is None or client in self._incoming or not client.may_block:
             raise CommandError("This connection can't import slots")
         if not self.cluster.is_owned_by(job.slots, job.source_id):
             raise CommandError("The source does not own the slots")
@@ -330,9 +330,9 @@ class Migrations:
             raise CommandError("I can't take over slots now")
         self._require_not_migrating(job.slots)
 
-    def find_import(self, client: Client, name: bytes) -> SlotImport:
+    def find_incoming(self, client: Client, name: bytes) -> IncomingMigration:
         """Return the import that `client` is sending, or raise CommandError."""
-        found = self._imports.get(client)
+        found = self._incoming.get(client)
         if found is None or found.job.name.encode() != name:
             raise CommandError("No such slot migration")
         return found
@@ -398,16 +398,16 @@ class Migrations:
         self.release_replies()
         self._blocking.check_conditions()
 
-    def slots_imported_by(self, client: Client) -> frozenset[int]:
+    def slots_sent_by(self, client: Client) -> frozenset[int]:
         """Return the slots that `client` is filling. There are none unless it is the source of a migration."""
-        return self._imports[client].slots if client in self._imports else frozenset()
+        return self._incoming[client].slots if client in self._incoming else frozenset()
 
-    def _abort_imports(self, reason: str) -> None:
-        for found in [*self._imports.values()]:
+    def _abort_incoming(self, reason: str) -> None:
+        for found in [*self._incoming.values()]:
             found.abort(reason)
 
-    def _import_ended(self, ended: SlotImport) -> None:
-        del self._imports[ended.client]
+    def _on_incoming_end(self, ended: IncomingMigration) -> None:
+        del self._incoming[ended.client]
         self._ended.append(ended.job)
         if ended.job.state is not JobState.SUCCESS:
             self.purge.add(ended.job.slots)
@@ -416,7 +416,7 @@ class Migrations:
 
     def forget(self, client: Client) -> None:
         """Abort the import of a client that has disconnected."""
-        found = self._imports.get(client)
+        found = self._incoming.get(client)
         if found is not None:
             found.abort("the source's connection was closed")
 
@@ -425,15 +425,15 @@ class Migrations:
         if self._shard_saves:
             self._end_shard_saves()
             self._blocking.check_conditions()
-        for found in [*self._imports.values()]:
+        for found in [*self._incoming.values()]:
             found.release_replies()
 
-    def reject_imports(self) -> None:
+    def reject_incoming(self) -> None:
         """Fail all imports, because memory is over the limit and no other key can be evicted."""
-        for found in [*self._imports.values()]:
+        for found in [*self._incoming.values()]:
             found.reject(_NO_MEMORY)
             if found.job.is_requested:  # Every retry would evict this node's own keys again.
-                self._import_tasks.cancel(str(_NO_MEMORY))
+                self._requests.cancel(str(_NO_MEMORY))
 
     # Role changes and timers
 
@@ -443,10 +443,10 @@ class Migrations:
 
     def abort_for_role_change(self, reason: str) -> None:
         """End all jobs that can still be ended, because this node's role is changing."""
-        for export in self._exports_to_end():
+        for export in self._outgoing_to_end():
             if export.job.state is not JobState.HANDOFF or self._state.is_replica:
                 export.fail(reason)
-        self._abort_imports(reason)
+        self._abort_incoming(reason)
         if self._state.is_replica:
             self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
             self.purge.clear()
@@ -455,14 +455,14 @@ class Migrations:
 
     def cron(self) -> None:
         """Check timeouts and slot ownership, and start a purge that is due after a promotion."""
-        for export in [*self._exports.values()]:
+        for export in [*self._outgoing.values()]:
             export.cron()
-        for found in [*self._imports.values()]:
+        for found in [*self._incoming.values()]:
             if not self.cluster.is_owned_by(found.job.slots, found.job.source_id):
                 found.abort("the source does not own the slots any more")
         self.checkpoints.start_waiting()
         self.release_replies()
-        self._import_tasks.cron()
+        self._requests.cron()
         self.moved_keys.cron()
         self._tracked = {move: save for move, save in self._tracked.items() if self.cluster.is_ours(move[0])}
         if self._promotion_check is not None and self._promotion_check.is_reached():

@@ -83,11 +83,11 @@ class _SaveRequest:
     is_done: bool = False
 
 
-class SlotExport:
+class OutgoingMigration:
     """An outgoing job, which owns a connection and subscribes to the journal. `on_end` is called once."""
 
     def __init__(
-        self, migrations: Migrations, job: Job, address: Address, on_end: Callable[[SlotExport], None]
+        self, migrations: Migrations, job: Job, address: Address, on_end: Callable[[OutgoingMigration], None]
     ) -> None:
         self._dispatcher = migrations.dispatcher
         self._clock = migrations.dispatcher.clock

@@ -27,7 +27,7 @@ RETRY_DELAY_MAX_MS = 30_000
 """Each attempt may fork the source, so the delay grows with every failure."""
 
 
-class ImportTasks:
+class MigrationRequests:
     """The active task, of which there is at most one, and the recently ended ones."""
 
     def __init__(self, dispatcher: Dispatcher, cluster: Cluster, shards: Shards) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ...execution.client import CLIENT_IMPORT, Client
+from ...execution.client import CLIENT_MIGRATION, Client
 from ...execution.command import Command, command, key
 from ...protocol.arguments.numbers import integer_or_none
 from ...protocol.errors import CommandError, as_text
@@ -51,7 +51,7 @@ def import_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
     is_transaction = any(write.name != RESTORE_BATCH for _, write, _ in writes)
     writes.append((original_db, dispatcher.table.original[b"set"], [b"SET", checkpoint, new]))
     before = dispatcher.keyspace.dirty
-    client.flags |= CLIENT_IMPORT
+    client.flags |= CLIENT_MIGRATION
     if is_transaction:
         dispatcher.journal.begin()
     try:
@@ -68,7 +68,7 @@ def import_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
     finally:
         if is_transaction:
             dispatcher.journal.commit()
-        client.flags &= ~CLIENT_IMPORT
+        client.flags &= ~CLIENT_MIGRATION
         client.db = original_db
         if dispatcher.keyspace.dirty != before:
             client.propagate_as()

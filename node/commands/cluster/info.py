@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.member import NEVER, Node
+from pyredis_cluster.gossip.model.member import NEVER, ClusterNode
 
 from ...cluster.bus_report import info_fields
 from ...cluster.cluster import Cluster
@@ -100,11 +100,11 @@ def count_failure_reports(server: Server, client: Client, args: list[bytes]) -> 
 # SLOTS and SHARDS
 
 
-def _offset(cluster: Cluster, node: Node) -> int:
+def _offset(cluster: Cluster, node: ClusterNode) -> int:
     return cluster.bus.offset() if node is cluster.core.myself else cluster.core.copies.offset_of(node)
 
 
-def _endpoint(server: Server, client: Client, node: Node) -> bytes:
+def _endpoint(server: Server, client: Client, node: ClusterNode) -> bytes:
     """Encode a node for CLUSTER SLOTS: its preferred endpoint, port, ID and additional metadata."""
     cluster = server.cluster
     kind = client.config.cluster_preferred_endpoint_type
@@ -145,7 +145,7 @@ def slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     return array([entry for _, entry in sorted(entries)])
 
 
-def _shard_node(server: Server, client: Client, node: Node) -> bytes:
+def _shard_node(server: Server, client: Client, node: ClusterNode) -> bytes:
     cluster, record = server.cluster, node.record
     offset = _offset(cluster, node)
     fields = [
@@ -167,8 +167,8 @@ def _shard_node(server: Server, client: Client, node: Node) -> bytes:
     return client.resp.map([item for name, value in fields for item in (bulk(name), value)])
 
 
-def _shards(members: Sequence[Node]) -> list[list[Node]]:
-    shards: dict[str, list[Node]] = {}
+def _shards(members: Sequence[ClusterNode]) -> list[list[ClusterNode]]:
+    shards: dict[str, list[ClusterNode]] = {}
     for node in members:
         shards.setdefault(node.record.shard_id, []).append(node)
     for shard in shards.values():

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection
 from typing import Final
 
-from ...execution.client import CLIENT_IMPORT, Client
+from ...execution.client import CLIENT_MIGRATION, Client
 from ...execution.command import command
 from ...execution.dispatch.partial_writes import journal_keys
 from ...persistence.rdb.batch import decode_batch
@@ -87,7 +87,7 @@ def _require_permission(client: Client, keys: Collection[bytes]) -> None:
 def _require_slots(server: Server, client: Client, keys: Collection[bytes]) -> None:
     database = client.db
     slots = map(key_slot if database.pinned_slot is None else database.slot_of, keys)
-    if imported := server.migrations.slots_imported_by(client):
+    if imported := server.migrations.slots_sent_by(client):
         if not imported.issuperset(slots):
             raise CommandError("The batch has a key outside the slots of this migration")
     elif database.served is None or not all(map(database.served.__getitem__, slots)):
@@ -97,7 +97,7 @@ def _require_slots(server: Server, client: Client, keys: Collection[bytes]) -> N
 def _journal_entries(client: Client, entries: list[Entry], replaced: Collection[bytes]) -> None:
     journal, index = client.dispatcher.journal, client.db.index
     # Transactions are slow to replay, and the keys of an unfinished migration or import are discarded anyway.
-    needs_transactions = not client.flags & CLIENT_IMPORT
+    needs_transactions = not client.flags & CLIENT_MIGRATION
     pairs_by_slot: defaultdict[int, list[bytes]] = defaultdict(list)
     for _, key, value, expiry_ms in entries:
         if type(value) is not bytes:

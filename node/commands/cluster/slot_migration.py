@@ -147,7 +147,7 @@ def migration(server: Server, client: Client, args: list[bytes]) -> bytes:
         case b"IMPORT":
             if len(args) % 2 == 0:
                 raise client.command.arity_error()
-            return bulk(migrations.start_import_task(_parse_ranges(args[3:])).name.encode())
+            return bulk(migrations.request_migration(_parse_ranges(args[3:])).name.encode())
         case b"STATUS":
             return array([_describe_task(client, task) for task in _select_tasks(client, migrations.tasks(), args[3:])])
         case b"CANCEL":
@@ -203,9 +203,9 @@ def sync_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     migrations = server.migrations
     verb = args[2].upper()
     if verb == b"FINISH" and len(args) == 5:
-        return migrations.find_import(client, args[3]).finish(args, parse_integer(args[4]))
+        return migrations.find_incoming(client, args[3]).finish(args, parse_integer(args[4]))
     if verb == b"SAVE" and len(args) == 5:
-        migrations.find_import(client, args[3]).save(args[4])
+        migrations.find_incoming(client, args[3]).save(args[4])
         return OK
     if verb == b"TRACK" and len(args) == 5:
         migrations.track_moved_keys(parse_slot(args[3]), args[4])

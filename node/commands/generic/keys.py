@@ -11,7 +11,7 @@ from itertools import repeat
 from ...execution.client import CLIENT_TRUSTED, Client
 from ...execution.command import KeySpec, command, key, keys
 from ...execution.scope import visible_slots
-from ...modules.linked_keys import rename_links
+from ...modules.linked_keys import rename_in_linked_keys
 from ...protocol.arguments.numbers import INT_MAX, parse_integer_between
 from ...protocol.arguments.options import Options, flag, option
 from ...protocol.errors import CommandError, NoSuchKeyError, RedirectError
@@ -197,7 +197,7 @@ def rename(client: Client, args: list[bytes]) -> bytes:
         raise NoSuchKeyError
     if args[1] != args[2]:
         db.lookup_write(args[2])  # an expired destination emits its event first
-        rename_links(client, args[1], args[2])
+        rename_in_linked_keys(client, args[1], args[2])
         _move(db, args[1], db, args[2], b"rename")
     return OK
 
@@ -223,7 +223,7 @@ def renamenx(client: Client, args: list[bytes]) -> bytes:
         raise NoSuchKeyError
     if db.lookup_write(args[2]) is not None:
         return ZERO
-    rename_links(client, args[1], args[2])
+    rename_in_linked_keys(client, args[1], args[2])
     _move(db, args[1], db, args[2], b"rename")
     return ONE
 

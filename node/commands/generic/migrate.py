@@ -10,7 +10,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...execution.client import Client
 from ...execution.command import KeySpec, command
-from ...networking.migrate_links import Link, LinkError, MigrateLinks
+from ...networking.migrate_links import LinkError, MigrateLink, MigrateLinks
 from ...networking.outgoing import Address, DisconnectReason
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.arguments.options import Options, as_given, everything, flag, option
@@ -204,7 +204,7 @@ def _transfer(
         return accepted, rejection
 
 
-def _handshake(link: Link, request: _Request) -> list[bytes]:
+def _handshake(link: MigrateLink, request: _Request) -> list[bytes]:
     handshake = []
     if request.credentials:
         handshake.append(encode_command([b"AUTH", *request.credentials]))

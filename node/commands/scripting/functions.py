@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from ...execution.client import CLIENT_IMPORT, CLIENT_TRUSTED, Client
+from ...execution.client import CLIENT_MIGRATION, CLIENT_TRUSTED, Client
 from ...execution.command import Command, command, numkeys
 from ...protocol.arguments.glob import matches
 from ...protocol.arguments.options import Options, flag, option
@@ -76,7 +76,7 @@ def function_load(scripting: Scripting, client: Client, args: list[bytes]) -> by
         if word.lower() != b"replace":
             raise CommandError(f"Unknown option given: {as_text(word)}")
     functions = scripting.functions
-    if client.flags & CLIENT_IMPORT:
+    if client.flags & CLIENT_MIGRATION:
         client.db.keyspace.dirty += functions.adopt(args[-1])
         return OK
     _protect_import_marker(client, parse_shebang(args[-1])[:1])

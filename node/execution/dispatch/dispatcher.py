@@ -30,8 +30,8 @@ from ..client import (
     CLIENT_BLOCKED,
     CLIENT_CACHING,
     CLIENT_CLOSING,
-    CLIENT_IMPORT,
     CLIENT_JOINING,
+    CLIENT_MIGRATION,
     CLIENT_MONITOR,
     CLIENT_NO_TOUCH,
     CLIENT_PUBSUB,
@@ -291,7 +291,7 @@ class Dispatcher:
     def _admit(self, client: Client, args: list[bytes]) -> bytes:
         """Check, then reject, postpone, queue or call a command (Redis: processCommand)."""
         try:
-            client.last_command = command = self.table.resolve(args, for_replay=bool(client.flags & CLIENT_IMPORT))
+            client.last_command = command = self.table.resolve(args, for_replay=bool(client.flags & CLIENT_MIGRATION))
         except CommandError as unknown:
             return self.reject_unknown(client, args, unknown)
         rejection = self.check_admission(client, command, args) if command.takes(len(args)) else command.arity_error()

@@ -13,7 +13,7 @@ from ...native.binding import overridden_in_c
 from ...protocol.arguments.glob import matches
 from ..acl.user import Patterns
 from ..client import (
-    CLIENT_IMPORT,
+    CLIENT_MIGRATION,
     CLIENT_MULTI,
     CLIENT_NO_LISTENERS,
     CLIENT_NO_WRITES,
@@ -30,7 +30,7 @@ DATABASE_SHIFT = 22
 """A client's permits are filed under its flags, with the number of its database in the bits from here on."""
 
 _CACHEABLE_FLAGS = (
-    CLIENT_IMPORT
+    CLIENT_MIGRATION
     | CLIENT_MULTI
     | CLIENT_NO_LISTENERS
     | CLIENT_NO_WRITES
@@ -69,7 +69,7 @@ def grant_permit(client: Client, command: Command, name: bytes, action: Action |
         return
     if (patterns := user.sufficient_patterns(command, index)) != ():
         check_mask = -1 if command.name == "exec" else command.check_mask  # Any check may apply to a queued command.
-        is_routed = bool(command.check_mask & CHECK_KEYS) and not client.flags & CLIENT_IMPORT
+        is_routed = bool(command.check_mask & CHECK_KEYS) and not client.flags & CLIENT_MIGRATION
         permits[name] = Permit(command, action, check_mask, patterns, is_routed)
 
 

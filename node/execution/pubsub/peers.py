@@ -16,7 +16,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import Dropped
-from pyredis_cluster.gossip.model.member import Node
+from pyredis_cluster.gossip.model.member import ClusterNode
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ...networking.outgoing import Connector, DisconnectReason
@@ -50,7 +50,7 @@ class Feed:
     The node acknowledges each request with an integer. Everything else that it sends is a message.
     """
 
-    def __init__(self, peers: Peers, node: Node) -> None:
+    def __init__(self, peers: Peers, node: ClusterNode) -> None:
         self.node_id = node.id
         self.is_late = False
         """Whether the node missed an acknowledgement deadline."""

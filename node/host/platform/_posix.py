@@ -1,4 +1,4 @@
-"""The portable backend, written for macOS. `_linux` documents the interface, and docs/reference/platforms.md the differences."""
+"""The portable backend, for macOS. See `_linux` for the interface and docs/reference/platforms.md for its limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the core asks its driver to do, and the `Link` through which the two share a connection."""
+"""What the core asks its driver to do, and the `InstanceLink` through which the two share a connection."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def ignore(reply: object) -> None:
     """Discard a reply."""
 
 
-class Link:
+class InstanceLink:
     """One connection, which matches replies to their commands. A link that has closed is replaced, not reopened.
 
     Attributes:
@@ -58,21 +58,21 @@ class Link:
 class Connect(NamedTuple):
     """Open a connection. Report to the link's `on_connected` and `on_reply`, and `close` it if it fails."""
 
-    link: Link
+    link: InstanceLink
     address: Address
 
 
 class Send(NamedTuple):
     """Send a command, as soon as the connection is established."""
 
-    link: Link
+    link: InstanceLink
     args: tuple[str, ...]
 
 
 class Close(NamedTuple):
     """Close a connection."""
 
-    link: Link
+    link: InstanceLink
 
 
 class Resolve(NamedTuple):

@@ -12,7 +12,7 @@ from typing import Final
 
 from .context import NEVER, Context
 from .group import Group
-from .instances import Node, Peer, Vote
+from .instances import DataServer, Peer, Vote
 
 ANSWER_LIFETIME_PERIODS: Final = 5
 JITTER_MS: Final = 1000
@@ -104,7 +104,7 @@ class Election:
             on_reply = partial(self._on_answer, peer, primary, request)
             peer.send("SENTINEL", "is-master-down-by-addr", *args, on_reply=on_reply)
 
-    def _on_answer(self, peer: Peer, primary: Node, request: Vote, reply: object) -> None:
+    def _on_answer(self, peer: Peer, primary: DataServer, request: Vote, reply: object) -> None:
         match reply:
             case [int(is_down), str(leader), int(epoch)] if primary is self._group.primary:
                 peer.sees_primary_down, peer.answered_ms = is_down == 1, self._context.now_ms

@@ -16,7 +16,7 @@ from ...replication.restart_guard import BEHIND
 from .context import Context
 from .election import JITTER_MS, Election
 from .group import Group
-from .instances import Node
+from .instances import DataServer
 from .messages import Report, parse_report
 from .selection import choose_follower, choose_replacement
 
@@ -50,9 +50,9 @@ class Failover:
     def __init__(self, context: Context, group: Group, election: Election, *, is_manual: bool) -> None:
         self.is_manual = is_manual
         self.state = "wait_start"
-        self.selected: Node | None = None
-        self.paused: Node | None = None
-        self.progress: dict[Node, str] = {}
+        self.selected: DataServer | None = None
+        self.paused: DataServer | None = None
+        self.progress: dict[DataServer, str] = {}
         self._context = context
         self._group = group
         self._election = election
@@ -101,7 +101,7 @@ class Failover:
             yield
         return True
 
-    def _enter(self, state: str, node: Node) -> None:
+    def _enter(self, state: str, node: DataServer) -> None:
         self.state = state
         self._group.notify(f"+failover-state-{state.replace('_', '-')}", node)
 
@@ -140,7 +140,7 @@ class Failover:
         if self.is_manual:  # A primary that still counts as down may already be taking writes again.
             yield from self._wait(REPORTS_TIMEOUT_MS, lambda: old.is_fresh or old.is_refusing)
 
-        def is_state_known(node: Node) -> bool:
+        def is_state_known(node: DataServer) -> bool:
             is_silent = node.is_down and node.silence_ms > group.settings.down_after_ms and node.ping_status != BEHIND
             return node.is_fresh or node.is_refusing or is_silent
 
@@ -158,12 +158,12 @@ class Failover:
             return False  # It has been down, and `master-reboot-down-after-period` asks not to wait for it.
         return old.is_fresh and old.report.is_primary and not old.report.is_behind
 
-    def _select_follower(self) -> Steps[Node]:
+    def _select_follower(self) -> Steps[DataServer]:
         """Wait for a replica that is in sync. Just after another failover, there may be none yet."""
         yield from self._wait(REPORTS_TIMEOUT_MS, lambda: choose_follower(self._group, self._context.now_ms))
         return self._select(choose_follower(self._group, self._context.now_ms))
 
-    def _select(self, node: Node | None) -> Node:
+    def _select(self, node: DataServer | None) -> DataServer:
         if node is None:
             raise _Abort("no-good-slave")
         self.selected = node
@@ -172,7 +172,7 @@ class Failover:
 
     # Planned handover
 
-    def _hand_over(self, new: Node) -> Steps[None]:
+    def _hand_over(self, new: DataServer) -> Steps[None]:
         """Stop the old primary's writes, and wait until `new` has all of them.
 
         The pause only spares the clients errors while the replica catches up. Safety rests on the fence, which does
@@ -213,7 +213,7 @@ class Failover:
                     return before, after
         raise _Abort("master-refused")
 
-    def _catch_up(self, new: Node, target: Report) -> Steps[None]:
+    def _catch_up(self, new: DataServer, target: Report) -> Steps[None]:
         def has_caught_up() -> bool:
             return new.is_fresh and new.report.replid == target.replid and new.report.offset >= target.offset
 
@@ -232,7 +232,7 @@ class Failover:
 
     # Promotion
 
-    def _promote(self, new: Node) -> Steps[None]:
+    def _promote(self, new: DataServer) -> Steps[None]:
         run_id = new.report.run_id
         self._enter("send_slaveof_noone", new)
         new.reconfigure(new)
@@ -244,7 +244,7 @@ class Failover:
             raise _Abort("slave-timeout")
         self._group.notify("+promoted-slave", new)
 
-    def _announce(self, new: Node, epoch: int) -> None:
+    def _announce(self, new: DataServer, epoch: int) -> None:
         """Direct the peers to the new primary, and then the clients of the old one."""
         group, old = self._group, self._old
         self._enter("reconf_slaves", old)
@@ -259,7 +259,7 @@ class Failover:
 
     # Reconfiguration
 
-    def _reconfigure_replicas(self, new: Node) -> Steps[None]:
+    def _reconfigure_replicas(self, new: DataServer) -> Steps[None]:
         """Point the replicas at the new primary, `parallel-syncs` at a time."""
         group, started_ms = self._group, self._context.now_ms
         yield  # The old primary may have been promoted itself, and is then still marked as down.
@@ -276,11 +276,11 @@ class Failover:
             yield
         group.notify("+failover-end", new)
 
-    def _repoint(self, node: Node, event: str) -> None:
+    def _repoint(self, node: DataServer, event: str) -> None:
         node.reconfigure(self._group.primary)
         self._record(node, SENT, event)
 
-    def _update_progress(self, new: Node) -> list[Node]:
+    def _update_progress(self, new: DataServer) -> list[DataServer]:
         """Update `progress`, and return the replicas that are still worth waiting for."""
         for node, stage in self.progress.items():
             if stage == SENT and node.follows(new):
@@ -291,6 +291,6 @@ class Failover:
                 self._record(node, DONE, "+slave-reconf-done")
         return [node for node in self._group.replicas if not node.is_down and self.progress.get(node) != DONE]
 
-    def _record(self, node: Node, stage: str, event: str) -> None:
+    def _record(self, node: DataServer, stage: str, event: str) -> None:
         self.progress[node] = stage
         self._group.notify(event, node)

@@ -8,7 +8,7 @@ from typing import Final
 from ...replication.restart_guard import HELLO_CHANNEL
 from .context import Context
 from .effects import Event, RunScript
-from .instances import MISSED_HELLOS_MAX, Instance, Node, Peer
+from .instances import MISSED_HELLOS_MAX, DataServer, Instance, Peer
 from .messages import Address, Hello, Report, parse_hello
 from .settings import GroupSettings
 from .signatures import sign, verify
@@ -35,15 +35,15 @@ class Group:
         self.name = name
         self.settings = settings
         self.config_epoch = 0
-        self.primary = Node(context, self, address)
-        self.replicas: list[Node] = []
+        self.primary = DataServer(context, self, address)
+        self.replicas: list[DataServer] = []
         self.peers: dict[str, Peer] = {}
         self._context = context
         self._hosts = context.hosts
         self._on_hello = on_hello
 
     @property
-    def nodes(self) -> list[Node]:
+    def nodes(self) -> list[DataServer]:
         return [self.primary, *self.replicas]
 
     @property
@@ -52,11 +52,11 @@ class Group:
 
     # Membership
 
-    def find_node(self, address: Address) -> Node | None:
+    def find_node(self, address: Address) -> DataServer | None:
         return next((node for node in self.nodes if self._hosts.is_same(node.address, address)), None)
 
-    def add_replica(self, address: Address) -> Node:
-        self.replicas.append(Node(self._context, self, address))
+    def add_replica(self, address: Address) -> DataServer:
+        self.replicas.append(DataServer(self._context, self, address))
         self._context.is_saved = False
         return self.replicas[-1]
 
@@ -69,10 +69,10 @@ class Group:
         """Close all links, and forget everything but the primary's address."""
         for instance in self.instances:
             instance.disconnect()
-        self.primary, self.replicas, self.peers = Node(self._context, self, self.primary.address), [], {}
+        self.primary, self.replicas, self.peers = DataServer(self._context, self, self.primary.address), [], {}
         self._context.is_saved = False
 
-    def switch_primary(self, new: Node, config_epoch: int, my_role: str) -> None:
+    def switch_primary(self, new: DataServer, config_epoch: int, my_role: str) -> None:
         """Record the result of a failover, of which this Sentinel was the "leader" or an "observer"."""
         old = self.primary
         self.replicas = [node for node in (*self.replicas, old) if node is not new]
@@ -92,13 +92,13 @@ class Group:
 
     # Discovery
 
-    def on_report(self, node: Node, previous: Report) -> None:
+    def on_report(self, node: DataServer, previous: Report) -> None:
         report, expected_role = node.report, self.role_of(node)
         if report.role != (previous.role or expected_role):
             event = "+role-change" if report.role == expected_role else "-role-change"
             self.notify(event, node, f"new reported role is {report.role}")
         if report.upstream is not None:
-            self._hosts.resolve(report.upstream)  # `Node.follows` needs its IP.
+            self._hosts.resolve(report.upstream)  # `DataServer.follows` needs its IP.
         if node is self.primary:
             self.discover_replicas()
 
@@ -115,7 +115,7 @@ class Group:
         if len({node.report.run_id for node in reporting}) == len(reporting):
             return
         listed = {*map(self.find_node, self.primary.report.replicas)}
-        by_run_id: dict[str, Node] = {}
+        by_run_id: dict[str, DataServer] = {}
         for node in sorted(reporting, key=lambda node: (node is not self.primary, node not in listed)):
             if (kept := by_run_id.setdefault(node.report.run_id, node)) is not node:
                 self.notify("-slave-alias", node, f"#same server as {kept.address}")
@@ -127,7 +127,7 @@ class Group:
     def _passwords(self) -> tuple[str, str]:
         return self.settings.password, self._context.peer_credentials[1]
 
-    def on_message(self, node: Node, text: str) -> None:
+    def on_message(self, node: DataServer, text: str) -> None:
         """Pass on a hello from a server's channel, if only a Sentinel can have published it.
 
         The addresses in a hello are sent passwords. Redis's Sentinels do not sign, but they also greet this one
@@ -181,7 +181,7 @@ class Group:
         primary = self._hosts.announced(self.primary.address)
         hello = Hello(sender, context.my_id, context.current_epoch, self.name, primary, self.config_epoch)
         instance.send("PUBLISH", HELLO_CHANNEL, hello)
-        if isinstance(instance, Node) and instance.report.run_id and not instance.report.protects_hellos:
+        if isinstance(instance, DataServer) and instance.report.run_id and not instance.report.protects_hellos:
             instance.send("PUBLISH", HELLO_CHANNEL, sign(str(hello), instance.report.run_id, self._passwords))
         instance.greeted_ms = context.now_ms
 

@@ -10,7 +10,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 
 from ...replication.restart_guard import BEHIND, HELLO_CHANNEL
 from .context import NEVER, Context
-from .effects import Link, OnReply, ignore
+from .effects import InstanceLink, OnReply, ignore
 from .messages import Address, Report, parse_report
 from .settings import GroupSettings
 
@@ -28,9 +28,9 @@ class Owner(Protocol):
 
     def notify(self, event: str, instance: Instance, detail: str = "") -> None: ...
 
-    def on_report(self, node: Node, previous: Report) -> None: ...
+    def on_report(self, node: DataServer, previous: Report) -> None: ...
 
-    def on_message(self, node: Node, text: str) -> None: ...
+    def on_message(self, node: DataServer, text: str) -> None: ...
 
 
 class Vote(NamedTuple):
@@ -52,7 +52,7 @@ class Instance:
 
     def __init__(self, context: Context, owner: Owner, address: Address) -> None:
         self.address = address
-        self.link = Link(context.emit)
+        self.link = InstanceLink(context.emit)
         self.ping_status = ""
         self.awaited_since_ms: int | None = None
         self.down_since_ms: int | None = None
@@ -79,7 +79,7 @@ class Instance:
     def silence_ms(self) -> int:
         return 0 if self.awaited_since_ms is None else self._context.age_ms(self.awaited_since_ms)
 
-    def send(self, name: str, *args: object, on_reply: OnReply | None = None, link: Link | None = None) -> None:
+    def send(self, name: str, *args: object, on_reply: OnReply | None = None, link: InstanceLink | None = None) -> None:
         """Send a command. By default, an error becomes an event and any other reply is discarded."""
         name = self._owner.settings.renamed_commands.get(name, name)
         (link or self.link).send((name, *map(str, args)), on_reply or self._report_error)
@@ -115,8 +115,8 @@ class Instance:
         self.link = self._open_link("cmd")
         self._ping()
 
-    def _open_link(self, purpose: str) -> Link:
-        link = Link(self._context.emit)
+    def _open_link(self, purpose: str) -> InstanceLink:
+        link = InstanceLink(self._context.emit)
         if address := self._context.hosts.resolve(self.address):
             link.open(address)
         user, password = self._credentials()
@@ -162,7 +162,7 @@ class Peer(Instance):
         return self._context.peer_credentials
 
 
-class Node(Instance):
+class DataServer(Instance):
     """A primary or a replica. It is also polled with INFO, and has a second link that receives hellos.
 
     Attributes:
@@ -179,16 +179,16 @@ class Node(Instance):
         self.rebooted_ms: int | None = None
         self.reported_ms = self._polled_ms = self._heard_ms = NEVER
         self._refreshes = 0
-        self._subscription = Link(context.emit)
+        self._subscription = InstanceLink(context.emit)
 
     @property
     def is_connected(self) -> bool:
         return self.link.is_connected and self._subscription.is_connected and not self._subscription.pending
 
-    def is_same_server(self, other: Node) -> bool:
+    def is_same_server(self, other: DataServer) -> bool:
         return other is self or self.report.run_id == other.report.run_id != ""
 
-    def follows(self, other: Node) -> bool:
+    def follows(self, other: DataServer) -> bool:
         upstream = self.report.upstream
         return upstream is not None and self._context.hosts.is_same(upstream, other.address)
 
@@ -230,7 +230,7 @@ class Node(Instance):
             self.send(*command)
         self.send("EXEC", on_reply=on_reply)
 
-    def reconfigure(self, primary: Node) -> None:
+    def reconfigure(self, primary: DataServer) -> None:
         """Make it follow `primary`, or be the primary. Its clients are disconnected, so that they ask again."""
         host, port = ("NO", "ONE") if self.is_same_server(primary) else self._context.hosts.announced(primary.address)
         kills = [("CLIENT", "KILL", "TYPE", kind) for kind in ("normal", "pubsub")]

@@ -9,7 +9,7 @@ from .context import Context
 from .election import Election
 from .failover import FENCE_MAX_MS, FENCE_PORT, Failover
 from .group import Group
-from .instances import Instance, Node
+from .instances import DataServer, Instance
 from .messages import Hello
 from .selection import rank_replicas
 
@@ -95,7 +95,7 @@ class Monitor:
                 self.group.notify("+convert-to-slave" if node.report.is_primary else "+fix-slave-config", node)
                 node.reconfigure(primary)
 
-    def _grace_ms(self, stray: Node) -> int:
+    def _grace_ms(self, stray: DataServer) -> int:
         if stray.report.upstream is None or stray.report.upstream.port == FENCE_PORT:
             return STRAY_HELLO_PERIODS * self._context.timing.publish_period_ms
         return self.group.settings.failover_timeout_ms  # A leader may be holding it back for `parallel-syncs`.

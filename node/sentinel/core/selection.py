@@ -8,28 +8,28 @@ from pyredis_cluster.gossip.model.position import Position
 from pyredis_cluster.gossip.recovery.rule import Copy, choose
 
 from .group import Group
-from .instances import Node
+from .instances import DataServer
 
 LINK_DOWN_FACTOR: Final = 10
 """A replica is too stale if it lost its primary this many `down-after-milliseconds` before that went down."""
 
 
-def rank_replicas(group: Group, now_ms: int) -> list[Node]:
+def rank_replicas(group: Group, now_ms: int) -> list[DataServer]:
     """Return the replicas that may be promoted, in Redis's order: by priority, then offset, then run ID."""
     outage_ms = now_ms - group.primary.alive_ms
     link_down_max_ms = outage_ms + LINK_DOWN_FACTOR * group.settings.down_after_ms
 
-    def is_eligible(node: Node) -> bool:
+    def is_eligible(node: DataServer) -> bool:
         is_up = not node.is_down and not node.is_refusing and bool(node.report.role)
         return is_up and node.report.priority != 0 and node.report.link_down_ms <= link_down_max_ms
 
-    def rank(node: Node) -> tuple[int, int, str]:
+    def rank(node: DataServer) -> tuple[int, int, str]:
         return node.report.priority, -node.report.inherited_offset, node.report.run_id
 
     return sorted(filter(is_eligible, group.replicas), key=rank)
 
 
-def choose_follower(group: Group, now_ms: int) -> Node | None:
+def choose_follower(group: Group, now_ms: int) -> DataServer | None:
     """Return the best replica that is in sync with a working primary."""
     ranked = rank_replicas(group, now_ms)
     return next(
@@ -37,7 +37,7 @@ def choose_follower(group: Group, now_ms: int) -> Node | None:
     )
 
 
-def choose_replacement(group: Group, now_ms: int) -> Node | None:
+def choose_replacement(group: Group, now_ms: int) -> DataServer | None:
     """Return the best server to take the place of a primary that does not work."""
     primary = group.primary
     if not primary.is_fresh or (primary.report.is_primary and not primary.report.is_behind):
@@ -48,7 +48,7 @@ def choose_replacement(group: Group, now_ms: int) -> Node | None:
     return _choose_copy(group)
 
 
-def _choose_copy(group: Group) -> Node | None:
+def _choose_copy(group: Group) -> DataServer | None:
     """Choose by the rule of docs/guides/recovery.md, when the primary answers but has lost data or its role.
 
     The primary is then one candidate among the others. If it has lost data, a replica that has more is intact, and any
@@ -59,7 +59,7 @@ def _choose_copy(group: Group) -> Node | None:
         return None
     intact_offset = primary.report.inherited_offset + (1 if primary.report.is_behind else 0)
 
-    def describe(node: Node) -> Copy:
+    def describe(node: DataServer) -> Copy:
         report, offset = node.report, _comparable_offset(group, node)
         can_lead = node is primary or report.priority != 0
         return Copy(
@@ -76,7 +76,7 @@ def _choose_copy(group: Group) -> Node | None:
     return next((node for node in group.nodes if winner and str(node.address) == winner.node_id), None)
 
 
-def _comparable_offset(group: Group, node: Node) -> int:
+def _comparable_offset(group: Group, node: DataServer) -> int:
     """Return how much a server has of the history that the primary had before it failed."""
     primary, report = group.primary, node.report
     if primary.report.is_behind and report.replid == primary.report.replid:

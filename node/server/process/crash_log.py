@@ -9,8 +9,8 @@ from __future__ import annotations
 import faulthandler
 
 from ...config.config import Config
-from ...host.logging import open_log
 from ...native.binding import native
+from .log_handlers import open_log
 
 WATCHDOG_MIN_MS = 200
 """Twice the interval between calls to `reset_watchdog`, to avoid false alarms."""

@@ -8,7 +8,7 @@ import pytest
 from pyredis_cluster.client.core.cache import INVALIDATIONS, SILENCE_MAX_MS, CachingOperations
 from pyredis_cluster.client.core.plans import Command
 from pyredis_cluster.client.protocol.errors import ClusterUnreachableError, ConnectionLostError, RequestTimeoutError
-from pyredis_cluster.client.transport.push_connection import Link
+from pyredis_cluster.client.transport.push_connection import PushConnection
 from pyredis_cluster.client.transport.socket_stream import Address
 from pyredis_cluster.gossip.model.slots import key_slot
 
@@ -46,7 +46,7 @@ class CachingNodes(FakeNodes):
 
 @pytest.fixture
 def nodes(monkeypatch: pytest.MonkeyPatch) -> CachingNodes:
-    monkeypatch.setattr(Link, "receive", lambda link: None)
+    monkeypatch.setattr(PushConnection, "receive", lambda link: None)
     nodes = CachingNodes()
     nodes.data |= {LOW: b"1", HIGH: b"1"}
     return nodes
@@ -64,14 +64,14 @@ def test_reply_is_cached_until_it_is_invalidated(nodes: CachingNodes) -> None:
 def test_a_backlog_of_invalidations_is_read_to_its_end(nodes: CachingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     backlog = [b"other", b"another", LOW]
 
-    def receive(link: Link) -> None:
+    def receive(link: PushConnection) -> None:
         if backlog:
             link.incoming.append([b"message", INVALIDATIONS, [backlog.pop(0)]])
             link.has_activity = True
 
     nodes.execute("GET", LOW)
     nodes.data[LOW] = b"2"
-    monkeypatch.setattr(Link, "receive", receive)
+    monkeypatch.setattr(PushConnection, "receive", receive)
     assert nodes.execute("GET", LOW) == b"2"
 
 

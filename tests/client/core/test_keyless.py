@@ -10,7 +10,7 @@ import hiredis
 import pytest
 from pyredis_cluster.client.core.operations import Operations
 from pyredis_cluster.client.core.plans import Command
-from pyredis_cluster.client.core.routing import Router, Topology
+from pyredis_cluster.client.core.routing import Deployment, Router
 from pyredis_cluster.client.core.slot_map import Shard
 from pyredis_cluster.client.core.transactions import TransactionState
 from pyredis_cluster.client.protocol.errors import NotRoutableError
@@ -28,7 +28,7 @@ FOR_THE_TRANSACTION = ("ping", "wait", "waitaof", "script|load", "script|exists"
 class OfflineOperations(Operations):
     """Gets its COMMAND INFO from an in-process node."""
 
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: Deployment) -> None:
         super().__init__(Router(SERVERS, ClientOptions(), Random(0)), lambda: 0)
         self.router.adopt([(0, 8191, Shard(SERVERS[0])), (8192, 16383, Shard(SERVERS[1]))], 0, topology)
         self.node = Node()
@@ -59,7 +59,7 @@ class OfflineOperations(Operations):
 
 @pytest.mark.parametrize("mode", ["single", "pipeline", "multi"])
 def test_ring_sends_a_keyless_command_to_all_servers_or_to_none(mode: str) -> None:
-    ring = OfflineOperations(Topology.RING)
+    ring = OfflineOperations(Deployment.RING)
     names = [each.name for each in ring.keyless] + ["eval", "evalsha", "fcall", "eval_ro", "evalsha_ro", "fcall_ro"]
     allowed = {*ANY_SERVER, *CHANNEL_SERVER, *BY_SLOT, *(FOR_THE_TRANSACTION if mode == "multi" else ())}
     checked = [name for name in names if allowed.isdisjoint([name, name.partition("|")[0]])]
@@ -69,7 +69,7 @@ def test_ring_sends_a_keyless_command_to_all_servers_or_to_none(mode: str) -> No
 
 @pytest.mark.parametrize("mode", ["single", "pipeline", "multi"])
 def test_cluster_client_follows_the_tips_that_say_how_to_merge_replies(mode: str) -> None:
-    cluster = OfflineOperations(Topology.CLUSTER)
+    cluster = OfflineOperations(Deployment.CLUSTER)
     allowed = {"ping", "client|setname", "client|setinfo", *(FOR_THE_TRANSACTION if mode == "multi" else ())}
     for command in cluster.keyless:
         tips = " ".join(command.tips)

@@ -17,7 +17,7 @@ from pyredis_cluster.client.protocol.errors import (
     reply_error,
 )
 from pyredis_cluster.client.protocol.resp import INCOMPLETE, ReplyDecoder
-from pyredis_cluster.client.transport.push_connection import Link
+from pyredis_cluster.client.transport.push_connection import PushConnection
 from pyredis_cluster.client.transport.socket_stream import Address
 
 from .test_operations import HALF, A, B, FakeCluster, key_in
@@ -32,7 +32,7 @@ class FakeNodes(FakeCluster):
         super().__init__(**options)
         self.down: set[Address] = set()
         self.frozen: set[Address] = set()
-        self.links: list[Link] = []
+        self.links: list[PushConnection] = []
         self.later: list[Callable[[], None]] = []
         self.listener = Listener(self.operations, report_confirmations=report_confirmations)
 
@@ -41,7 +41,7 @@ class FakeNodes(FakeCluster):
             if effect.address in self.down:
                 effect.error = ConnectionLostError("can't connect")
             else:
-                effect.link = Link(effect.address, wire=None)  # type: ignore[arg-type]
+                effect.link = PushConnection(effect.address, wire=None)  # type: ignore[arg-type]
                 self.links.append(effect.link)
         elif isinstance(effect, Send):
             self.serve(effect.links)
@@ -59,7 +59,7 @@ class FakeNodes(FakeCluster):
         else:
             super().perform(effect)
 
-    def serve(self, links: list[Link]) -> None:
+    def serve(self, links: list[PushConnection]) -> None:
         for link in links:
             if link.address in self.down:
                 link.error = ConnectionLostError("reset")
@@ -83,7 +83,7 @@ class FakeNodes(FakeCluster):
         else:
             super().answer(batch)
 
-    def push(self, link: Link, reply: Any) -> None:
+    def push(self, link: PushConnection, reply: Any) -> None:
         link.incoming.append(reply)
         link.has_activity = True
 
@@ -98,7 +98,7 @@ class FakeNodes(FakeCluster):
         message: Message | None = self.run(self.listener.next_message(timeout_ms))
         return message
 
-    def at(self, address: Address) -> Link:
+    def at(self, address: Address) -> PushConnection:
         """Return the only link to a node."""
         (link,) = [link for link in self.links if link.address == address]
         return link

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 
 import pytest
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.errors import NodeUnreachable
 
@@ -15,6 +15,6 @@ from pyredis_cluster.errors import NodeUnreachable
 )
 def test_default_timeout_grows_with_the_pipeline(count: int, given_ms: int | None, limit_ms: int) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        link = NodeLink(Address(*silent.getsockname()), Access(timeout_ms=20))
+        link = AdminConnection(Address(*silent.getsockname()), Access(timeout_ms=20))
         with pytest.raises(NodeUnreachable, match=f"no reply .* within {limit_ms} ms"):
             link.pipeline([("PING",)] * count, given_ms)

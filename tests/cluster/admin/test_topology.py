@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import (
     Member,
@@ -30,7 +30,7 @@ NODES = f"""\
 
 def member(text: str, port: int) -> Member:
     views = {view.node_id: view for view in parse_cluster_nodes(text)}
-    return Member(NodeLink(Address("127.0.0.1", port), Access()), views, {"cluster_state": "ok"}, {})
+    return Member(AdminConnection(Address("127.0.0.1", port), Access()), views, {"cluster_state": "ok"}, {})
 
 
 def test_a_line_gives_address_flags_epoch_slots_and_open_slots() -> None:
@@ -111,8 +111,8 @@ def test_error_lists_every_unreachable_seed() -> None:
 
 
 def test_a_node_that_loads_its_data_counts_as_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
-    link = NodeLink(Address("127.0.0.1", 7000), Access())
+    link = AdminConnection(Address("127.0.0.1", 7000), Access())
     loading = ResponseError("LOADING Redis is loading the dataset in memory")
-    monkeypatch.setattr(NodeLink, "pipeline", lambda self, commands: [loading for _ in commands])
+    monkeypatch.setattr(AdminConnection, "pipeline", lambda self, commands: [loading for _ in commands])
     with pytest.raises(NodeUnreachable, match="still loading its data"):
         read_member(link)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from pyredis_cluster import testing
 from pyredis_cluster.admin.bootstrap import create_cluster
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.backup.create import take_backup
@@ -104,7 +104,10 @@ def test_backup_is_consistent_and_restores_into_another_layout(
 
 def test_backup_ends_only_its_own_pause(clusters: tuple[LaunchedCluster, LaunchedCluster], tmp_path: Path) -> None:
     addresses = clusters[1].addresses
-    with closing(NodeLink(addresses[0], ACCESS)) as paused, closing(NodeLink(addresses[1], ACCESS)) as other:
+    with (
+        closing(AdminConnection(addresses[0], ACCESS)) as paused,
+        closing(AdminConnection(addresses[1], ACCESS)) as other,
+    ):
         paused.call("CLIENT", "PAUSE", 600_000, "WRITE")
         try:
             take_backup(addresses, ACCESS, tmp_path / "b", on_progress)
@@ -156,7 +159,7 @@ def test_restore_writes_nothing_if_the_target_rejects_part_of_the_backup(
     redis.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     with testing.LocalCluster(shards=1, replicas=0) as source:
         address = Address("127.0.0.1", source.nodes[0].port)
-        with closing(NodeLink(address, ACCESS)) as link:
+        with closing(AdminConnection(address, ACCESS)) as link:
             link.call("FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 1 end)")
             link.call("SET", "key", "from database 0")
             link.call("SELECT", database)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.errors import NodeRefused
@@ -31,20 +31,20 @@ def cluster(tmp_path: Path) -> Iterator[LaunchedCluster]:
 
 
 @pytest.fixture
-def links(cluster: LaunchedCluster) -> Iterator[list[NodeLink]]:
-    found = [NodeLink(address, Access()) for address in cluster.addresses]
+def links(cluster: LaunchedCluster) -> Iterator[list[AdminConnection]]:
+    found = [AdminConnection(address, Access()) for address in cluster.addresses]
     yield found
     for link in found:
         link.close()
 
 
-def refusal(link: NodeLink, *command: object) -> str:
+def refusal(link: AdminConnection, *command: object) -> str:
     with pytest.raises(NodeRefused) as caught:
         link.call(*command)
     return caught.value.message
 
 
-def test_a_witness_votes_and_does_nothing_else(cluster: LaunchedCluster, links: list[NodeLink]) -> None:
+def test_a_witness_votes_and_does_nothing_else(cluster: LaunchedCluster, links: list[AdminConnection]) -> None:
     primary, replica, witness = links
     witness_id = witness.call("CLUSTER", "MYID").decode()
     assert "is a witness" in refusal(replica, "CLUSTER", "REPLICATE", witness_id)

@@ -6,7 +6,7 @@ import io
 from dataclasses import replace
 
 import pytest
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.topology import Member, Topology, UnreachableNode, parse_cluster_nodes
 from pyredis_cluster.diagnostics.check import Findings, format_slots
 from pyredis_cluster.diagnostics.render import (
@@ -49,7 +49,7 @@ def _member(line: str, info: dict[str, str], state: str = "ok") -> Member:
     views = {view.node_id: view for view in parse_cluster_nodes(line)}
     myself = next(view for view in views.values() if "myself" in view.flags)
     assert myself.address is not None
-    return Member(NodeLink(myself.address, Access()), views, {"cluster_state": state}, info)
+    return Member(AdminConnection(myself.address, Access()), views, {"cluster_state": state}, info)
 
 
 def _cluster(replica_info: dict[str, str]) -> Topology:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from pyredis_cluster.admin.bootstrap import create_cluster
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.backup.layout import Servers
 from pyredis_cluster.client.protocol.errors import ClientError
@@ -56,7 +56,7 @@ def contents(*ports: int) -> Contents:
     return found
 
 
-def _read_value(link: NodeLink, key: bytes, kind: bytes, digest: object) -> object:
+def _read_value(link: AdminConnection, key: bytes, kind: bytes, digest: object) -> object:
     """Return the digest, except for types in whose digests the servers treat field TTLs or scores differently."""
     if kind == b"zset":
         items = link.call("ZRANGE", key, 0, -1, "WITHSCORES")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.errors import NodeRefused
@@ -26,7 +26,7 @@ def node(target: LocalCluster) -> Node:
     return node
 
 
-def apply(node: Node | NodeLink, expected: str, new: str, *lines: str) -> None:
+def apply(node: Node | AdminConnection, expected: str, new: str, *lines: str) -> None:
     batch = encode_commands(line.encode().split() for line in lines)
     node.call("CLUSTER", "IMPORTBATCH", "{a}checkpoint", expected, new, batch)
 
@@ -72,7 +72,7 @@ def test_keys_expire_and_batches_fail_once_the_marker_is_deleted(node: Node) -> 
 
 def test_batch_needs_permission_for_each_command(node: Node) -> None:
     node.call("ACL", "SETUSER", "limited", "on", ">secret", "+@all", "~{a}*")
-    link = NodeLink(Address("127.0.0.1", node.port), Access("limited", "secret"))
+    link = AdminConnection(Address("127.0.0.1", node.port), Access("limited", "secret"))
     with closing(link), pytest.raises(NodeRefused, match="NOPERM"):
         apply(link, "", "1", "INCR d")
 
@@ -80,7 +80,7 @@ def test_batch_needs_permission_for_each_command(node: Node) -> None:
 def test_only_a_user_who_may_import_can_change_the_marker(node: Node) -> None:
     node.call("ACL", "SETUSER", "application", "on", ">secret", "+@all", "-@admin", "~*")
     with_marker = node.call("FUNCTION", "DUMP")
-    with closing(NodeLink(Address("127.0.0.1", node.port), Access("application", "secret"))) as link:
+    with closing(AdminConnection(Address("127.0.0.1", node.port), Access("application", "secret"))) as link:
 
         def assert_denied(*args: str | bytes) -> None:
             with pytest.raises(NodeRefused, match="NOPERM Only a user who may run CLUSTER IMPORTBATCH"):

@@ -15,7 +15,7 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import Send
 from pyredis_cluster.gossip.model.errors import Dropped
-from pyredis_cluster.gossip.model.member import Address, Node
+from pyredis_cluster.gossip.model.member import Address, ClusterNode
 from pyredis_cluster.gossip.model.messages import Evidence, Keyring, Kind, Message, RumorKind, encode
 from pyredis_cluster.gossip.state.outbox import FIRST_SEQUENCE
 
@@ -111,7 +111,7 @@ def test_replay_of_an_earlier_process_has_no_effect() -> None:
 
 
 def test_window_accepts_reordered_datagrams_once_and_drops_old_ones() -> None:
-    node = Node(record(1))
+    node = ClusterNode(record(1))
     start = FIRST_SEQUENCE + 10 * WINDOW
     for number in (0, 5, 3, 50, 4, 2):
         ReplayProtection.check_fresh(node, start + number)

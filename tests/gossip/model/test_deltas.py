@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.deltas import STEPS_MAX, History, apply_delta
+from pyredis_cluster.gossip.model.deltas import STEPS_MAX, SlotChanges, apply_delta
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import NodeRecord
 from pyredis_cluster.gossip.model.messages import RUMOR_RECORD_MAX_BYTES, RumorKind, rumor_size
@@ -23,7 +23,7 @@ FRAGMENTED = slot_set.mask_of(range(0, 4096, 2))
 @given(st.lists(st.sets(st.integers(0, 4095), max_size=12), min_size=1, max_size=2 * STEPS_MAX))
 def test_delta_applies_to_each_of_its_base_versions(changes: list[set[int]]) -> None:
     versions = [record(1, version=5, slots=FRAGMENTED)]
-    history = History(versions[0])
+    history = SlotChanges(versions[0])
     for change in changes:
         before = versions[-1]
         after = replace(before, version=before.version + 1, slots=before.slots ^ slot_set.mask_of(change))
@@ -40,7 +40,7 @@ def test_delta_applies_to_each_of_its_base_versions(changes: list[set[int]]) -> 
 
 
 def follow(known: NodeRecord, now: NodeRecord) -> NodeRecord | None:
-    history = History(replace(now, version=now.version - 1, slots=now.slots ^ 4))
+    history = SlotChanges(replace(now, version=now.version - 1, slots=now.slots ^ 4))
     history.record_change(replace(now, version=now.version - 1, slots=now.slots ^ 4), now)
     delta = history.delta(now)
     assert delta is not None

@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from pyredis_cluster.gossip.model.member import LEARNER, Node
+from pyredis_cluster.gossip.model.member import LEARNER, ClusterNode
 from pyredis_cluster.gossip.model.member_index import MemberIndex
 from pyredis_cluster.gossip.model.prng import Prng
 
 from tests.support.cores import address, record
 
 
-def made(count: int) -> tuple[dict[str, Node], MemberIndex]:
-    nodes = {node.id: node for node in (Node(record(number)) for number in range(1, count + 1))}
+def made(count: int) -> tuple[dict[str, ClusterNode], MemberIndex]:
+    nodes = {node.id: node for node in (ClusterNode(record(number)) for number in range(1, count + 1))}
     return nodes, MemberIndex(nodes)
 
 
@@ -37,7 +37,7 @@ def test_successors_wrap_around_in_id_order() -> None:
     assert [node.id[0] for node in roster.successors("3" * 40)] == ["4", "1", "2"]
 
 
-def change(roster: MemberIndex, node: Node, **fields: Any) -> None:
+def change(roster: MemberIndex, node: ClusterNode, **fields: Any) -> None:
     before, node.record = node.record, replace(node.record, **fields)
     roster.on_record_changed(node, before)
 

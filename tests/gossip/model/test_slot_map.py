@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.member import Node, NodeRecord
+from pyredis_cluster.gossip.model.member import ClusterNode, NodeRecord
 from pyredis_cluster.gossip.model.slot_map import HINT_MAX_MS, SlotMap
 
 from tests.support.cores import record
@@ -20,7 +20,7 @@ def strongest(records: list[NodeRecord], slot: int) -> str | None:
 
 @given(st.lists(CLAIM, max_size=30))
 def test_each_slot_belongs_to_its_strongest_claimant(claims: list[tuple[int, int, set[int], bool]]) -> None:
-    nodes = {number: Node(record(number)) for number in range(1, 5)}
+    nodes = {number: ClusterNode(record(number)) for number in range(1, 5)}
     slot_map = SlotMap(nodes[1])
     for number, epoch, slots, is_primary in claims:
         node = nodes[number]
@@ -42,7 +42,7 @@ def test_each_slot_belongs_to_its_strongest_claimant(claims: list[tuple[int, int
 
 
 def test_owned_table_is_updated_in_place() -> None:
-    myself = Node(record(1, slots=0b11))
+    myself = ClusterNode(record(1, slots=0b11))
     slot_map = SlotMap(myself)
     owned = slot_map.owned
     slot_map.update(myself, [myself])
@@ -51,7 +51,7 @@ def test_owned_table_is_updated_in_place() -> None:
 
 
 def test_hint_lasts_until_it_is_confirmed_or_expires() -> None:
-    myself, other = Node(record(1)), Node(record(2, slots=1, config_epoch=3))
+    myself, other = ClusterNode(record(1)), ClusterNode(record(2, slots=1, config_epoch=3))
     nodes = [myself, other]
     slot_map = SlotMap(myself)
     slot_map.update(other, nodes)
@@ -63,7 +63,7 @@ def test_hint_lasts_until_it_is_confirmed_or_expires() -> None:
 
 
 def test_forgotten_node_loses_its_slots_and_migrations() -> None:
-    myself, other = Node(record(1)), Node(record(2, slots=1))
+    myself, other = ClusterNode(record(1)), ClusterNode(record(2, slots=1))
     slot_map = SlotMap(myself)
     slot_map.update(other, [myself, other])
     slot_map.importing[0] = other

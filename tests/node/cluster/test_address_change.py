@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from pyredis_cluster.admin.bootstrap import create_cluster
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.waiting import describe_unready, wait_until_members
 from pyredis_cluster.cli.commands.main import cli
@@ -50,7 +50,7 @@ def run_nodes(directory: Path, ports: list[int], subnet: str, *, dns_subnet: str
             command = [sys.executable, "-c", NODE_WITH_FAKE_DNS, dns_subnet, *options.split()]
             processes.append(subprocess.Popen(command, cwd=home))
         for address in addresses:
-            with closing(NodeLink(address, Access())) as link:
+            with closing(AdminConnection(address, Access())) as link:
                 wait_until_members([link], lambda _: None, START_TIMEOUT_S)
         yield addresses
     finally:
@@ -75,7 +75,7 @@ def test_cluster_recovers_when_all_addresses_change(tmp_path: Path) -> None:
         assert "the cluster is still down" in result.output
 
     with run_nodes(tmp_path, ports, "127.0.3", dns_subnet="127.0.3") as addresses:
-        links = [NodeLink(address, Access()) for address in addresses]
+        links = [AdminConnection(address, Access()) for address in addresses]
         try:
             members = wait_until_members(links, describe_unready, START_TIMEOUT_S)
         finally:

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.host.logging import PRIMARY, REPLICA, VERBOSE, configure_logging, set_role, user_data
+from pyredis_cluster.node.host.logging import PRIMARY, REPLICA, VERBOSE, set_role, user_data
+from pyredis_cluster.node.server.process.log_handlers import configure_logging
 
 log = logging.getLogger("pyredis")
 

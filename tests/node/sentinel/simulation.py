@@ -13,10 +13,10 @@ from random import Random
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.config.config import SentinelLine
-from pyredis_cluster.node.replication.restart_guard import AHEAD, ASSIGNED, SYNCED, History, is_ahead
+from pyredis_cluster.node.replication.restart_guard import AHEAD, ASSIGNED, SYNCED, ReplicationProgress, is_ahead
 from pyredis_cluster.node.sentinel.core import conf
 from pyredis_cluster.node.sentinel.core.context import Context
-from pyredis_cluster.node.sentinel.core.effects import Close, Connect, Event, Link, Send
+from pyredis_cluster.node.sentinel.core.effects import Close, Connect, Event, InstanceLink, Send
 from pyredis_cluster.node.sentinel.core.instances import Vote
 from pyredis_cluster.node.sentinel.core.messages import Address
 from pyredis_cluster.node.sentinel.core.monitor import Monitor
@@ -56,7 +56,7 @@ class Stream:
 class Connection:
     """The two streams behind a Sentinel's link."""
 
-    def __init__(self, client: SimSentinel, server: Host, link: Link) -> None:
+    def __init__(self, client: SimSentinel, server: Host, link: InstanceLink) -> None:
         self.client, self.server, self.link = client, server, link
         self.requests, self.replies = Stream(client, server), Stream(server, client)
         self.is_subscribed = False
@@ -149,8 +149,10 @@ class SimServer(Host):
         was_link_up = self.is_link_up and self.replid == source.replid
         self.is_link_up = bool(self.is_up and source and source.is_up and self.reaches(source))
         if self.is_link_up and source.is_guarded and not source.ahead and self.replid != source.replid:
-            loaded = History(source.previous_replid, source.inherited)
-            source.ahead = self if is_ahead(History(self.replid, len(self.writes)), loaded, self.claim) else None
+            loaded = ReplicationProgress(source.previous_replid, source.inherited)
+            source.ahead = (
+                self if is_ahead(ReplicationProgress(self.replid, len(self.writes)), loaded, self.claim) else None
+            )
         if self.is_link_up:  # A replica without a primary keeps its own replicas, but takes no new ones.
             self.is_link_up = not source.ahead and (was_link_up or source.upstream is None or source.is_link_up)
         if self.is_link_up and not self.is_lagging:
@@ -241,7 +243,7 @@ class SimSentinel(Host):
         ]
         self.is_disk_full = False
         self.candidacy = 0
-        self.connections: dict[Link, Connection] = {}
+        self.connections: dict[InstanceLink, Connection] = {}
         self.start()
         self._tick()
 

@@ -32,7 +32,7 @@ class Matcher:
         self.query = query
         self.plan = plan
         self.deadline = deadline
-        self.matched: dict[nodes.Node, BitMap] = {}
+        self.matched: dict[nodes.Clause, BitMap] = {}
         self.distances: dict[bytes, dict[int, float]] = {}
         self._expansions: dict[nodes.Lookup, list[str]] = {}
 
@@ -58,11 +58,11 @@ class Matcher:
     def list_terms(self, node: nodes.Lookup) -> Sequence[str]:
         return [*node.terms, *self.expand(node)] if node.patterns else node.terms
 
-    def create_locator(self, clauses: Sequence[nodes.Node]) -> Locator:
+    def create_locator(self, clauses: Sequence[nodes.Clause]) -> Locator:
         """Return a locator for those clauses that have words."""
         return Locator(self.index.texts, [*filter(None, map(self.collect_terms, clauses))], self.deadline)
 
-    def collect_terms(self, node: nodes.Node) -> dict[bytes, set[str]]:
+    def collect_terms(self, node: nodes.Clause) -> dict[bytes, set[str]]:
         """Return the terms that a clause looks for in each TEXT field."""
         terms: dict[bytes, set[str]] = {}
         for words in self.deadline.watch(nodes.find_words(node)):
@@ -70,7 +70,7 @@ class Matcher:
                 terms.setdefault(name, set()).update(self.list_terms(words))
         return terms
 
-    def _match(self, node: nodes.Node, candidates: BitMap) -> BitMap:
+    def _match(self, node: nodes.Clause, candidates: BitMap) -> BitMap:
         """Return the candidates that match. It visits every clause, so that errors do not depend on the data here."""
         self.deadline.check()
         index = self.index

@@ -84,7 +84,7 @@ class _Scorer:
             scores /= [self._measure_spread(locator.locate(doc_id)) for doc_id in matcher.deadline.watch(found)]
         return scores
 
-    def _score_node(self, node: nodes.Node, found: BitMap) -> Array:
+    def _score_node(self, node: nodes.Clause, found: BitMap) -> Array:
         scores = np.zeros(len(self._ids))
         takes_best = self._function == "DISMAX" and not isinstance(node, nodes.Intersection)
         combine = np.maximum if takes_best else np.add

@@ -12,7 +12,7 @@ from pyredis_cluster.gossip.model.slot_set import mask_of
 from pyredis_cluster.node.cluster.bus import STALE_EPOCH
 from pyredis_cluster.node.cluster.event_log import EventLog
 from pyredis_cluster.node.cluster.migration.job import Job
-from pyredis_cluster.node.cluster.migration.outgoing import SlotExport
+from pyredis_cluster.node.cluster.migration.outgoing import OutgoingMigration
 from pyredis_cluster.node.modules.services import OnReply
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.protocol.parser import RequestParser
@@ -164,15 +164,15 @@ def with_cluster(node: Any) -> FakeCluster:
 
 
 class ScriptedTarget:
-    """The peer of a `SlotExport`, whose replies the test controls."""
+    """The peer of a `OutgoingMigration`, whose replies the test controls."""
 
     def __init__(self, server: Server, slots: Sequence[int]) -> None:
         self._server: Any = server
         self.listener = socket.create_server(("127.0.0.1", 0))
         now_ms = server.clock.unix_ms
         self.job = Job("j" * 40, True, tuple(slots), ME, OTHER, now_ms, now_ms)
-        self.ended: list[SlotExport] = []
-        self.export = SlotExport(server.migrations, self.job, self.listener.getsockname(), self.ended.append)
+        self.ended: list[OutgoingMigration] = []
+        self.export = OutgoingMigration(server.migrations, self.job, self.listener.getsockname(), self.ended.append)
         self.export.start()
         self.sock, _ = self.listener.accept()
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -224,7 +224,7 @@ class ScriptedTarget:
 
 
 class ScriptedSource:
-    """The peer of a `SlotImport`, connected to a node as a client."""
+    """The peer of a `IncomingMigration`, connected to a node as a client."""
 
     def __init__(self, server: Server) -> None:
 

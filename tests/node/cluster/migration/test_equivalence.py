@@ -240,7 +240,7 @@ def test_snapshot_keeps_to_the_rate_limit(keys: int) -> None:
     for number in range(keys):
         source.ask("SET", f"{{a}}{number}", b"x" * 1000)
     for _ in migrate(source, target, extra_rounds=0, max_bytes_per_s=1000):
-        (job,) = source.server.migrations._exports.values()
+        (job,) = source.server.migrations._outgoing.values()
         assert len(target.client.db) < elapsed_s + 100
         if job._is_rate_limited and not job._unanswered:
             source.advance(1000)

@@ -179,8 +179,8 @@ def test_writes_are_not_paused_before_an_epoch_is_reserved(node: Node, cluster: 
     cluster.votes = False
     target = begin_and_wait(node, begin)
     cluster.votes = True
-    node.server.migrations._exports["j"] = target.export
-    node.server.migrations.advance_exports()
+    node.server.migrations._outgoing["j"] = target.export
+    node.server.migrations.advance_outgoing()
     assert target.received()[0][2] == b"FINISH"
 
 
@@ -223,11 +223,11 @@ def test_writes_stay_paused_when_the_connection_is_lost_in_the_handoff(
 def test_source_takes_slots_back_as_soon_as_the_target_is_lost(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
-    node.server.migrations._exports["j"] = target.export
+    node.server.migrations._outgoing["j"] = target.export
     target.sock.close()
     target.export.connection.on_readable()
     cluster.agreed = True
-    node.server.migrations.advance_exports()
+    node.server.migrations.advance_outgoing()
     assert cluster.done == ["take back"]
     assert target.job.state is JobState.FAILED
     assert not writes_are_held(node)
@@ -424,7 +424,7 @@ def test_invalid_reply_to_finish_keeps_the_slots(cluster: FakeCluster, begin: An
 def test_taking_slots_back_fails_the_other_handoffs(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = begin()
     target.until_finish()
-    node.server.migrations._exports["other"] = target.export
+    node.server.migrations._outgoing["other"] = target.export
     node.server.migrations.fail_overridden_handoffs()
     assert target.job.state is JobState.FAILED
     assert not writes_are_held(node)

@@ -114,7 +114,7 @@ def test_task_that_ends_in_the_transfer_leaves_no_keys(target: Target, reason: s
     target.deliver()
     assert target.source.send([b"SET", b"a", b"1"]) == [b"OK"]
     if reason == "OOM":
-        migrations.reject_imports()
+        migrations.reject_incoming()
     else:
         assert target.ask("CANCEL ALL") == 1
     while migrations.purge.run_slice():

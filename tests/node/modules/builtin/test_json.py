@@ -239,7 +239,7 @@ def test_oversized_document_can_only_shrink(node: Node, monkeypatch: pytest.Monk
 
 @pytest.mark.system
 def test_libraries_are_imported_on_first_use() -> None:
-    code = "import sys, pyredis_cluster.node.modules.builtin.json; assert not {'json', 'jsonpath', 're2'} & sys.modules.keys()"
+    code = "import sys, pyredis_cluster.node.modules.builtin; assert not {'json', 'jsonpath', 're2'} & {*sys.modules}"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 

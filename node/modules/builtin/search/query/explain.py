@@ -30,7 +30,7 @@ def _enclose(name: str, lines: Iterable[str]) -> list[str]:
     return [name + "{", *("  " + line for line in lines), "}"]
 
 
-def _explain(schema: Schema, node: nodes.Node) -> list[str]:
+def _explain(schema: Schema, node: nodes.Clause) -> list[str]:
     attributes = [f"$weight: {node.weight:g};"] if node.weight != 1 else []
     if isinstance(node, nodes.Group) and node.children:
         name = _GROUP_NAMES[type(node)]
@@ -69,7 +69,7 @@ def _explain_pattern(pattern: nodes.Pattern) -> str:
     return f"{name}{{{text}}}"
 
 
-def _explain_predicate(node: nodes.Node) -> str:
+def _explain_predicate(node: nodes.Clause) -> str:
     match node:
         case nodes.NumericRange(field, low, high, excludes_low, excludes_high):
             above, below = ("<" if is_excluded else "<=" for is_excluded in (excludes_low, excludes_high))

@@ -11,7 +11,7 @@ from ..analysis import STEM_MARK, WORD, fold_case, normalize_term, split_words, 
 from ..arguments import unsupported
 from ..schema import GEO, NUMERIC, TEXT, Schema
 from ..synonyms import Synonyms
-from .plan import Everything, Intersection, Keys, Node, Not, Optional, Plan, Union, VectorRange, Words
+from .plan import Clause, Everything, Intersection, Keys, Not, Optional, Plan, Union, VectorRange, Words
 from .predicates import Predicates, build_range, check_indexes_empty, create_pattern
 from .request import Query
 from .syntax import error_at, parse_syntax
@@ -42,7 +42,7 @@ def parse_query(schema: Schema, query: Query, synonyms: Synonyms) -> Plan:
     return plan
 
 
-def _build_filter(schema: Schema, name: bytes, *args: bytes) -> Node:
+def _build_filter(schema: Schema, name: bytes, *args: bytes) -> Clause:
     kind = NUMERIC if len(args) == 2 else GEO
     if (field := schema.fields.get(name)) is None or field.type != kind:
         raise CommandError(f"Unknown field '{decode_text(name)}': expected a {kind} field")
@@ -62,7 +62,7 @@ class _Builder:
         if query.in_fields is not None:
             self._fields = [name for name in schema.text_fields if name in query.in_fields]
 
-    def build(self, tree: Tree[Token] | Token, scope: _Scope, depth: int) -> Node | None:
+    def build(self, tree: Tree[Token] | Token, scope: _Scope, depth: int) -> Clause | None:
         self.predicates.deadline.check()
         if isinstance(tree, Token):
             return self._build_token(tree, self._fields if scope is None else scope)
@@ -78,11 +78,11 @@ class _Builder:
             return self.build(parts[1], self._parse_scope(parts[0]), depth + 1)
         if rule == "attributed":
             node = self.build(parts[0], scope, depth + 1)
-            self._apply_attributes(node or Node(), parts[1])
+            self._apply_attributes(node or Clause(), parts[1])
             return node
         return self._combine(rule, [child for part in parts if (child := self.build(part, scope, depth + 1))])
 
-    def _combine(self, rule: str, children: list[Node]) -> Node | None:
+    def _combine(self, rule: str, children: list[Clause]) -> Clause | None:
         if not children:
             return None
         if rule in ("negation", "optional"):
@@ -98,7 +98,7 @@ class _Builder:
             names = {self.predicates.find_field(token, name, TEXT).name for name in _NAME.findall(token)}
         return [name for name in self._fields if name in names]
 
-    def _build_token(self, token: Token, fields: Sequence[bytes]) -> Node | None:
+    def _build_token(self, token: Token, fields: Sequence[bytes]) -> Clause | None:
         predicates = self.predicates
         match token.type:
             case "TERM":
@@ -121,7 +121,7 @@ class _Builder:
                 return predicates.build_missing(token)
         return Everything()
 
-    def _build_word(self, word: str, fields: Sequence[bytes]) -> Node | None:
+    def _build_word(self, word: str, fields: Sequence[bytes]) -> Clause | None:
         if not word:
             check_indexes_empty([self._schema.fields[name] for name in fields])
             return Words(fields, [""])
@@ -135,13 +135,13 @@ class _Builder:
             terms += self._synonyms.find(word)
         return Words(fields, [*dict.fromkeys(terms)])
 
-    def _build_phrase(self, text: str, fields: Sequence[bytes]) -> Node | None:
+    def _build_phrase(self, text: str, fields: Sequence[bytes]) -> Clause | None:
         if not text:
             return self._build_word("", fields)
         words = [Words(fields, [word]) for word in self.predicates.deadline.watch(split_words(text, self._stop_words))]
         return Intersection(words, 0, True) if len(words) > 1 else next(iter(words), None)
 
-    def _apply_attributes(self, node: Node, token: Token) -> None:
+    def _apply_attributes(self, node: Clause, token: Token) -> None:
         args = self.predicates.parse_attributes(token)
         # The distance between words is no constraint on a single clause.
         sequence = node if isinstance(node, Intersection) else Intersection(())

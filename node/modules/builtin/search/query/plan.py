@@ -12,18 +12,18 @@ class Pattern(NamedTuple):
     distance: int = 0
 
 
-class Node:
+class Clause:
     """A clause. Its `weight` multiplies its score."""
 
     weight = 1.0
 
 
-class Everything(Node):
+class Everything(Clause):
     """Matches all documents."""
 
 
 @dataclass(eq=False)
-class Lookup(Node):
+class Lookup(Clause):
     """Matches any of some terms and patterns in any of some fields."""
 
     fields: Sequence[bytes]
@@ -40,8 +40,8 @@ class Tags(Lookup):
 
 
 @dataclass(eq=False)
-class Group(Node):
-    children: Sequence[Node]
+class Group(Clause):
+    children: Sequence[Clause]
 
 
 @dataclass(eq=False)
@@ -65,7 +65,7 @@ class Optional(Group):
 
 
 @dataclass(eq=False)
-class NumericRange(Node):
+class NumericRange(Clause):
     field: bytes
     low: float
     high: float
@@ -74,7 +74,7 @@ class NumericRange(Node):
 
 
 @dataclass(eq=False)
-class GeoRadius(Node):
+class GeoRadius(Clause):
     field: bytes
     longitude: float
     latitude: float
@@ -82,17 +82,17 @@ class GeoRadius(Node):
 
 
 @dataclass(eq=False)
-class Missing(Node):
+class Missing(Clause):
     field: bytes
 
 
 @dataclass(eq=False)
-class Keys(Node):
+class Keys(Clause):
     keys: Sequence[bytes]
 
 
 @dataclass(eq=False)
-class VectorRange(Node):
+class VectorRange(Clause):
     field: bytes
     vector: bytes
     radius: float
@@ -124,7 +124,7 @@ class Plan:
         distance_names: The names of all distances that the query yields.
     """
 
-    def __init__(self, root: Node, knn: Knn | None) -> None:
+    def __init__(self, root: Clause, knn: Knn | None) -> None:
         nodes = [*walk(root)]
         self.root = root
         self.knn = knn
@@ -134,7 +134,7 @@ class Plan:
         self.distance_names = [node.distance_name for node in (knn, *self.ranges) if node and node.distance_name]
 
 
-def walk(node: Node) -> Iterator[Node]:
+def walk(node: Clause) -> Iterator[Clause]:
     """Yield a node and its descendants."""
     yield node
     if isinstance(node, Group):
@@ -142,7 +142,7 @@ def walk(node: Node) -> Iterator[Node]:
             yield from walk(child)
 
 
-def find_words(node: Node) -> list[Words]:
+def find_words(node: Clause) -> list[Words]:
     """Return the text clauses in a node that are not negated."""
     if isinstance(node, Group) and not isinstance(node, Not):
         return [words for child in node.children for words in find_words(child)]

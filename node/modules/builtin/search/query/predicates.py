@@ -15,7 +15,7 @@ from ..deadline import Deadline
 from ..geo import check_coordinates
 from ..schema import EF_MAX, GEO, NUMERIC, TAG, VECTOR, Field, Schema
 from . import syntax
-from .plan import GeoRadius, Knn, Missing, Node, Not, NumericRange, Pattern, Tags, Union, VectorRange
+from .plan import Clause, GeoRadius, Knn, Missing, Not, NumericRange, Pattern, Tags, Union, VectorRange
 from .request import Query
 from .syntax import QUOTED, error_at
 
@@ -88,7 +88,7 @@ class Predicates:
             pairs += [encode_text(name[1:]), encode_text(self.parse_string(token, value))]
         return Arguments(pairs)
 
-    def build_predicate(self, fields: Token, token: Token) -> Node:
+    def build_predicate(self, fields: Token, token: Token) -> Clause:
         """Build `@field:{...}` or `@field:[...]`."""
         name = fields[1:-1].rstrip()
         if self._query.dialect == 1 and encode_text(unescape(name)) not in self._schema.fields:
@@ -110,7 +110,7 @@ class Predicates:
         bound = encode_text("".join(prefix.split())) + self.substitute(token, dollar + name)
         return bound.replace(b"--", b"").replace(b"+-", b"-").replace(b"-+", b"-") if dollar else bound
 
-    def _build_tags(self, field: Field, token: Token) -> Node:
+    def _build_tags(self, field: Field, token: Token) -> Clause:
         tags: list[str] = []
         patterns: list[Pattern] = []
         for text in self.deadline.watch(map(_trim, _TAG.findall(token))):
@@ -126,7 +126,7 @@ class Predicates:
             check_indexes_empty([field])
         return Tags([field.name], tags, patterns)
 
-    def build_comparison(self, token: Token) -> Node:
+    def build_comparison(self, token: Token) -> Clause:
         [(name, operator, operand)] = _COMPARISON.findall(token)
         field = self.find_field(token, name, NUMERIC)
         number = parse_float(self._substitute_bound(token, operand), error_at(token).message)
@@ -134,7 +134,7 @@ class Predicates:
         node = NumericRange(field.name, low, high, operator == ">", operator == "<")
         return Not([node]) if operator == "!=" else node
 
-    def build_missing(self, token: Token) -> Node:
+    def build_missing(self, token: Token) -> Clause:
         name = token[token.index("@") + 1 : -1].rstrip()
         field = self.find_field(token, name, None)
         if "INDEXMISSING" not in field.flags:
@@ -146,7 +146,7 @@ class Predicates:
             raise error_at(token)
         return self.substitute(token, text)
 
-    def _build_vector_range(self, field: Field, token: Token, radius: str, vector: str) -> Node:
+    def _build_vector_range(self, field: Field, token: Token, radius: str, vector: str) -> Clause:
         distance = Arguments([self.substitute(token, radius)]).take_float("VECTOR_RANGE radius", 0, math.inf)
         return VectorRange(field.name, self._parse_vector(token, vector), distance, field.vector.epsilon)
 
@@ -202,7 +202,7 @@ def check_indexes_empty(fields: Sequence[Field]) -> None:
         raise CommandError("Use `INDEXEMPTY` in field creation in order to index and query for empty strings")
 
 
-def build_range(field: Field, args: Sequence[bytes]) -> Node:
+def build_range(field: Field, args: Sequence[bytes]) -> Clause:
     """Build a clause from `min max` for a NUMERIC field, or from `longitude latitude radius unit` for a GEO field."""
     if field.type == NUMERIC:
         low, high = (

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from unittest.mock import patch
 
-from pyredis_cluster.admin.connections import Access, NodeLink
+from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import plan_layout
 from pyredis_cluster.admin.topology import Member, read_member
 from pyredis_cluster.admin.waiting import describe_unready
@@ -52,7 +52,7 @@ def wait_for(condition: Callable[[], Any], what: str, timeout_s: float = TIMEOUT
     return result
 
 
-def list_clients(link: Connection | NodeLink) -> list[dict[str, str]]:
+def list_clients(link: Connection | AdminConnection) -> list[dict[str, str]]:
     lines = link.call("CLIENT", "LIST").decode().splitlines()
     return [dict(field.split("=", 1) for field in line.split()) for line in lines]
 
@@ -82,7 +82,7 @@ class Standalone:
         stack.callback(self.local.destroy)
         self.access = Access("admin", "admin", TIMEOUT_S * 1000, self.local.tls_files)
         self.tls = self.access.context
-        self.links = [NodeLink(address, self.access) for address in self.local.addresses]
+        self.links = [AdminConnection(address, self.access) for address in self.local.addresses]
         for link in self.links:
             stack.callback(link.close)
         with patch.dict(os.environ, {DISABLED_BY: "1"} if pure_python else {}):
