@@ -48,7 +48,6 @@ from ..execution.memory.client_eviction import ClientEviction
 from ..execution.memory.defrag import Defragmenter
 from ..execution.memory.eviction import Eviction
 from ..execution.memory.heap import Heap
-from ..execution.memory.lazy_free import LazyFree
 from ..execution.memory.reclaiming import Reclaimer, seconds_to_tick
 from ..execution.observability.latency import LatencyMonitor
 from ..execution.observability.observation import Observation
@@ -90,6 +89,7 @@ from ..storage.codecs.errors import LoadError
 from ..storage.journal.journal import Journal
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.keyspace import Keyspace
+from ..storage.lazy_free import LazyFree
 from .process.garbage import GarbageCollector
 from .process.oom_score import PRIMARY, OomScore
 from .process.title import ProcessTitle

@@ -27,7 +27,7 @@ def test_scenario(path: Path) -> None:
 
 def test_protocol_page_links_exactly_the_existing_scenarios() -> None:
     page = (SCENARIO_DIR.parents[1] / "docs/internals/protocol.md").read_text()
-    assert set(re.findall(r"\(\.\./tests/scenarios/([a-z-]+\.txt)\)", page)) == {path.name for path in SCENARIOS}
+    assert set(re.findall(r"\(\.\./\.\./tests/scenarios/([a-z-]+\.txt)\)", page)) == {path.name for path in SCENARIOS}
 
 
 def test_rewrite_updates_the_expected_output(tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from ...networking.traffic import Stats
 from ...protocol.errors import OOM, CommandError
 from ...storage.keyspace.accesses import Accesses, AccessMetric
 from ...storage.keyspace.sizes import key_bytes
+from ...storage.lazy_free import LazyFree
 from ..admission import Admission
 from ..client import CLIENT_TRUSTED, Client
 from ..command import CHECK_DENYOOM, Command
@@ -30,7 +31,6 @@ from ..observability.latency import LatencyMonitor
 from .client_eviction import ClientEviction
 from .defrag import Defragmenter
 from .eviction_pool import POLICIES, Candidates
-from .lazy_free import LazyFree
 
 STEP_NS_PER_TENACITY = 50_000
 TENACITY_GROWTH = 1.15

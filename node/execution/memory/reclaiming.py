@@ -15,6 +15,7 @@ import trio
 from ...networking.reactor import Reactor
 from ...networking.traffic import Stats
 from ...storage.keyspace.expiry_rule import ExpiryPolicy
+from ...storage.lazy_free import LazyFree
 from ...storage.types.hash.operations import expire_due
 from ...storage.types.stream.idempotency import expire_idempotent_ids
 from ..dispatch.dispatcher import Dispatcher
@@ -22,7 +23,6 @@ from ..observability.latency import LatencyMonitor
 from .defrag import Defragmenter
 from .eviction import Eviction
 from .heap import Heap
-from .lazy_free import LazyFree
 
 SLICE_NS = 1_000_000
 LAZY_FREE_NS = 250_000

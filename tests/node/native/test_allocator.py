@@ -12,12 +12,12 @@ from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.execution.memory.lazy_free import LazyFree
 from pyredis_cluster.node.host.allocated import allocator_stats
 from pyredis_cluster.node.host.memory import resident_bytes
 from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.server import data_node as server  # noqa: F401 - binds the C extension
 from pyredis_cluster.node.storage.expiry_index import ExpiryIndex
+from pyredis_cluster.node.storage.lazy_free import LazyFree
 from pyredis_cluster.node.storage.table import CompactDict, Table
 from pyredis_cluster.node.storage.types.hash.value import Hash
 from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet

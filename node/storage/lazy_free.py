@@ -10,7 +10,7 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Any
 
-from ...storage.table import CompactDict
+from .table import CompactDict
 
 FREED_AT_ONCE_MAX_ELEMENTS = 64
 """Values up to this size are freed immediately (Redis: LAZYFREE_THRESHOLD)."""

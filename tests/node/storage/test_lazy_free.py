@@ -6,7 +6,7 @@ from time import thread_time
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.execution.memory.lazy_free import FREED_AT_ONCE_MAX_ELEMENTS, LazyFree
+from pyredis_cluster.node.storage.lazy_free import FREED_AT_ONCE_MAX_ELEMENTS, LazyFree
 from pyredis_cluster.node.storage.types.hash.value import Hash
 from pyredis_cluster.node.storage.types.list.value import List
 from pyredis_cluster.node.storage.types.set.value import Set
