@@ -8,7 +8,7 @@ import sys
 
 import trio
 
-from .commands.table import discover, discover_for_sentinel
+from .commands.table import discover, discover_dataless
 from .config.config import Config, ConfigFileError
 from .host import internal_errors
 from .host.memory import (
@@ -19,8 +19,9 @@ from .host.memory import (
     warn_of_overcommit,
 )
 from .networking.listeners import ListenError
-from .server.data_node import Server
-from .server.info.sections import memory_aux
+from .server.base import Server
+from .server.data_node import DataNode
+from .server.dataless import RelayServer, SentinelServer
 from .server.metrics.server import MetricsServer
 from .server.process.affinity import set_cpu_affinity
 from .server.process.banner import show_banner
@@ -46,10 +47,15 @@ Examples:
 
 
 def create_server(config: Config) -> Server:
-    """Build a node with the layers above the server: its commands and its metrics endpoint."""
+    """Build the kind of server that the configuration asks for, with its commands and its metrics endpoint."""
     has_debug = config.enable_debug_command != "no"
-    server = Server(config, discover_for_sentinel(with_debug=has_debug) if config.is_sentinel else discover())
-    server.persistence.memory_aux = lambda: memory_aux(server)
+    server: Server
+    if config.is_sentinel:
+        server = SentinelServer(config, discover_dataless(is_sentinel=True, with_debug=has_debug))
+    elif config.gateway_nodes:
+        server = RelayServer(config, discover_dataless(is_sentinel=False, with_debug=has_debug))
+    else:
+        server = DataNode(config, discover())
     metrics = MetricsServer(server)
     server.before_serving.append(metrics.listen)
     server.tasks.append(metrics.run)
@@ -59,32 +65,37 @@ def create_server(config: Config) -> Server:
 def _configure_process(server: Server, supervision: Supervision) -> None:
     """Apply the process-wide settings of a dedicated server process."""
     config = server.config
-    scripting, heap = server.scripting, server.heap
-    server.allocated.enable(lambda: scripting.evals.memory_bytes + scripting.calls.memory_bytes + heap.held_bytes)
-    server.eviction.check_limit()
     server.garbage_collector.disable()
-    _update_garbage_collection(server)
-    server.modules.on_change.append(lambda: _update_garbage_collection(server))
-    server.heap.enable()
+    if isinstance(server, DataNode):
+        _configure_memory(server)
+    else:
+        server.allocated.enable(lambda: 0)
+        gc.enable()  # Without data, collections are short.
     server.title.enable()
     server.supervisor = supervision.supervisor
     crash_log = CrashLog(config)
     crash_log.enable()
     server.cron.append(crash_log.reset_watchdog)
-    if not config.is_sentinel:
-        warn_of_overcommit()
-        system_memory_bytes(), container_limit_bytes()  # Cached, so that INFO needs no free descriptor.
-        if not config.maxmemory:
-            warn_of_container_limit()
     if config.disable_thp:
         disable_huge_pages()
     set_cpu_affinity(config.server_cpulist)
     show_banner(config)
 
 
-def _update_garbage_collection(server: Server) -> None:
-    """Collect garbage in a Sentinel, and while a user's module is loaded. Only those create reference cycles."""
-    (gc.enable if server.config.modules or server.config.is_sentinel else gc.disable)()
+def _configure_memory(node: DataNode) -> None:
+    def update_garbage_collection() -> None:
+        (gc.enable if node.config.modules else gc.disable)()  # Only a user's module creates reference cycles.
+
+    scripting, heap = node.scripting, node.heap
+    node.allocated.enable(lambda: scripting.evals.memory_bytes + scripting.calls.memory_bytes + heap.held_bytes)
+    node.eviction.check_limit()
+    update_garbage_collection()
+    node.modules.on_change.append(update_garbage_collection)
+    heap.enable()
+    warn_of_overcommit()
+    system_memory_bytes(), container_limit_bytes()  # Cached, so that INFO needs no free descriptor.
+    if not node.config.maxmemory:
+        warn_of_container_limit()
 
 
 async def _serve(server: Server, supervision: Supervision) -> int:
@@ -92,7 +103,7 @@ async def _serve(server: Server, supervision: Supervision) -> int:
         log.info("Ready to accept connections %s", "tcp" if server.config.port or not server.config.tls_port else "tls")
         supervision.ready()
 
-    server.tasks.append(watch_signals(server.config, server.shutdown))
+    server.tasks.append(watch_signals(server))
     return await server.run(on_ready=ready)
 
 
@@ -131,7 +142,7 @@ def main(argv: list[str] | None = None) -> None:
         internal_errors.panic("Internal error. This is a bug in pyredis-node.")
     finally:
         supervision.stopping()
-    if server.shutdown.is_clean:
+    if not isinstance(server, DataNode) or server.shutdown.is_clean:
         supervision.remove_pid_file()
     sys.exit(status)
 

@@ -11,6 +11,8 @@ class NodeState:
     is_synchronous: bool = False
     """Whether the cluster has `cluster-durability sync`."""
     is_loading: bool = False
+    is_shutting_down: bool = False
+    """Whether a shutdown is waiting for replicas. It may still be aborted."""
     is_stopping: bool = False
     shares_memory: bool = False
     """Whether a forked child is running, so that writing to a page copies it."""

@@ -12,13 +12,11 @@ import pyredis_cluster
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from pyredis_cluster import modules, recipes, testing
-from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import DIRECTIVES
 from pyredis_cluster.node.execution.acl.categories import acl_categories
-from pyredis_cluster.node.modules.builtin import BUILT_IN_MODULES
-from pyredis_cluster.node.modules.loader import Modules
+from pyredis_cluster.node.main import create_server
 
 ROOT = Path(__file__).resolve().parents[1]
 ROOT_PAGES = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md")
@@ -56,7 +54,7 @@ def directives_page() -> Iterator[str]:
 
 def commands_page() -> Iterator[str]:
     yield "# Commands"
-    Modules(Config(), table := discover(), BUILT_IN_MODULES)
+    table = create_server(Config()).table
     commands = [each for each in table.each() if not each.subcommands]
     for group, members in groupby(sorted(commands, key=lambda each: each.group), key=lambda each: each.group):
         yield f"\n## {group.capitalize()}"

@@ -7,7 +7,6 @@ has none, and keeps claiming it until the source has released it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -45,7 +44,6 @@ class KeyMigration:
 
     Attributes:
         imported: The source of each slot that this node has claimed, until the source releases it.
-        can_take: Whether a node has what it needs to take a slot, besides the keys. Until then it gets no answer.
     """
 
     def __init__(
@@ -65,7 +63,6 @@ class KeyMigration:
         self.last_probe_before_claim = -1
         """A member that answers a later probe knows the epoch of this node's last CLUSTER SETSLOT NODE."""
         self.imported: dict[int, ClusterNode] = {}
-        self.can_take: Callable[[str, int], bool] = lambda node_id, slot: True
         self._queries: dict[tuple[ClusterNode, int], _Query] = {}
         self._unresolved: dict[int, OpenSlot] = {}
         """The open slots in the data that do not fit the slot map, which may come from an old nodes.conf."""
@@ -91,7 +88,7 @@ class KeyMigration:
 
     def on_request(self, sender: ClusterNode, message: Message) -> None:
         slot, nonce = message.body
-        if not self._replication.loading() and self.can_take(sender.id, slot):
+        if not self._replication.loading() and self._replication.can_take(sender.id, slot):
             keys = self._replication.count_keys(slot if slot < ANY_SLOT else None)
             self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys))
 

@@ -29,7 +29,9 @@ from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET
 from pyredis_cluster.gossip.model.stats import Failover
 
 from ..config.kinds import ConfigError
+from ..execution.blocking import Blocking
 from ..execution.client import Client
+from ..execution.context import NodeContext
 from ..execution.dispatch.dispatcher import Dispatcher
 from ..execution.pausing import FOREVER_MS, PausePurpose
 from ..execution.pubsub.channels import PubSub
@@ -37,6 +39,7 @@ from ..execution.pubsub.tracking import Tracking
 from ..host.logging import VERBOSE
 from ..modules.listeners import KeyspaceListeners
 from ..networking.listeners import ListenError
+from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
 from ..networking.resolver import Resolver
 from ..networking.tls import Tls
@@ -52,9 +55,11 @@ from .event_log import EventLog
 from .fence import Fence
 from .heartbeat import BusyHeartbeat, Schedule
 from .loaded_slots import adopt_loaded_slots
+from .metadata_sharing import MetadataSharing
 from .nodes_file import NodesFile, NodesFileError
 from .routing import ClusterRouter
 from .secret_file import read_secrets
+from .shard_links import ShardLinks
 from .streams import BusStreams
 from .unsharded_databases import UnshardedDatabases, database_bitmap
 
@@ -117,8 +122,11 @@ class Bus(LocalReplication):
         ListenError: If the port or nodes.conf is in use or invalid.
     """
 
+    context: NodeContext
+    blocking: Blocking
     dispatcher: Dispatcher
     reactor: Reactor
+    connector: Connector
     clients: dict[int, Client]
     tls: Tls
     scripting: Scripting
@@ -129,9 +137,9 @@ class Bus(LocalReplication):
     on_demotion: Callable[[], None]
 
     def __post_init__(self) -> None:
-        self._config = config = self.dispatcher.config
-        self._journal = self.dispatcher.journal
-        self._keyspace = self.dispatcher.keyspace
+        self._config = config = self.context.config
+        self._journal = self.context.journal
+        self._keyspace = self.context.keyspace
         port = config.cluster_port or (config.tls_port if config.tls_cluster else config.port) + BUS_PORT_OFFSET
         if not 0 < port <= PORT_MAX:
             raise ListenError("Redis port number too high for cluster mode. Use a port lower than 55536.")
@@ -178,11 +186,17 @@ class Bus(LocalReplication):
         self.events.add("notice", "Node started.")
         self._first_write = FirstWrite(self._journal, self.now_ms, self._log_failover)
         self.core = ClusterCore(self._cluster_config, record, self._keyspace.rng, self.now_ms(), self, saved)
-        self.router = ClusterRouter(self.dispatcher, self.core, self.pubsub, self.tracking, self.keyspace_listeners)
+        self.router = ClusterRouter(
+            self.context, self.blocking, self.dispatcher, self.core, self.pubsub, self.tracking, self.keyspace_listeners
+        )
         self.dispatcher.route(self.router)
+        self.shard_links = ShardLinks(self.core, self.connector)
+        self.metadata_sharing = MetadataSharing(self.context, self.reactor, self.core, self.shard_links)
+        self.router.on_refresh.append(self.metadata_sharing.on_change)
+        self._keyspace.on_metadata_changed.append(lambda database: self.metadata_sharing.on_change())
         self.unsharded_databases = UnshardedDatabases(self)
         self.durability = Durability(self)
-        self._fence = Fence(self.reactor, self.dispatcher, self.clients, self.core, self._serve_once)
+        self._fence = Fence(self.reactor, self.context, self.clients, self.core, self._serve_once)
         self._heartbeat = BusyHeartbeat(lambda: encode(self.core.outbox.busy_notice(), self.keyring))
         self._heartbeat_digest = 0
         self._heartbeat_update_ms = 0.0
@@ -212,7 +226,7 @@ class Bus(LocalReplication):
 
     def loading(self) -> bool:
         # The first datagrams are sent before loading starts.
-        return not self._has_loaded or self.dispatcher.state.is_loading
+        return not self._has_loaded or self.context.state.is_loading
 
     def in_sync(self) -> bool:
         return self.replication.link_up
@@ -236,6 +250,9 @@ class Bus(LocalReplication):
         since_ms = link.last_io_ms if self.replication.link_up else link.down_since_ms
         return max(0.0, self.now_ms() - since_ms)
 
+    def can_take(self, node_id: str, slot: int) -> bool:
+        return self.metadata_sharing.can_take(node_id, slot)
+
     def count_keys(self, slot: int | None) -> int:
         keyspace = self._keyspace
         return sum(map(len, keyspace.databases)) if slot is None else keyspace.count_in_slot(slot)
@@ -257,12 +274,12 @@ class Bus(LocalReplication):
 
     def _update_clock(self) -> None:
         """Update the reactor's clock. After a stall, let the core notice it before anything is run or answered."""
-        now_ms = self.dispatcher.clock.update()
+        now_ms = self.context.clock.update()
         if (now_ms > self._late_at_ms or self._fence.is_raised) and self.scripting.running is None:
             self._advance()
             if self._fence.is_raised:
                 self._fence.await_confirmation()
-            self.dispatcher.clock.update()
+            self.context.clock.update()
 
     def _advance(self) -> None:
         with self.changing() as core:
@@ -384,7 +401,7 @@ class Bus(LocalReplication):
 
     def _update_halt(self) -> None:
         """Freeze the data and the journal while this primary cannot commit writes, or may lack some."""
-        rule = self.dispatcher.expiry_rule
+        rule = self.context.keyspace.expiry_rule
         is_halted = bool(self.core.leadership.halt_reason) or self.core.leadership.is_recovering
         if is_halted != rule.is_halted:
             rule.is_halted = is_halted
@@ -446,7 +463,7 @@ class Bus(LocalReplication):
             effects.SlotsLost: self._delete_slots,
             effects.SlotMapChanged: lambda effect: self._slot_map_changed(),
             effects.EpochReserved: lambda effect: self._migrations.advance_outgoing(),
-            effects.KeysCounted: lambda effect: self.dispatcher.blocking.check_conditions(),
+            effects.KeysCounted: lambda effect: self.blocking.check_conditions(),
             effects.StateChanged: lambda effect: self.router.refresh(),
             effects.DurabilityChanged: lambda effect: self._migrations.advance_outgoing(),
             effects.EpochStarted: lambda effect: self.durability.start_epoch(effect),
@@ -541,10 +558,10 @@ class Bus(LocalReplication):
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
         self._migrations.abort_for_role_change("a manual failover has started")
         until_ms = FOREVER_MS if effect.is_final else int(effect.until_ms)
-        self.dispatcher.blocking.pause(PausePurpose.FAILOVER, until_ms, writes_only=True)
+        self.blocking.pause(PausePurpose.FAILOVER, until_ms, writes_only=True)
 
     def _resume_writes(self) -> None:
-        self.dispatcher.blocking.unpause(PausePurpose.FAILOVER)
+        self.blocking.unpause(PausePurpose.FAILOVER)
 
     def _slot_map_changed(self) -> None:
         self.router.refresh()
@@ -552,7 +569,7 @@ class Bus(LocalReplication):
         self._migrations.on_slot_map_changed()
 
     def _replicate_open_slots(self) -> None:
-        is_primary = self.core.myself.is_primary and not self.dispatcher.state.is_replica
+        is_primary = self.core.myself.is_primary and not self.context.state.is_replica
         if self._has_loaded and is_primary and not self.core.leadership.is_recovering:
             for entry in self._journal.open_slots.update(self.core.slot_map.open_slots()):
                 self._journal.append_control(entry)
@@ -648,7 +665,7 @@ class Bus(LocalReplication):
         core.on_data_loaded(self.now_ms(), is_from_journal=self._config.appendonly)
         self.durability.set_aside_if_misplaced()
         if core.myself.is_primary:
-            if self.dispatcher.state.is_replica:
+            if self.context.state.is_replica:
                 self._become_primary()
             else:
                 self.durability.end_epoch()

@@ -30,6 +30,8 @@ class Cluster:
 
     def __init__(self, bus: Bus) -> None:
         self.bus = bus
+        self._context = bus.context
+        self._blocking = bus.blocking
         self._dispatcher = bus.dispatcher
         self.core = self.bus.core
         self.router = self.bus.router
@@ -50,7 +52,7 @@ class Cluster:
             raise CommandError("Target node is not a master")
         if node.is_witness:
             raise CommandError(f"Node {node_id} is a witness: it holds no slots and no data")
-        return node.known_ip, node.record.client_port(self._dispatcher.config.tls_cluster)
+        return node.known_ip, node.record.client_port(self._context.config.tls_cluster)
 
     def owns_all(self, slots: Iterable[int]) -> bool:
         """Return whether this node owns all of `slots`."""
@@ -81,7 +83,7 @@ class Cluster:
     def is_ours(self, slot: int) -> bool:
         """Return whether this node owns or is importing `slot`."""
         owner = self.core.slot_map.owners[slot]
-        wanted = slot in self.core.slot_map.importing or slot in self._dispatcher.keyspace.importing_slots
+        wanted = slot in self.core.slot_map.importing or slot in self._context.keyspace.importing_slots
         return owner is self.core.myself or wanted
 
     def is_foreign(self, slot: int) -> bool:
@@ -97,7 +99,7 @@ class Cluster:
         for node in core.nodes.values():
             if node.record.shard_id != core.myself.record.shard_id:
                 slots |= node.owned
-        replicated = self._dispatcher.journal.open_slots.by_slot
+        replicated = self._context.journal.open_slots.by_slot
         return slots & ~slot_set.mask_of(core.slot_map.importing if core.myself.is_primary else replicated)
 
     def start_convergence_check(self) -> ConvergenceCheck:
@@ -116,7 +118,7 @@ class Cluster:
 
     def can_hand_off(self) -> bool:
         """Return whether slots may change owner: the cluster is up and no manual failover is in progress."""
-        pauses = self._dispatcher.blocking.pauses
+        pauses = self._blocking.pauses
         return self.core.health.ok and not pauses.has(PausePurpose.FAILOVER)
 
     def is_claim_confirmed(self) -> bool:
@@ -172,7 +174,7 @@ class Cluster:
         """
         command = client.command
         assert command is not None
-        clock, deadline_ms = self._dispatcher.clock, 0
+        clock, deadline_ms = self._context.clock, 0
 
         def attempt(*, may_wait: bool = True) -> bytes | None:
             nonlocal deadline_ms
@@ -192,7 +194,7 @@ class Cluster:
             return OK
 
         timeout_ms = ANSWER_WAIT_MS if after is None else CHECKPOINT_TIMEOUT_MS
-        return attempt(may_wait=client.may_block) or self._dispatcher.blocking.block_until(
+        return attempt(may_wait=client.may_block) or self._blocking.block_until(
             client, args, timeout_ms, attempt, lambda _: attempt(may_wait=False) or OK
         )
 

@@ -47,16 +47,15 @@ class Durability:
     """Journals this primary's epochs, and enforces `cluster-durability sync` on its commands and replies."""
 
     def __init__(self, bus: Bus) -> None:
-        self._dispatcher = bus.dispatcher
-        self._config = bus.dispatcher.config
-        self._journal = bus.dispatcher.journal
+        self._context = bus.context
+        self._blocking = bus.blocking
+        self._config = bus.context.config
+        self._journal = bus.context.journal
         self._bus = bus
         self._core = core = bus.core
         self.output = HeldOutput(
             self._bus.reactor,
-            self._dispatcher,
-            self._journal,
-            self._dispatcher.keyspace,
+            self._context,
             core.leadership,
             bus.now_ms,
             self._renew_lease,
@@ -88,13 +87,13 @@ class Durability:
         core = self._core
         if core.durability.mode_epoch:
             self._config.cluster_durability = "sync" if self.is_sync else "async"
-        was_synchronous = self._dispatcher.state.is_synchronous
+        was_synchronous = self._context.state.is_synchronous
         self._bus.replication.set_synchronous(self.is_sync, core.durability.incarnation)
         halt_reason = core.leadership.halt_reason
         holds_output = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
         if holds_output:
             if not was_synchronous:
-                self.output.committed_changes = self._dispatcher.keyspace.dirty
+                self.output.committed_changes = self._context.keyspace.dirty
             self._update_replica_count()
             self.output.enable()
         else:
@@ -103,10 +102,10 @@ class Durability:
             self._set_rejects_writes(rejects_writes=False)
             self.output.disable()
         if halt_reason:
-            self._dispatcher.add_admission_check(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command)
+            self._context.admission.add(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command)
         else:
-            self._dispatcher.remove_admission_check(Admission.SYNC_HALTED)
-        self._dispatcher.blocking.check_conditions()
+            self._context.admission.remove(Admission.SYNC_HALTED)
+        self._blocking.check_conditions()
 
     def discard(self, reason: str) -> None:
         """Disconnect the clients whose pending output may reveal writes that will never be committed."""
@@ -127,18 +126,17 @@ class Durability:
         is_short = len(self._in_sync_ids()[1:]) < self._config.min_sync_replicas
         if is_short and not self._rejects_writes and self.output.committed_offset < self._journal.offset:
             self.discard("too few replicas are in sync")
-            self._has_unreplicated_writes |= self.output.committed_changes != self._dispatcher.keyspace.dirty
+            self._has_unreplicated_writes |= self.output.committed_changes != self._context.keyspace.dirty
         self._has_unreplicated_writes &= is_short
         self._set_rejects_writes(rejects_writes=is_short)
 
     def _set_rejects_writes(self, *, rejects_writes: bool) -> None:
         self._rejects_writes = rejects_writes
-        dispatcher = self._dispatcher
         if rejects_writes:
             bits = CHECK_ANY if self._has_unreplicated_writes else CHECK_WRITE
-            dispatcher.add_admission_check(Admission.MIN_SYNC_REPLICAS, bits, self._reject_for_shortage)
+            self._context.admission.add(Admission.MIN_SYNC_REPLICAS, bits, self._reject_for_shortage)
         else:
-            dispatcher.remove_admission_check(Admission.MIN_SYNC_REPLICAS)
+            self._context.admission.remove(Admission.MIN_SYNC_REPLICAS)
 
     def _reject_for_shortage(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if command.is_write:
@@ -171,13 +169,13 @@ class Durability:
         self._append_epoch()
         self._core.leadership.followers.epoch_offset = self._journal.offset
         self._bus.replication.primary.flush()
-        self._dispatcher.blocking.check_conditions()
+        self._blocking.check_conditions()
 
     def end_epoch(self) -> None:
         """End the data's epoch. Later entries do not raise its position until this primary has won a new one."""
         journal = self._journal
         journal.epoch.end(journal.offset)
-        self.output.committed_changes, self._has_unreplicated_writes = self._dispatcher.keyspace.dirty, False
+        self.output.committed_changes, self._has_unreplicated_writes = self._context.keyspace.dirty, False
         self._append_epoch()
 
     def _append_epoch(self) -> None:
@@ -263,9 +261,7 @@ class Durability:
         rejection = _NOT_LEADER.encode()
         if not client.may_block:
             return reply() or rejection
-        return reply() or self._dispatcher.blocking.block_until(
-            client, args, HANDSHAKE_WAIT_MS, reply, lambda _: rejection
-        )
+        return reply() or self._blocking.block_until(client, args, HANDSHAKE_WAIT_MS, reply, lambda _: rejection)
 
     def on_ack(self, node_id: str, incarnation: int, offset: int) -> None:
         if self.is_sync:

@@ -11,7 +11,7 @@ from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_WRITE, Command
 from ..execution.connection import Connection
-from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.context import NodeContext
 from ..networking.reactor import Reactor
 from ..protocol.errors import CommandError
 from .routing import DOWN
@@ -33,13 +33,13 @@ class Fence:
     def __init__(
         self,
         reactor: Reactor,
-        dispatcher: Dispatcher,
+        context: NodeContext,
         clients: dict[int, Client],
         core: ClusterCore,
         serve_bus: Callable[[], bool],
     ) -> None:
         self._reactor = reactor
-        self._dispatcher = dispatcher
+        self._context = context
         self._rejects_writes = False
         self._clients = clients
         self._core = core
@@ -55,9 +55,9 @@ class Fence:
         if self._rejects_writes != self._core.health.may_be_replaced:
             self._rejects_writes = not self._rejects_writes
             if self._rejects_writes:
-                self._dispatcher.add_admission_check(Admission.FENCE, CHECK_WRITE, self._reject_write)
+                self._context.admission.add(Admission.FENCE, CHECK_WRITE, self._reject_write)
             else:
-                self._dispatcher.remove_admission_check(Admission.FENCE)
+                self._context.admission.remove(Admission.FENCE)
         was_confirmed, self._was_confirmed = self._was_confirmed, self._core.health.confirmed
         if not was_confirmed or self._was_confirmed or self._held or not self._core.is_serving():
             return

@@ -17,11 +17,9 @@ from ..execution.admission import Admission
 from ..execution.client import CLIENT_JOINING, CLIENT_RECEIVES_PUSHES, CLIENT_REPLICA, Client
 from ..execution.command import CHECK_STATUS, Command
 from ..execution.connection import Connection
-from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.context import NodeContext
 from ..networking.reactor import Flushable, Reactor
 from ..scripting.running import ScriptRunner
-from ..storage.journal.journal import Journal
-from ..storage.keyspace.keyspace import Keyspace
 
 CONNECTION_MAX_BYTES: Final = 1 << 20
 """A client's commands wait while more of its output than this is held."""
@@ -47,18 +45,16 @@ class HeldOutput:
     def __init__(
         self,
         reactor: Reactor,
-        dispatcher: Dispatcher,
-        journal: Journal,
-        keyspace: Keyspace,
+        context: NodeContext,
         leadership: Leadership,
         now_ms: Callable[[], float],
         renew_lease: Callable[[], None],
         running_script: Callable[[], ScriptRunner | None],
     ) -> None:
         self._reactor = reactor
-        self._dispatcher = dispatcher
-        self._journal = journal
-        self._keyspace = keyspace
+        self._context = context
+        self._journal = context.journal
+        self._keyspace = context.keyspace
         self._leadership = leadership
         self._now_ms = now_ms
         self._renew_lease = renew_lease
@@ -74,12 +70,12 @@ class HeldOutput:
 
     def enable(self) -> None:
         self._reactor.flush_or_hold = self._flush_or_hold
-        self._dispatcher.add_admission_check(Admission.STATUS_REPLIES, CHECK_STATUS, self._track_status_command)
+        self._context.admission.add(Admission.STATUS_REPLIES, CHECK_STATUS, self._track_status_command)
 
     def disable(self) -> None:
         """Stop holding output, and send what is held."""
         self._reactor.flush_or_hold = None
-        self._dispatcher.remove_admission_check(Admission.STATUS_REPLIES)
+        self._context.admission.remove(Admission.STATUS_REPLIES)
         self._status_only.clear()
         self.committed_offset = 0
         self._set_awaiting_lease(is_awaiting=False)

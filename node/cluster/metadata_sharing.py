@@ -14,7 +14,7 @@ from typing import Final
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.member import ClusterNode
 
-from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.context import NodeContext
 from ..modules.shard_functions import RETRIED_CODES
 from ..networking.reactor import Reactor
 from ..protocol.errors import CommandError
@@ -40,8 +40,8 @@ class _Peer:
 class MetadataSharing:
     """Compares versions with other primaries after each change and once a second, and offers what they lack."""
 
-    def __init__(self, dispatcher: Dispatcher, reactor: Reactor, core: ClusterCore, links: ShardLinks) -> None:
-        self._dispatcher = dispatcher
+    def __init__(self, context: NodeContext, reactor: Reactor, core: ClusterCore, links: ShardLinks) -> None:
+        self._context = context
         self._reactor = reactor
         self._core = core
         self._links = links
@@ -51,7 +51,7 @@ class MetadataSharing:
 
     def on_change(self) -> None:
         """Compare after the running command, because metadata or a slot's owner has changed."""
-        self._databases = [each for each in self._dispatcher.keyspace.databases if each.metadata.version]
+        self._databases = [each for each in self._context.keyspace.databases if each.metadata.version]
         for peer in self._peers.values():
             peer.due_ms = 0
         if self._databases:
@@ -65,7 +65,7 @@ class MetadataSharing:
         if not moving or node_id not in self._core.nodes:
             return True
         peer = self._peers.setdefault(node_id, _Peer())
-        is_recent = self._dispatcher.clock.monotonic_ms - peer.answered_ms <= CONFIRMATION_MAX_AGE_MS
+        is_recent = self._context.clock.monotonic_ms - peer.answered_ms <= CONFIRMATION_MAX_AGE_MS
         if not is_recent or any(each.metadata.version not in peer.versions for each in moving):
             peer.due_ms = 0
             return False
@@ -75,10 +75,12 @@ class MetadataSharing:
         return self._core.slot_map.owners[database.home_slot]
 
     def on_time_slice(self) -> None:
-        core, state, now_ms = self._core, self._dispatcher.state, self._dispatcher.clock.monotonic_ms
+        core, state, now_ms = self._core, self._context.state, self._context.clock.monotonic_ms
         if not self._databases or state.is_replica or state.is_loading:
             return
-        if core.health.may_be_replaced or self._dispatcher.expiry_rule.is_halted:  # A replica may have a later copy.
+        if (
+            core.health.may_be_replaced or self._context.keyspace.expiry_rule.is_halted
+        ):  # A replica may have a later copy.
             return
         homes = {home.id for home in map(self._home_of, self._databases) if home is not None}
         wanted = [each.id for each in self._links.other_primaries() if core.myself.id in homes or each.id in homes]
@@ -91,8 +93,8 @@ class MetadataSharing:
     def _on_reply(self, node_id: str, peer: _Peer, first: int, reply: object) -> None:
         """Offer the next database from `first` that the other node needs. The reply lists its versions again."""
         if isinstance(reply, list):
-            peer.versions, peer.answered_ms = reply, self._dispatcher.clock.monotonic_ms
-            for database, version in zip(self._dispatcher.keyspace.databases[first:], reply[first:], strict=False):
+            peer.versions, peer.answered_ms = reply, self._context.clock.monotonic_ms
+            for database, version in zip(self._context.keyspace.databases[first:], reply[first:], strict=False):
                 is_home = self._home_of(database) is self._core.myself
                 if database.metadata.version not in (0, version) and (is_home or not version):
                     on_reply = partial(self._on_reply, node_id, peer, database.index + 1)

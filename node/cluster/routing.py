@@ -14,8 +14,10 @@ from pyredis_cluster.gossip.model.member import ClusterNode
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from ..execution.acl.database_rules import databases_used
+from ..execution.blocking import Blocking
 from ..execution.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRUSTED, Client, Transaction
 from ..execution.command import CHECK_KEYS, Command
+from ..execution.context import NodeContext
 from ..execution.dispatch.dispatcher import Dispatcher
 from ..execution.pubsub.channels import PubSub
 from ..execution.pubsub.tracking import Tracking
@@ -54,6 +56,8 @@ def _count_missing(keys: list[DatabaseKey]) -> int:
 class ClusterRouter:
     """The dispatcher's `Router` on a cluster node."""
 
+    context: NodeContext
+    blocking: Blocking
     dispatcher: Dispatcher
     core: ClusterCore
     pubsub: PubSub
@@ -117,7 +121,7 @@ class ClusterRouter:
 
     def update_replicated_slots(self) -> None:
         """On a replica, invalidate caches and watches in slots that have left its primary or begun to migrate."""
-        primary, open_slots = self.core.my_primary(), self.dispatcher.journal.open_slots.by_slot
+        primary, open_slots = self.core.my_primary(), self.context.journal.open_slots.by_slot
         replicated = 0 if primary is None else primary.owned & ~slot_set.mask_of(open_slots)
         lost, self._replicated = self._replicated & ~(replicated | self._exclusive), replicated
         if lost:
@@ -127,7 +131,7 @@ class ClusterRouter:
         """Invalidate the cached keys and fail the watches in `slots`, whose changes this node no longer sees."""
         has_pinned = any(slots >> pinned_slot & 1 for pinned_slot in self._served_pinned)
         self.tracking.invalidate_slots(range(SLOT_COUNT) if has_pinned else [*slot_set.slots_of(slots)])
-        for database in self.dispatcher.keyspace.databases:
+        for database in self.context.keyspace.databases:
             for key, watches in database.watched.items():
                 for watch in watches if slots >> database.slot_of(key) & 1 else ():
                     watch.failed = True
@@ -194,8 +198,8 @@ class ClusterRouter:
         Those are the keys of SORT's patterns, the destination of MOVE or COPY in another database, and any that a
         module's write or listener may use, or that its values link to.
         """
-        slot_map, dispatcher = self.core.slot_map, self.dispatcher
-        of_primary = dispatcher.journal.open_slots.by_slot if dispatcher.state.is_replica else {}
+        slot_map, context = self.core.slot_map, self.context
+        of_primary = context.journal.open_slots.by_slot if context.state.is_replica else {}
         if not any(open_slots := (slot_map.migrating, slot_map.importing, of_primary)):
             return None
         keys = [args[position] for position in command.key_positions(args)]
@@ -252,7 +256,7 @@ class ClusterRouter:
         if owner is None:
             return DOWN_UNBOUND
         if not core.health.ok:
-            if not self.dispatcher.config.cluster_allow_reads_when_down:
+            if not self.context.config.cluster_allow_reads_when_down:
                 return DOWN
             if is_write:
                 return DOWN_READS_ONLY
@@ -279,7 +283,7 @@ class ClusterRouter:
         self, client: Client, slot: int, keys: list[DatabaseKey], owner: ClusterNode
     ) -> RedirectError | None:
         """Redirect a read of keys that this replica's primary may have moved to another node with MIGRATE."""
-        move = self.dispatcher.journal.open_slots.by_slot.get(slot)
+        move = self.context.journal.open_slots.by_slot.get(slot)
         if move is None or move.is_importing or not (missing := _count_missing(keys)):
             return None
         target = self.core.nodes.get(move.node_id)
@@ -297,7 +301,7 @@ class ClusterRouter:
             return DOWN_UNBOUND
         if any(key_slot(channel) != slot for channel in channels[1:]):
             return CROSSSLOT
-        if not self.core.health.ok and not self.dispatcher.config.cluster_allow_pubsubshard_when_down:
+        if not self.core.health.ok and not self.context.config.cluster_allow_pubsubshard_when_down:
             return DOWN
         return None if self.is_in_shard(slot) else self.moved(client, slot, owner)
 
@@ -318,11 +322,11 @@ class ClusterRouter:
         """Return whether to give `client` TLS ports (Redis: shouldReturnTlsInfo). A script uses its caller's."""
         caller = self.dispatcher.caller
         connection = client.connection or (caller.connection if caller is not None else None)
-        return connection.is_tls if connection is not None else self.dispatcher.config.tls_cluster
+        return connection.is_tls if connection is not None else self.context.config.tls_cluster
 
     def endpoint(self, node: ClusterNode) -> str:
         """Return the host that clients are given for `node` (`cluster-preferred-endpoint-type`)."""
-        kind = self.dispatcher.config.cluster_preferred_endpoint_type
+        kind = self.context.config.cluster_preferred_endpoint_type
         if kind == "hostname":
             return node.record.hostname or "?"
         return "" if kind == "unknown-endpoint" else node.known_ip
@@ -332,7 +336,7 @@ class ClusterRouter:
     def _redirect_blocked(self) -> None:
         """Redirect clients blocked on keys that have moved (Redis: clusterRedirectBlockedClientIfNeeded)."""
         core = self.core
-        for client in self.dispatcher.blocking:
+        for client in self.blocking:
             blocked = client.blocked
             if blocked is not None and client.backend is not None:
                 client.backend.reroute_blocked(blocked)
@@ -351,4 +355,4 @@ class ClusterRouter:
                 if not (replica_reads and core.myself.primary_id == owner.id):
                     error = self.moved(client, slot, owner)
             if error is not None:
-                self.dispatcher.blocking.complete(client, error.encode())
+                self.blocking.complete(client, error.encode())

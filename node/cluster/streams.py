@@ -159,7 +159,7 @@ class BusStreams:
 
     def _wrap_tls(self, stream: trio.SocketStream, *, server_side: bool) -> trio.abc.Stream:
         tls = self._bus.tls
-        if not self._bus.dispatcher.config.tls_cluster:
+        if not self._bus.context.config.tls_cluster:
             return stream
         context = tls.accepting if server_side else tls.connecting
         assert context is not None, "tls-cluster is on"

@@ -37,7 +37,8 @@ class UnshardedDatabases:
     """Handles CONFIG SET of the directive, and the core's effects that concern it."""
 
     def __init__(self, bus: Bus) -> None:
-        self._dispatcher = bus.dispatcher
+        self._context = bus.context
+        self._blocking = bus.blocking
         self._bus = bus
         self._failure: str | None = None
         """The outcome of this node's last change: an error, "" on success, or None while it is pending."""
@@ -48,8 +49,8 @@ class UnshardedDatabases:
         """Apply the agreed value. O(databases)."""
         agreed = self._bus.core.unsharded_databases.databases
         unsharded = tuple(slot_set.slots_of(agreed))
-        self._dispatcher.config.cluster_unsharded_databases = unsharded
-        changed = self._dispatcher.keyspace.set_unsharded(frozenset(unsharded))
+        self._context.config.cluster_unsharded_databases = unsharded
+        changed = self._context.keyspace.set_unsharded(frozenset(unsharded))
         for database in changed:
             database.served = self._bus.router.served_in(database)
             if database.size:
@@ -71,14 +72,14 @@ class UnshardedDatabases:
         """Reject writes to the databases that this node has promised to keep empty."""
         self._kept_empty = effect
         if effect.databases:
-            self._dispatcher.add_admission_check(Admission.UNSHARDED_DATABASES, CHECK_WRITE, self._reject_write)
+            self._context.admission.add(Admission.UNSHARDED_DATABASES, CHECK_WRITE, self._reject_write)
         self.expire_write_block()
 
     def expire_write_block(self) -> None:
         if self._kept_empty.databases and self._bus.now_ms() >= self._kept_empty.until_ms:
             self._kept_empty = KeepEmpty(0, 0.0)
         if not self._kept_empty.databases:
-            self._dispatcher.remove_admission_check(Admission.UNSHARDED_DATABASES)
+            self._context.admission.remove(Admission.UNSHARDED_DATABASES)
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         used = {client.db.index, *(index for index, _ in databases_used(command, args, client.db.index))}
@@ -93,10 +94,10 @@ class UnshardedDatabases:
     def change(self, client: Client, args: list[bytes]) -> bytes:
         """Run CONFIG SET, blocking the client until all slot owners have agreed."""
         try:
-            wanted = self._dispatcher.config.table[DIRECTIVE].parse([as_text(args[3])], None)
+            wanted = self._context.config.table[DIRECTIVE].parse([as_text(args[3])], None)
         except ConfigError as error:
             raise _error(str(error)) from None
-        if wanted and wanted[-1] >= len(self._dispatcher.keyspace.databases):
+        if wanted and wanted[-1] >= len(self._context.keyspace.databases):
             raise _error("there is no such database")
         if not client.may_block:
             raise _error("not possible in a transaction or a script")
@@ -106,9 +107,7 @@ class UnshardedDatabases:
         if reply is not None:
             return reply
         timeout_reply = _error("the other nodes do not answer").encode()
-        return self._dispatcher.blocking.block_until(
-            client, args, DECISION_TIMEOUT_MS, self._reply, lambda client: timeout_reply
-        )
+        return self._blocking.block_until(client, args, DECISION_TIMEOUT_MS, self._reply, lambda client: timeout_reply)
 
     def _reply(self) -> bytes | None:
         if self._failure is None:
@@ -118,7 +117,7 @@ class UnshardedDatabases:
     def on_decided(self, effect: UnshardedDatabasesDecided) -> None:
         """Unblock the client that requested the change."""
         self._failure = effect.failure
-        self._dispatcher.blocking.check_conditions()
+        self._blocking.check_conditions()
 
 
 def _error(reason: str) -> CommandError:

@@ -87,7 +87,7 @@ def geoadd(client: Client, args: list[bytes]) -> bytes:
         added, changed = sorted_sets.add(client.db, args[1], pairs)
     else:
         added, changed = sorted_sets.add_if(client.db, args[1], pairs, options.admits)
-    if changed and client.dispatcher.journal.active:
+    if changed and client.context.journal.active:
         words = [word for score, member in pairs for word in (format_double(score), member)]
         client.propagated = [[b"ZADD", *args[1:first], *words]]
     return integer(changed if options and options.changed else added)

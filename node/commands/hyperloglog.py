@@ -55,7 +55,7 @@ def pfcount(client: Client, args: list[bytes]) -> bytes:
     if count is None:
         count = hll.cardinality(value)
         # The cache is part of the string, so a replica that filled it by itself would differ from its primary.
-        if client.flags & CLIENT_PRIMARY or not client.dispatcher.state.is_replica:
+        if client.flags & CLIENT_PRIMARY or not client.context.state.is_replica:
             updated = bytearray(value)  # a copy, because a read that fails halfway is not journaled
             hll.cache_count(updated, count)
             client.db.put(args[1], updated, b"")

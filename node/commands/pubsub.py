@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ..execution.acl.users import Users
 from ..execution.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
 from ..execution.command import command, keys
 from ..execution.pubsub.channels import PubSub, Topic
@@ -11,6 +10,8 @@ from ..protocol.arguments.numbers import parse_integer
 from ..protocol.errors import CommandError, as_text, subcommand_error
 from ..protocol.reply import ZERO, array, bulk, bulk_array, integer
 from ..replication.restart_guard import HELLO_CHANNEL
+from ..server.base import Server
+from .components import pubsub_command, server_command
 from .docs import container_help
 
 SUBSCRIBER = "pubsub noscript loading stale"
@@ -34,7 +35,7 @@ def _unsubscribe(pubsub: PubSub, client: Client, args: list[bytes], topic: Topic
     return pubsub.unsubscribe(client, topic, args[1:] or None)
 
 
-@command("subscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", since="2.0.0", group=GROUP)
+@pubsub_command("subscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", since="2.0.0", group=GROUP)
 def subscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """SUBSCRIBE channel [channel ...] -> a confirmation for each channel
 
@@ -44,7 +45,7 @@ def subscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     return _subscribe(pubsub, client, args, pubsub.channels)
 
 
-@command("unsubscribe", arity=-1, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
+@pubsub_command("unsubscribe", arity=-1, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
 def unsubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """UNSUBSCRIBE [channel [channel ...]] -> a confirmation for each channel
 
@@ -54,7 +55,7 @@ def unsubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     return _unsubscribe(pubsub, client, args, pubsub.channels)
 
 
-@command("psubscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", since="2.0.0", group=GROUP)
+@pubsub_command("psubscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", since="2.0.0", group=GROUP)
 def psubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PSUBSCRIBE pattern [pattern ...] -> a confirmation for each pattern
 
@@ -64,7 +65,7 @@ def psubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     return _subscribe(pubsub, client, args, pubsub.patterns)
 
 
-@command("punsubscribe", arity=-1, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
+@pubsub_command("punsubscribe", arity=-1, flags=SUBSCRIBER, since="2.0.0", group=GROUP)
 def punsubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUNSUBSCRIBE [pattern [pattern ...]] -> a confirmation for each pattern
 
@@ -74,7 +75,7 @@ def punsubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     return _unsubscribe(pubsub, client, args, pubsub.patterns)
 
 
-@command("ssubscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", keys=CHANNELS, since="7.0.0", group=GROUP)
+@pubsub_command("ssubscribe", arity=-2, flags=f"denyoom {SUBSCRIBER}", keys=CHANNELS, since="7.0.0", group=GROUP)
 def ssubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """SSUBSCRIBE shardchannel [shardchannel ...] -> a confirmation for each channel
 
@@ -84,7 +85,7 @@ def ssubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     return _subscribe(pubsub, client, args, pubsub.shard_channels)
 
 
-@command("sunsubscribe", arity=-1, flags=SUBSCRIBER, keys=CHANNELS, since="7.0.0", group=GROUP)
+@pubsub_command("sunsubscribe", arity=-1, flags=SUBSCRIBER, keys=CHANNELS, since="7.0.0", group=GROUP)
 def sunsubscribe(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """SUNSUBSCRIBE [shardchannel [shardchannel ...]] -> a confirmation for each channel
 
@@ -100,11 +101,11 @@ def _forward(pubsub: PubSub, client: Client, args: list[bytes], *, in_shard: boo
     if peers is not None:
         peers.publish(args[1], args[2], in_shard=in_shard)
     elif not client.flags & CLIENT_PRIMARY:  # the primary's stream is forwarded as it is
-        client.dispatcher.journal.append(client.db.index, args)
+        client.context.journal.append(client.db.index, args)
 
 
-@command("publish", arity=3, flags=PUBLISHER, since="2.0.0", group=GROUP)
-def publish(pubsub: PubSub, users: Users, client: Client, args: list[bytes]) -> bytes:
+@server_command("publish", arity=3, flags=PUBLISHER, since="2.0.0", group=GROUP)
+def publish(server: Server, client: Client, args: list[bytes]) -> bytes:
     """PUBLISH channel message -> number of clients on this node that received it
 
     Posts a message to a channel.
@@ -113,14 +114,15 @@ def publish(pubsub: PubSub, users: Users, client: Client, args: list[bytes]) -> 
     if args[1] == _HELLO_CHANNEL:
         if client.flags & CLIENT_PRIMARY:  # Redis does not check the sender. Sentinels greet each replica themselves.
             return ZERO
-        users.check_sentinel(client, args[1], b"slaveof", b"replicaof")
+        server.users.check_sentinel(client, args[1], b"slaveof", b"replicaof")
+    pubsub = server.pubsub
     count = pubsub.publish(args[1], args[2])
-    if client.dispatcher.journal.active or pubsub.peers is not None:
+    if client.context.journal.active or pubsub.peers is not None:
         _forward(pubsub, client, args, in_shard=False)
     return integer(count) if count else ZERO
 
 
-@command("spublish", arity=3, flags=PUBLISHER, keys=keys("not_key", 1, 1), since="7.0.0", group=GROUP)
+@pubsub_command("spublish", arity=3, flags=PUBLISHER, keys=keys("not_key", 1, 1), since="7.0.0", group=GROUP)
 def spublish(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """SPUBLISH shardchannel message -> number of clients on this node that received it
 
@@ -143,7 +145,7 @@ def _subscriber_counts(args: list[bytes], topic: Topic) -> bytes:
     return array([part for name in args[2:] for part in (bulk(name), integer(topic.count(name)))])
 
 
-@command("pubsub|channels", arity=-2, flags=QUERY, since="2.8.0", group=GROUP)
+@pubsub_command("pubsub|channels", arity=-2, flags=QUERY, since="2.8.0", group=GROUP)
 def pubsub_channels(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB CHANNELS [pattern] -> array of channels
 
@@ -153,7 +155,7 @@ def pubsub_channels(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     return _active_channels(args, pubsub.channels)
 
 
-@command("pubsub|numsub", arity=-2, flags=QUERY, since="2.8.0", group=GROUP)
+@pubsub_command("pubsub|numsub", arity=-2, flags=QUERY, since="2.8.0", group=GROUP)
 def pubsub_numsub(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB NUMSUB [channel [channel ...]] -> array of channels and counts
 
@@ -163,7 +165,7 @@ def pubsub_numsub(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     return _subscriber_counts(args, pubsub.channels)
 
 
-@command("pubsub|numpat", arity=2, flags=QUERY, since="2.8.0", group=GROUP)
+@pubsub_command("pubsub|numpat", arity=2, flags=QUERY, since="2.8.0", group=GROUP)
 def pubsub_numpat(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB NUMPAT -> integer
 
@@ -173,7 +175,7 @@ def pubsub_numpat(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     return integer(len(pubsub.patterns))
 
 
-@command("pubsub|shardchannels", arity=-2, flags=QUERY, since="7.0.0", group=GROUP)
+@pubsub_command("pubsub|shardchannels", arity=-2, flags=QUERY, since="7.0.0", group=GROUP)
 def pubsub_shardchannels(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB SHARDCHANNELS [pattern] -> array of channels
 
@@ -183,7 +185,7 @@ def pubsub_shardchannels(pubsub: PubSub, client: Client, args: list[bytes]) -> b
     return _active_channels(args, pubsub.shard_channels)
 
 
-@command("pubsub|shardnumsub", arity=-2, flags=QUERY, since="7.0.0", group=GROUP)
+@pubsub_command("pubsub|shardnumsub", arity=-2, flags=QUERY, since="7.0.0", group=GROUP)
 def pubsub_shardnumsub(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """PUBSUB SHARDNUMSUB [shardchannel [shardchannel ...]] -> array of channels and counts
 
@@ -203,7 +205,7 @@ def pubsub_help(client: Client, args: list[bytes]) -> bytes:
     return container_help(client)
 
 
-@command("cluster|syncchannels", arity=6, flags="admin noscript loading stale", since="7.2.0", group="cluster")
+@pubsub_command("cluster|syncchannels", arity=6, flags="admin noscript loading stale", since="7.2.0", group="cluster")
 def cluster_syncchannels(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SYNCCHANNELS node-id run-id slots received -> 0
 

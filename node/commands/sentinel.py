@@ -11,9 +11,7 @@ from itertools import islice
 from pyredis_cluster.client.protocol.resp import to_args, to_bytes
 
 from ..config.kinds import LONG_MAX, ConfigError
-from ..execution.acl.users import Users
 from ..execution.client import Client
-from ..execution.command import command
 from ..networking.resolver import look_up
 from ..protocol.arguments.glob import matches
 from ..protocol.arguments.numbers import parse_integer_between
@@ -28,6 +26,8 @@ from ..sentinel.core.settings import Options, Settings
 from ..sentinel.scripts import SCRIPT_OPTIONS, Job, find_script_problem
 from ..sentinel.service import CRASH_POINTS, SentinelService
 from ..sentinel.status import describe, report_age_ms
+from ..server.dataless import SentinelServer
+from .components import sentinel_command
 from .docs import container_help
 from .table import SENTINEL_GROUP
 
@@ -44,14 +44,17 @@ def _command(
         first = 2 if "|" in names[0] else 1
 
         @wraps(handler)
-        def run(sentinel: SentinelService, client: Client, args: list[bytes]) -> bytes:
+        def run(server: SentinelServer, client: Client, args: list[bytes]) -> bytes:
+            sentinel = server.sentinel
             sentinel.advance()
             reply = handler(client, sentinel, [*map(as_text, args[first:])])
             sentinel.apply_effects()
             return reply
 
         for name in names:
-            command(name, arity=arity, flags=flags, since=since, group=SENTINEL_GROUP, categories=categories)(run)
+            sentinel_command(name, arity=arity, flags=flags, since=since, group=SENTINEL_GROUP, categories=categories)(
+                run
+            )
         return handler
 
     return register
@@ -153,8 +156,8 @@ def role(client: Client, service: SentinelService, args: list[str]) -> bytes:
 # Between Sentinels
 
 
-@command("publish", arity=3, flags="pubsub loading stale fast", since="2.0.0", group=SENTINEL_GROUP)
-def publish(sentinel: SentinelService, users: Users, client: Client, args: list[bytes]) -> bytes:
+@sentinel_command("publish", arity=3, flags="pubsub loading stale fast", since="2.0.0", group=SENTINEL_GROUP)
+def publish(server: SentinelServer, client: Client, args: list[bytes]) -> bytes:
     """PUBLISH channel message -> 1
 
     Delivers another Sentinel's hello.
@@ -162,10 +165,12 @@ def publish(sentinel: SentinelService, users: Users, client: Client, args: list[
     """
     if as_text(args[1]) != HELLO_CHANNEL:
         raise CommandError("Only HELLO messages are accepted by Sentinel instances.")
-    users.check_sentinel(client, args[1], b"sentinel|is-master-down-by-addr", b"sentinel|is-primary-down-by-addr")
-    sentinel.advance()
-    sentinel.core.on_hello(as_text(args[2]))
-    sentinel.apply_effects()
+    server.users.check_sentinel(
+        client, args[1], b"sentinel|is-master-down-by-addr", b"sentinel|is-primary-down-by-addr"
+    )
+    server.sentinel.advance()
+    server.sentinel.core.on_hello(as_text(args[2]))
+    server.sentinel.apply_effects()
     return integer(1)
 
 

@@ -176,7 +176,7 @@ def spop(client: Client, args: list[bytes]) -> bytes:
     member = sets.pop(client.db, args[1])
     if member is None:
         return client.resp.null
-    if client.dispatcher.journal.active:
+    if client.context.journal.active:
         client.propagated = [[b"SREM", args[1], member]]
     return bulk(member)
 

@@ -1,4 +1,4 @@
-"""The command tables of a data node and of a Sentinel."""
+"""The command tables of a data node, a Sentinel and a relay."""
 
 import importlib
 import pkgutil
@@ -8,7 +8,7 @@ from ..execution.command import CommandTable, registered
 
 SENTINEL_GROUP = "sentinel"
 """The group of the commands that only a Sentinel has."""
-_SHARED_WITH_SENTINEL = frozenset(
+_DATALESS_COMMANDS = frozenset(
     {"acl", "auth", "client", "command", "hello", "info", "ping", "quit", "shutdown"}
     | {"subscribe", "unsubscribe", "psubscribe", "punsubscribe"}
 )
@@ -30,15 +30,17 @@ def discover() -> CommandTable:
     return CommandTable(each for each in registered if each.group != SENTINEL_GROUP)
 
 
-def discover_for_sentinel(*, with_debug: bool) -> CommandTable:
-    """Return a new table of the commands of a Sentinel. Tests need DEBUG to inject faults."""
-    shared = _SHARED_WITH_SENTINEL | ({"debug"} if with_debug else set())
+def discover_dataless(*, is_sentinel: bool, with_debug: bool) -> CommandTable:
+    """Return a new table of the commands of a Sentinel or a relay. Tests need DEBUG to inject faults."""
+    shared = _DATALESS_COMMANDS | ({"debug"} if with_debug else set())
 
     def is_shared(name: str) -> bool:
         return name.partition("|")[0] in shared and name not in _KEYSPACE_SUBCOMMANDS
 
     _import_commands()
-    return CommandTable(each for each in registered if each.group == SENTINEL_GROUP or is_shared(each.name))
+    return CommandTable(
+        each for each in registered if (is_sentinel and each.group == SENTINEL_GROUP) or is_shared(each.name)
+    )
 
 
 @cache

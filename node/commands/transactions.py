@@ -8,6 +8,7 @@ from ..execution.dispatch.permits import find_permit
 from ..persistence.aof.manager import AppendOnlyFile
 from ..protocol.errors import READONLY, CommandError
 from ..protocol.reply import OK, array
+from .components import aof_command
 
 _NOT_DURABLE = CommandError("The append-only file is not ready after the promotion. Repeat the write later.")
 
@@ -41,7 +42,7 @@ def discard(client: Client, args: list[bytes]) -> bytes:
 def _run_queued(append_only: AppendOnlyFile, client: Client, transaction: Transaction) -> list[bytes]:
     """Run the queued commands, and journal them as one transaction in place of EXEC."""
     dispatcher, replies = client.dispatcher, []
-    journal = dispatcher.journal
+    journal = client.context.journal
     is_admitted, router, was_replica = True, None, journal.frozen
     if transaction.selections:
         client.db, transaction.selections = transaction.first_database, {}
@@ -72,7 +73,7 @@ def _run_queued(append_only: AppendOnlyFile, client: Client, transaction: Transa
     return replies
 
 
-@command("exec", arity=1, flags="noscript loading stale skip_slowlog", since="1.2.0", group="transactions")
+@aof_command("exec", arity=1, flags="noscript loading stale skip_slowlog", since="1.2.0", group="transactions")
 def exec_(append_only: AppendOnlyFile, client: Client, args: list[bytes]) -> bytes:
     """EXEC -> array of replies | null
 

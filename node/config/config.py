@@ -144,8 +144,12 @@ class Config:
         self._apply_lines(lines, depth=0)
         if self.cluster_enabled and self.replicaof is not None:
             raise file_error("replicaof directive not allowed in cluster mode")
-        if self.is_sentinel and (self.cluster_enabled or self.replicaof or self.appendonly or self.modules):
-            raise file_error("A Sentinel has no data. Remove cluster-enabled, replicaof, appendonly and loadmodule.")
+        if self.is_sentinel and self.gateway_nodes:
+            raise file_error("A Sentinel cannot be a gateway. Remove gateway-nodes.")
+        has_data = self.cluster_enabled or self.replicaof or self.appendonly or self.modules
+        if has_data and (self.is_sentinel or self.gateway_nodes):
+            kind = "A Sentinel" if self.is_sentinel else "A server with gateway-nodes"
+            raise file_error(f"{kind} has no data. Remove cluster-enabled, replicaof, appendonly and loadmodule.")
         if self.cluster_enabled:
             self.databases = 1
         self._clamp_hz()

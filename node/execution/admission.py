@@ -1,9 +1,19 @@
-"""The order of the checks that depend on the node's state.
+"""The checks that depend on the node's state, and their order.
 
-A component adds its check to the dispatcher only while that state lasts, so a healthy primary runs none of them.
+A component adds its check only while that state lasts, so a healthy primary runs none of them.
 """
 
+from __future__ import annotations
+
+from collections.abc import Callable
 from enum import IntEnum, auto
+
+from ..protocol.errors import CommandError
+from .client import Client
+from .command import Command
+
+AdmissionCheck = Callable[[Client, Command, list[bytes]], CommandError | None]
+"""Returns an error to reject a command, or None."""
 
 
 class Admission(IntEnum):
@@ -44,3 +54,43 @@ WRITE_ERRORS = {
     Admission.SYNC_HALTED: "CLUSTERDOWN",
 }
 """The checks that reject a primary's writes until something is repaired, with their error codes."""
+
+
+class AdmissionChecks:
+    """The checks that apply now. `mask` combines their bits, and is normally 0."""
+
+    __slots__ = ("_checks", "mask")
+
+    def __init__(self) -> None:
+        self._checks: dict[Admission, tuple[int, AdmissionCheck]] = {}
+        self.mask = 0
+
+    def add(self, step: Admission, bits: int, check: AdmissionCheck) -> None:
+        """Call `check` before each command whose `check_mask` has one of `bits`, until the check is removed."""
+        self._checks[step] = (bits, check)
+        self._update_mask()
+
+    def remove(self, step: Admission) -> None:
+        """Remove a check, if it exists."""
+        if self._checks.pop(step, None) is not None:
+            self._update_mask()
+
+    def has(self, step: Admission) -> bool:
+        return step in self._checks
+
+    def find_error(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        """Return the first check's error, or None. For EXEC, this covers the queued commands."""
+        wanted = [(command, args)]
+        if command.name == "exec" and client.transaction is not None and not client.transaction.aborted:
+            wanted += client.queued_commands()
+        for bits, check in self._checks.values():
+            for each, each_args in wanted:
+                if each.check_mask & bits and (error := check(client, each, each_args)) is not None:
+                    return error
+        return None
+
+    def _update_mask(self) -> None:
+        self._checks = dict(sorted(self._checks.items()))
+        self.mask = 0
+        for bits, _ in self._checks.values():
+            self.mask |= bits

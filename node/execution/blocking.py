@@ -10,15 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from itertools import count
 from time import perf_counter_ns
-from typing import TYPE_CHECKING
 
+import trio
 from sortedcontainers import SortedList
 
 from ..networking.reactor import Reactor
 from ..protocol.errors import CommandError
 from ..protocol.reply import NO_REPLY
 from ..storage.keyspace.database import Database
-from ..storage.keyspace.expiry_rule import ExpiryRule
 from ..storage.types.packed import kind_of
 from .admission import Admission
 from .client import (
@@ -31,10 +30,9 @@ from .client import (
     Client,
 )
 from .command import CHECK_ANY, Command
+from .context import NodeContext
+from .interfaces import Executor
 from .pausing import PausePurpose, Pauses
-
-if TYPE_CHECKING:
-    from .dispatch.dispatcher import Dispatcher
 
 UNBLOCKED = CommandError("client unblocked via CLIENT UNBLOCK", "UNBLOCKED")
 Condition = Callable[[], bytes | None]
@@ -49,12 +47,13 @@ SERVED_KEYS_MAX = 1000
 class Blocking:
     """The blocked clients of a node."""
 
-    def __init__(self, dispatcher: Dispatcher, reactor: Reactor, expiry_rule: ExpiryRule) -> None:
+    def __init__(self, context: NodeContext, dispatcher: Executor, reactor: Reactor) -> None:
+        self._context = context
         self._dispatcher = dispatcher
-        self._keyspace = dispatcher.keyspace
+        self._keyspace = context.keyspace
         self._reactor = reactor
         self._clock = reactor.clock
-        self._expiry_rule = expiry_rule
+        self._expiry_rule = context.keyspace.expiry_rule
         self._timers: SortedList[tuple[int, int, Client]] = SortedList()
         self._sequence = count()
         self._serving = False
@@ -73,8 +72,8 @@ class Blocking:
         self._delayed: set[Client] = set()
         """The clients whose next command has already waited for the injected delay."""
         self._conditions: dict[Client, Condition] = {}
-        self.on_deadline: Callable[[], None] = lambda: None
-        """Called when the next deadline may have moved closer."""
+        self._timer_moved = trio.Event()
+        """Set when the next deadline may have moved closer."""
         self.on_key_ready: Callable[[Database, bytes], None] | None = None
         """If set, called with each ready key before its clients are served, and not during a pause."""
 
@@ -189,7 +188,7 @@ class Blocking:
         if blocked.timer is not None:
             self._timers.add(blocked.timer)
             if self._timers[0] is blocked.timer:
-                self.on_deadline()
+                self._timer_moved.set()
 
     def run_again_at(self, client: Client, when_ms: int) -> None:
         """Run a blocked client's command again at `when_ms`, unless it is due to retry or time out sooner."""
@@ -262,7 +261,7 @@ class Blocking:
 
     def serve_ready(self) -> None:
         """Run the blocked commands whose keys have changed, unless a transaction or script is running."""
-        if self._serving or self._dispatcher.journal.held is not None:
+        if self._serving or self._context.journal.held is not None:
             return
         self._serving = True
         ready = self._keyspace.ready
@@ -326,6 +325,16 @@ class Blocking:
         deadlines_ms = [self.pauses.next_end_ms(), self._timers[0][0] if self._timers else None]
         return min((each for each in deadlines_ms if each is not None), default=None)
 
+    async def run_timer(self) -> None:
+        """Call `expire` at each deadline, until cancelled."""
+        while True:
+            self._timer_moved = trio.Event()
+            deadline_ms = self.next_deadline_ms()
+            wait_seconds = max(0.0, (deadline_ms - self._clock.update()) / 1000) if deadline_ms else float("inf")
+            with trio.move_on_after(wait_seconds):
+                await self._timer_moved.wait()
+            self.expire(self._clock.update())
+
     def expire(self, now_ms: int) -> None:
         """Time out the blocked clients and end the pauses whose deadlines have passed."""
         if self.pauses.active:
@@ -355,7 +364,7 @@ class Blocking:
         """Hold back all commands, or only writes, until `until_ms`."""
         self.pauses.set(purpose, until_ms, writes_only)
         self._pauses_changed()
-        self.on_deadline()
+        self._timer_moved.set()
 
     def unpause(self, purpose: PausePurpose) -> None:
         """End one pause. Once none applies, the postponed commands run in order."""
@@ -370,9 +379,9 @@ class Blocking:
     def _pauses_changed(self) -> None:
         self.may_postpone = self.pauses.active or self._delay_ms > 0
         if self.may_postpone:  # The check suspends all permits, so that every command reaches `postpone`.
-            self._dispatcher.add_admission_check(Admission.PAUSE, CHECK_ANY, lambda client, command, args: None)
+            self._context.admission.add(Admission.PAUSE, CHECK_ANY, lambda client, command, args: None)
         else:
-            self._dispatcher.remove_admission_check(Admission.PAUSE)
+            self._context.admission.remove(Admission.PAUSE)
         self._expiry_rule.is_paused = self.pauses.active
         self._expiry_rule.update()
         if self._postponed_keys:  # They are served later, because the caller may be in a transaction.

@@ -7,18 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
-from ..protocol.errors import CommandError, RedirectError
+from ..protocol.errors import CommandError
 from ..protocol.reply import EMPTY_BULK, NO_REPLY, QUEUED, RESP2, Resp2
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.watch import Watch
 
 if TYPE_CHECKING:
-    from .acl.user import User
     from .command import Command
     from .connection import Connection
-    from .dispatch.dispatcher import Dispatcher
+    from .context import NodeContext
+    from .interfaces import Executor, GatewayBackend, GatewayFrontend, Principal, ReplicaFeed, RunningScript
 
 CLIENT_AUTH = 1
 CLIENT_MULTI = 2
@@ -155,37 +155,6 @@ class TrackingState:
         return [mark for mark, holds in marks if holds]
 
 
-class RunningScript(Protocol):
-    """The script whose calls a client makes."""
-
-    caller: Client | None
-    args: list[bytes]
-    allows_oom: bool
-
-
-class GatewayFrontend(Protocol):
-    """The session of a gateway's client. See `gateway.frontend`."""
-
-    @property
-    def is_broadcasting(self) -> bool: ...
-    def push(self, message: bytes) -> None: ...
-    def on_unblocked(self, reply: bytes) -> None: ...
-    def on_login(self, password: bytes) -> None: ...
-
-
-class GatewayBackend(Protocol):
-    """This node's end of a gateway's connection. See `gateway.backend`."""
-
-    covered_slots: int | None
-
-    def push(self, message: bytes) -> None: ...
-    def invalidate(self, keys: bytes | None) -> None: ...
-    def check_scope(self, command: Command) -> RedirectError | None: ...
-    def hand_back(self, error: CommandError) -> bool: ...
-    def reroute_blocked(self, blocked: BlockedState) -> None: ...
-    def on_slots_lost(self, slots: int) -> None: ...
-
-
 class Client:
     """A client session."""
 
@@ -201,9 +170,11 @@ class Client:
         "commands_processed",
         "config",
         "connection",
+        "context",
         "created_ns",
         "db",
         "dispatcher",
+        "feed",
         "flags",
         "frontend",
         "id",
@@ -224,7 +195,6 @@ class Client:
         "propagated",
         "pushed",
         "reads_processed",
-        "replica",
         "reply_mode",
         "resp",
         "running",
@@ -238,14 +208,15 @@ class Client:
         "watch",
     )
 
-    def __init__(self, dispatcher: Dispatcher, user: User, identifier: int = 0) -> None:
+    def __init__(self, context: NodeContext, dispatcher: Executor, user: Principal, identifier: int = 0) -> None:
+        self.context = context
         self.dispatcher = dispatcher
-        self.config = dispatcher.config
-        self.clock = dispatcher.clock
+        self.config = context.config
+        self.clock = context.clock
         self.blocking = dispatcher.blocking
         self.id = identifier
         self.connection: Connection | None = None
-        self.db: Database = dispatcher.keyspace.databases[0]
+        self.db: Database = context.keyspace.databases[0]
         self.resp: Resp2 = RESP2
         self.out = bytearray()
         self.flags = 0
@@ -256,7 +227,7 @@ class Client:
         self.lib_version = b""
         self.no_evict = False
         self.created_ns = 0
-        self.last_interaction_ms = dispatcher.clock.monotonic_ms
+        self.last_interaction_ms = context.clock.monotonic_ms
         self.command: Command | None = None
         """The running command."""
         self.last_command: Command | None = None
@@ -271,8 +242,8 @@ class Client:
         self.silent = False
         """Whether `Dispatcher.call` skips the journal, as in a replay or after redis.set_repl."""
         self.reply_mode = b"on"
-        self.replica: object | None = None
-        """The replication package's state for a replica's link."""
+        self.feed: ReplicaFeed | None = None
+        """Set for a replica, from the start of its handshake."""
         self.waiting_offset = 0
         """The journal offset after the client's last write, which WAIT waits for."""
         self.close_reason = ""
@@ -384,7 +355,7 @@ class Client:
 
     def select(self, index: int) -> None:
         """Switch to a database. The caller must have checked the index."""
-        self.db = self.dispatcher.keyspace.databases[index]
+        self.db = self.context.keyspace.databases[index]
 
     def begin_transaction(self) -> None:
         self.transaction = Transaction(self.db)
@@ -402,7 +373,7 @@ class Client:
         commands = () if self.transaction is None else self.transaction.commands
         return [(command.with_effective_flags(self, args), args) for command, args in commands]
 
-    def switch_user(self, user: User) -> None:
+    def switch_user(self, user: Principal) -> None:
         """Switch users, with effect from the next command of the current batch."""
         if user is not self.user:
             self.user = user

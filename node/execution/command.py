@@ -6,12 +6,12 @@ documentation are all derived from that definition.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, fields
 from functools import wraps
 from operator import attrgetter
 from types import MethodType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ..native.binding import overridden_in_c
 from ..protocol.arguments.numbers import integer_or_none
@@ -172,7 +172,8 @@ class Command:
 
     name: str
     """In the form `get` or `client|list`."""
-    function: Function
+    function: Callable[..., bytes]
+    """The handler, which is a `Function` once the table is bound."""
     arity: int
     flags: frozenset[str]
     key_specs: tuple[KeySpec, ...]
@@ -197,8 +198,8 @@ class Command:
     """Whether it is a module's command that can call others, and so use keys besides its arguments."""
     is_cluster_wide: bool = False
     """Whether it is a module's command that runs on all shards."""
-    components: tuple[str, ...] = ()
-    """The names of the handler's parameters before `client`. See `CommandTable.bind`."""
+    get_component: Callable[[Any], object] | None = None
+    """Takes the server and returns the handler's parameter before `client`. See `CommandTable.bind`."""
 
     check_mask: int = 0
     is_write: bool = False
@@ -378,61 +379,71 @@ _Handler = TypeVar("_Handler", bound=Callable[..., bytes])
 registered: list[Command] = []
 
 
-def command(
-    name: str,
-    *,
-    arity: int,
-    flags: str,
-    keys: tuple[KeySpec, ...] = (),
-    categories: str = "",
-    since: str,
-    group: str,
-    event: str | None = None,
-    tips: tuple[str, ...] = (),
-    find_keys: KeyFinder | None = None,
-    effective_flags: Callable[..., Command] | None = None,
-) -> Callable[[_Handler], _Handler]:
-    """Register the decorated function as a command.
+@dataclass(frozen=True)
+class CommandDecorator(Generic[_Handler]):
+    """Registers handlers of one type."""
 
-    The function's docstring is the source of COMMAND DOCS: the syntax and reply on its first line, then a summary and
-    a `Complexity:` line. A handler that needs more than `(client, args)` names components of the server in leading
-    parameters, as in `publish(pubsub, client, args)`. Its `effective_flags` function takes the same ones.
+    get_component: Callable[[Any], object] | None
 
-    Args:
-        name: The lower-case name, or "container|subcommand".
-        arity: The number of arguments including the name. A negative number is a minimum.
-        flags: Space-separated names from `FLAGS`.
-        keys: The key specifications; see `key`, `keys` and `numkeys`.
-        categories: ACL categories in addition to those implied by the flags and the group.
-        since: The Redis version that introduced the command.
-        group: The group in COMMAND DOCS. A value type's group determines the ACL category and the event class.
-        event: The keyspace event, if it differs from the name. Use "" if each change names its own.
-        tips: Routing hints for clients, as in COMMAND INFO.
-        find_keys: Finds keys that `keys` cannot describe.
-        effective_flags: Determines the flags of a particular call, as for EVAL.
-    """
+    def __call__(
+        self,
+        name: str,
+        *,
+        arity: int,
+        flags: str,
+        keys: tuple[KeySpec, ...] = (),
+        categories: str = "",
+        since: str,
+        group: str,
+        event: str | None = None,
+        tips: tuple[str, ...] = (),
+        find_keys: KeyFinder | None = None,
+        effective_flags: Callable[..., Command] | None = None,
+    ) -> Callable[[_Handler], _Handler]:
+        """Register the decorated function as a command.
 
-    def register(function: _Handler) -> _Handler:
-        registered.append(
-            Command(
-                name=name,
-                function=function,
-                arity=arity,
-                flags=frozenset(flags.split()),
-                key_specs=keys,
-                categories=tuple(categories.split()),
-                since=since,
-                group=group,
-                event=(name.replace("|", "-") if event is None else event).encode(),
-                tips=tips,
-                find_keys=find_keys,
-                effective_flags=effective_flags,
-                components=function.__code__.co_varnames[: function.__code__.co_argcount - 2],
+        The function's docstring is the source of COMMAND DOCS: the syntax and reply on its first line, then a summary
+        and a `Complexity:` line.
+
+        Args:
+            name: The lower-case name, or "container|subcommand".
+            arity: The number of arguments including the name. A negative number is a minimum.
+            flags: Space-separated names from `FLAGS`.
+            keys: The key specifications; see `key`, `keys` and `numkeys`.
+            categories: ACL categories in addition to those implied by the flags and the group.
+            since: The Redis version that introduced the command.
+            group: The group in COMMAND DOCS. A value type's group determines the ACL category and the event class.
+            event: The keyspace event, if it differs from the name. Use "" if each change names its own.
+            tips: Routing hints for clients, as in COMMAND INFO.
+            find_keys: Finds keys that `keys` cannot describe.
+            effective_flags: Determines the flags of a particular call, as for EVAL. It takes the component too.
+        """
+
+        def register(function: _Handler) -> _Handler:
+            registered.append(
+                Command(
+                    name=name,
+                    function=function,
+                    arity=arity,
+                    flags=frozenset(flags.split()),
+                    key_specs=keys,
+                    categories=tuple(categories.split()),
+                    since=since,
+                    group=group,
+                    event=(name.replace("|", "-") if event is None else event).encode(),
+                    tips=tips,
+                    find_keys=find_keys,
+                    effective_flags=effective_flags,
+                    get_component=self.get_component,
+                )
             )
-        )
-        return function
+            return function
 
-    return register
+        return register
+
+
+command: CommandDecorator[Function] = CommandDecorator(None)
+"""Registers a handler that takes only `(client, args)`. For the others, see `commands.components`."""
 
 
 def subcommands_of(command: Command) -> list[Command]:
@@ -457,13 +468,14 @@ class CommandTable:
         self.custom_modules: set[str] = set()
         self.add(definitions)
 
-    def bind(self, components: Mapping[str, object]) -> None:
-        """Give the handlers the components that they name, so that each takes only `(client, args)`."""
+    def bind(self, server: object, module: str = "") -> None:
+        """Give their components to the handlers of a module, or by default to the server's own."""
         for each in self.original.values():
-            for name in each.components:
-                each.function = MethodType(each.function, components[name])
+            if each.module == module and each.get_component is not None:
+                component = each.get_component(server)
+                each.function = MethodType(each.function, component)
                 if each.effective_flags is not None:
-                    each.effective_flags = MethodType(each.effective_flags, components[name])
+                    each.effective_flags = MethodType(each.effective_flags, component)
 
     def is_custom(self, name: str) -> bool:
         """Return whether a command belongs to a module that is not built in."""

@@ -84,7 +84,6 @@ class ConnectionHooks(NamedTuple):
     """More of a large request has arrived. If it is complete, it is the first of the commands."""
     check_output: Callable[[Connection, int], None]
     """Applies the memory limits to output that the client has not read, plus a number of bytes to come."""
-    on_replica_drained: Callable[[Client], None]
     on_tls_failure: Callable[[str, str, bytes], None]
     on_close: Callable[[Client], None]
 
@@ -405,8 +404,8 @@ class Connection:
                 self._watch()
             if self.close_after_reply:
                 self.close(self.client.close_reason or "closed after reply")
-            elif self.client.replica is not None:
-                self.hooks.on_replica_drained(self.client)
+            elif self.client.feed is not None:
+                self.client.feed.on_drained(self.client)
             return
         del out[:sent]
         if not self.writing:

@@ -7,7 +7,6 @@ also checked before sending, so an oversized one is never sent even to a fast re
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ..config.config import Config
@@ -33,8 +32,6 @@ class OutputLimits:
         self._clients = clients
         self._allocated = allocated
         self._stats = stats
-        self.replica_unsent_bytes: Callable[[Client], int] = lambda client: 0
-        """Returns a replica's pending output, most of which is in the replication backlog."""
         self._next_bytes = 0
         """Below this total memory use, no `normal` client can be over its hard limit."""
         self._config.on_change("client-output-buffer-limit", self._configure)
@@ -68,8 +65,8 @@ class OutputLimits:
             limit = limits["pubsub"]  # a monitor's output is unsolicited, so it always needs a bound
         size = connection.unsent_bytes + coming_bytes
         hard_bytes, soft_bytes = limit.hard_bytes, limit.soft_bytes
-        if connection.client.flags & CLIENT_REPLICA:
-            size = self.replica_unsent_bytes(connection.client)
+        if connection.client.flags & CLIENT_REPLICA and connection.client.feed is not None:
+            size = connection.client.feed.unsent_bytes(connection.client)
             # A limit below the backlog size would disconnect replicas that the backlog can still serve.
             if size <= self._config.repl_backlog_size:
                 hard_bytes = soft_bytes = 0

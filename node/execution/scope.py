@@ -63,7 +63,7 @@ def visible_slots(client: Client) -> list[Mapping[Value]] | None:
     """Return the part of the selected database that a keyspace-wide command covers, or None for all of it."""
     scope = _scope(client)
     if scope is None:
-        hidden = client.db.keyspace.hidden_slots() & database_slots(client.db.pinned_slot)
+        hidden = client.db.keyspace.hooks.hidden_slots() & database_slots(client.db.pinned_slot)
         if not hidden:
             return None
         scope = database_slots(client.db.pinned_slot) & ~hidden
@@ -78,7 +78,7 @@ def scan_database(client: Client, cursor: int, count: int, prefix: bytes) -> tup
         stop = next((last + 1 for first, last in slot_set.ranges(scope) if first <= slot <= last), slot)
     cursor = _untag(client, position, CURSOR_UNIT) * SLOT_COUNT + slot
     cursor, keys = scan_slots(client.db.slots, cursor, count, stop, prefix)
-    if hidden := client.db.keyspace.hidden_slots():
+    if hidden := client.db.keyspace.hooks.hidden_slots():
         keys = [key for key in keys if not hidden >> client.db.slot_of(key) & 1]
     position, slot = divmod(cursor, SLOT_COUNT)
     return _tag(client, position, CURSOR_UNIT) * SLOT_COUNT + slot, keys

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ..execution.acl.rules import Reason
 from ..execution.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRACKING, CLIENT_TRUSTED, Client
 from ..execution.command import CHECK_DENYOOM, Command
+from ..execution.interfaces import Reason
 from ..execution.scope import served_slots, serves_database
 from ..protocol.doubles import format_double
 from ..protocol.errors import CommandError
@@ -38,9 +38,10 @@ class Context:
     A command receives it if its first parameter has this type.
     """
 
-    __slots__ = ("_args", "_call_number", "_caller")
+    __slots__ = ("_args", "_call_number", "_caller", "_services")
 
-    def __init__(self, caller: Client, args: list[bytes]) -> None:
+    def __init__(self, services: Services, caller: Client, args: list[bytes]) -> None:
+        self._services = services
         self._caller = caller
         self._args = args
         self._call_number = caller.module_calls
@@ -101,10 +102,6 @@ class Context:
             raise RuntimeError("This is available only to a running command")
         return self._caller.command
 
-    @property
-    def _services(self) -> Services:
-        return services_of(self._caller)
-
     def can_access_prefix(self, prefix: bytes, *, write: bool = False) -> bool:
         """Return whether the caller may read every key that starts with `prefix` and, with `write`, change it."""
         user = self._caller.user
@@ -117,14 +114,14 @@ class Context:
     def check_prefix(self, prefix: bytes, *, write: bool = False) -> None:
         """Raise a `CommandError` with the code NOPERM, and add to the ACL log, unless `can_access_prefix` holds."""
         if not self.can_access_prefix(prefix, write=write):
-            self._services.acl_log.add(self._caller, self._command, Reason.KEY, prefix + b"*", self.user)
+            self._services.users.log.add(self._caller, self._command, Reason.KEY, prefix + b"*", self.user)
             raise CommandError("No permissions to access a key", "NOPERM")
 
     def check_key(self, name: bytes, *, write: bool = False) -> None:
         """Like `check_prefix`, for one key that is not an argument of the command."""
         user = self._caller.user
         if not (user.is_unrestricted or user.allows_key(self._command, self._args, self.database, name, write=write)):
-            self._services.acl_log.add(self._caller, self._command, Reason.KEY, name, self.user)
+            self._services.users.log.add(self._caller, self._command, Reason.KEY, name, self.user)
             raise CommandError("No permissions to access a key", "NOPERM")
 
     def read_linked(self, key: bytes, name: bytes, cls: type[V]) -> V | None:
@@ -161,7 +158,7 @@ class Context:
 
         Clients wait during each step, so yield at least every few milliseconds.
         """
-        self._services.tasks.start(task, self._command.module)
+        self._services.module_tasks.start(task, self._command.module)
 
     async def fan_out(self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None) -> list[R]:
         """Call a shard function on the primaries until each slot of the database is covered exactly once.
@@ -217,7 +214,7 @@ class Context:
         check_is_running(caller, self._call_number)
         dispatcher = caller.dispatcher
         request = [*map(_encode_argument, args)]
-        command = dispatcher.table.resolve(request)
+        command = caller.context.table.resolve(request)
         client = self._create_client()
         if (rejection := self._check_admission(client, command, request)) is not None:
             command.rejected += 1
@@ -230,7 +227,7 @@ class Context:
 
     def _create_client(self) -> Client:
         caller = self._caller
-        client = Client(caller.dispatcher, caller.user)
+        client = Client(caller.context, caller.dispatcher, caller.user)
         client.flags = CLIENT_SCRIPT | caller.flags & _INHERITED_FLAGS
         client.db, client.silent, client.tracking = caller.db, caller.silent, caller.tracking
         client.resp = RESP3
@@ -264,10 +261,6 @@ class Context:
         if running is not None and command.may_write and not running.is_write:
             return CommandError(f"'{running.name}' is read-only, so it cannot call '{command.name}'")
         return None
-
-
-def services_of(client: Client) -> Services:
-    return cast(Services, client.dispatcher.module_services)
 
 
 def _call_depth(client: Client) -> int:

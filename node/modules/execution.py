@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 from ..execution.client import Client
-from ..execution.command import Command, Function
+from ..execution.command import Command
 from ..execution.dispatch.partial_writes import journal_written_keys
 from ..host.internal_errors import report
 from ..protocol.errors import TEMPORARY_CODES, CommandError, InternalError
 from .replies import encode_reply
+from .services import ModuleHandler, Services
 from .signature import Signature
 
 
-def replicating_effects(signature: Signature) -> Function:
+def replicating_effects(signature: Signature) -> ModuleHandler:
     """Return a handler whose function journals each change that it makes. They form one transaction."""
 
-    def run(client: Client, args: list[bytes]) -> bytes:
-        keyspace, journal = client.db.keyspace, client.dispatcher.journal
+    def run(services: Services, client: Client, args: list[bytes]) -> bytes:
+        keyspace, journal = client.db.keyspace, client.context.journal
         dirty = keyspace.dirty
         journal.begin()
         try:
-            result = signature.call(client, args)
+            result = signature.call(services, client, args)
             return (
                 reply_to_exception(client, result)
                 if isinstance(result, CommandError)
@@ -35,14 +36,14 @@ def replicating_effects(signature: Signature) -> Function:
     return run
 
 
-def in_place(signature: Signature) -> Function:
+def in_place(signature: Signature) -> ModuleHandler:
     """Return a handler that is journaled as it was sent, like a built-in command, unless it fails halfway."""
     call = signature.call
 
-    def run(client: Client, args: list[bytes]) -> bytes:
+    def run(services: Services, client: Client, args: list[bytes]) -> bytes:
         dirty = client.db.keyspace.dirty
         try:
-            result = call(client, args)
+            result = call(services, client, args)
             if not isinstance(result, CommandError):
                 return encode_reply(result, client.resp)
         except BaseException as error:
@@ -55,7 +56,7 @@ def in_place(signature: Signature) -> Function:
 def _fail_in_place(client: Client, args: list[bytes], error: BaseException, dirty: int) -> bytes:
     assert client.command is not None
     if client.command.is_write and (not isinstance(error, CommandError) or client.db.keyspace.dirty != dirty):
-        journal = client.dispatcher.journal
+        journal = client.context.journal
         journal.begin()
         if client.propagated and not client.silent:  # These may have changed linked keys.
             journal.append_all(client.db.index, client.propagated)

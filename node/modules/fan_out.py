@@ -24,9 +24,10 @@ from ..protocol.errors import CommandError
 from ..protocol.reply import NO_REPLY
 from ..storage.keyspace.metadata import Changes
 from . import shard_functions
-from .context import Context, services_of
+from .context import Context
 from .execution import reply_to_exception
 from .replies import encode_reply
+from .services import Services
 from .shard_functions import (
     AWAIT_METADATA,
     COMPARE_METADATA,
@@ -129,9 +130,9 @@ class Coordinator(Context):
         "_was_replica",
     )
 
-    def __init__(self, caller: Client, args: list[bytes]) -> None:
+    def __init__(self, services: Services, caller: Client, args: list[bytes]) -> None:
         caller.module_calls += 1
-        super().__init__(caller, args)
+        super().__init__(services, caller, args)
         self._delay_ms = 1
         self._keys = caller.db.slots
         self._obstacle = _LOST.value
@@ -164,7 +165,7 @@ class Coordinator(Context):
     def _begin_attempt(self) -> None:
         self._version, self._entries = self._caller.db.metadata.version, super().metadata
         self._is_validated = self._was_local = super().is_local
-        self._was_replica = self._caller.dispatcher.state.is_replica
+        self._was_replica = self._caller.context.state.is_replica
         if self._command.is_write:
             self._entries = _RecordedEntries(self._entries)
             is_replaced = self._has_effects and self._keys is not self._caller.db.slots  # by a flush or SWAPDB
@@ -249,7 +250,8 @@ class Coordinator(Context):
         if local := slots & served_slots(client):
             rejection = None if client.blocked is None else shard_functions.check_admission(client, self._args)
             answers.append(
-                rejection or shard_functions.call(client, self._args, function, argument, local, self._version)
+                rejection
+                or shard_functions.call(self._services, client, self._args, function, argument, local, self._version)
             )
         if shards is not None and slots != local and (by_owner := shards.split(slots & ~local)):
             head = [b"CLUSTER", b"FANOUT", self._encode_request(function.name, argument)]
@@ -262,7 +264,7 @@ class Coordinator(Context):
         if _LOST in answers and not function.is_repeatable:
             self._obstacle = _LOST.value
             raise _GiveUp
-        if client.dispatcher.state.is_replica and not self._was_replica:
+        if client.context.state.is_replica and not self._was_replica:
             self._obstacle = "This node has become a replica"  # Its own results may never be committed.
             raise _Restart
         return answers
@@ -294,10 +296,10 @@ def _decode_answer(reply: object) -> Answer:
 
 
 def run_cluster_wide(
-    client: Client, args: list[bytes], start: Callable[[Coordinator], Coroutine[Any, Any, Any]]
+    services: Services, client: Client, args: list[bytes], start: Callable[[Coordinator], Coroutine[Any, Any, Any]]
 ) -> bytes:
     """Run a cluster-wide command and return its reply, or block the client. `start` begins one attempt."""
-    coordinator, dirty = Coordinator(client, args), client.db.keyspace.dirty
+    coordinator, dirty = Coordinator(services, client, args), client.db.keyspace.dirty
     if client.config.cluster_witness:
         raise CommandError("This node is a witness, which has no data. Send the command to another node.")
     if not (client.may_block or serves_database(client)):
@@ -344,7 +346,7 @@ class _Driver:
 
     def _begin(self, wait: object) -> list[object] | None:
         """Block the client, or return the replies if all requests have failed at once."""
-        client, shards = self._client, services_of(self._client).shards
+        client, shards = self._client, self._coordinator._services.shards
         if not isinstance(wait, _Wait):
             raise TypeError("A command can await only the methods of its Context")
         if not client.may_block:
@@ -372,18 +374,18 @@ class _Driver:
         if dispatcher.caller is not None:  # Another client's command has closed a link.
             client.blocking.run_again_at(client, client.clock.monotonic_ms)
             return
-        offset = dispatcher.journal.offset
+        offset = client.context.journal.offset
         dispatcher.caller, client.command, client.running = client, self._command, True
         try:
             reply = self.advance(self._replies)
         finally:
             dispatcher.caller, client.running = None, False
-        if dispatcher.journal.offset != offset:
-            client.waiting_offset = dispatcher.journal.offset
+        if client.context.journal.offset != offset:
+            client.waiting_offset = client.context.journal.offset
         if reply and client.blocked is not None:
             dispatcher.count_unblocked(client, client.blocked, self._spent_ns, len(reply))
             client.blocking.complete(client, reply)
-        if dispatcher.keyspace.ready:
+        if client.context.keyspace.ready:
             client.blocking.serve_ready()
 
     def _give_up(self, client: Client) -> bytes:

@@ -29,7 +29,7 @@ def find_linked(client: Client, key: bytes, name: bytes, box: type[Any]) -> Any:
     if database.served is not None:
         if (slot := database.slot_of(key)) != database.slot_of(name):
             return None
-        is_open = slot in client.dispatcher.journal.open_slots.by_slot
+        is_open = slot in client.context.journal.open_slots.by_slot
         if stored is None and is_open and not client.flags & CLIENT_TRUSTED:
             raise CommandError(f"A linked key is missing while slot {slot} is being migrated. Retry when it has moved.")
     return stored.value if type(stored) is box and key in stored.value.linked_keys() else None

@@ -9,9 +9,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from ..execution.acl.user import User
+from ..execution.blocking import Blocking
 from ..execution.client import CLIENT_NO_LISTENERS, CLIENT_TRUSTED, Client
 from ..execution.command import Command
+from ..execution.context import NodeContext
 from ..execution.dispatch.dispatcher import Dispatcher
 from ..host.internal_errors import report
 from ..protocol.arguments.glob import matches
@@ -21,6 +22,7 @@ from ..storage.keyspace.observer import Event
 from .context import Context
 from .loader import Modules
 from .module import Listener
+from .services import Services
 
 _MOVING_COMMANDS: Final = frozenset({"migrate", "restore-asking"})
 """These commands move a key to another node of the cluster, which does not change it."""
@@ -36,21 +38,25 @@ _SERVER_EVENTS: Final = frozenset({b"expired", b"hexpired", b"evicted"})
 class KeyspaceListeners:
     """Observes the keyspace while any loaded module has a listener."""
 
+    context: NodeContext
+    blocking: Blocking
     dispatcher: Dispatcher
     modules: Modules
-    superuser: User
+    services: Services
 
     def __post_init__(self) -> None:
         self._listeners: list[Listener] = []
         self._pending: dict[tuple[int, bytes], dict[tuple[Listener, bytes], None]] = {}
         """For each changed key, the listeners to call and their events, in the order of their last occurrence."""
         self.is_running = False
+        self.modules.on_change.append(self.reload)
+        self.reload()
 
     def reload(self) -> None:
         """Adopt the listeners of the modules that are loaded now."""
         self._listeners = listeners = self.modules.listeners
-        self.dispatcher.keyspace.observe(self, wanted=bool(listeners))
-        self.dispatcher.blocking.on_key_ready = self._run if listeners or self._pending else None
+        self.context.keyspace.observe(self, wanted=bool(listeners))
+        self.blocking.on_key_ready = self._run if listeners or self._pending else None
 
     def may_react_to(self, command: Command, keys: list[bytes]) -> bool:
         """Return whether a command with these keys may trigger a listener."""
@@ -62,17 +68,13 @@ class KeyspaceListeners:
         """Record a change, unless it is a copy of one that the listeners have seen elsewhere."""
         caller = self.dispatcher.caller
         command = None if caller is None else caller.command
-        if self.dispatcher.state.is_loading or self.dispatcher.state.is_replica or key.startswith(CHECKPOINT_PREFIX):
+        if self.context.state.is_loading or self.context.state.is_replica or key.startswith(CHECKPOINT_PREFIX):
             return
         is_hidden = self.is_running or (caller is not None and caller.origin.flags & _REPLAYING)
         if is_hidden and event not in _SERVER_EVENTS:
             return
         if command is not None and command.is_write:
-            if (
-                command.name in _MOVING_COMMANDS
-                and self.dispatcher.config.cluster_enabled
-                and event not in _SERVER_EVENTS
-            ):
+            if command.name in _MOVING_COMMANDS and self.context.config.cluster_enabled and event not in _SERVER_EVENTS:
                 return
             event = command.event if event is None else event
         for listener in self._listeners if event else ():
@@ -81,27 +83,27 @@ class KeyspaceListeners:
                 calls = self._pending.setdefault((database.index, key), {})
                 calls.pop((listener, event), None)
                 calls[listener, event] = None
-                self.dispatcher.blocking.mark_ready(database, key)
+                self.blocking.mark_ready(database, key)
 
     def on_db_emptied(self, database: Database) -> None:
         """Do nothing, because FLUSHDB and related commands have no events."""
 
     def _run(self, database: Database, key: bytes) -> None:
         calls = self._pending.pop((database.index, key), None)
-        if not calls or self.dispatcher.state.is_replica:
+        if not calls or self.context.state.is_replica:
             return
-        client = Client(self.dispatcher, self.superuser)
+        client = Client(self.context, self.dispatcher, self.services.users.superuser)
         client.db = database
         outer, self.dispatcher.caller = self.dispatcher.caller, client
         self.is_running = True
-        self.dispatcher.journal.begin()
+        self.context.journal.begin()
         try:
             for listener, event in calls:
                 try:
-                    listener.function(Context(client, []), event.decode(), key)
+                    listener.function(Context(self.services, client, []), event.decode(), key)
                 except BaseException as error:
                     report(f"the keyspace listener {listener.function.__qualname__}", error)
         finally:
-            self.dispatcher.journal.commit()
+            self.context.journal.commit()
             self.is_running = False
             self.dispatcher.caller = outer

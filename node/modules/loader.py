@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from importlib.util import find_spec
 from typing import Any, NamedTuple
@@ -19,6 +19,7 @@ from . import shard_functions
 from .module import Directive, Listener, Module
 from .observers import ObserverType
 from .replies import encode_reply
+from .services import Services
 from .shard_functions import ShardFunction
 from .sources import ModuleError, forget, load_source
 
@@ -39,7 +40,8 @@ class LoadedModule(NamedTuple):
 class Modules:
     """Adds the definitions of modules to a command table and a configuration. It starts with the built-in modules."""
 
-    def __init__(self, config: Config, table: CommandTable, built_in: Sequence[Module]) -> None:
+    def __init__(self, config: Config, table: CommandTable, services: Services, built_in: Sequence[Module]) -> None:
+        self._services = services
         self._config = config
         self._table = table
         self._loaded: dict[str, LoadedModule] = {}
@@ -127,6 +129,7 @@ class Modules:
         for command in module._commands:
             add_category(command.categories[0])
         self._table.add(module._commands)
+        self._table.bind(self._services, module.name)
         for directive in module._directives:
             self._add_directive(directive, values.get(directive, directive._definition.default))
         self._loaded[module.name.lower()] = loaded = LoadedModule(module, source)
@@ -187,7 +190,7 @@ def _parse_settings(module: Module, settings: Sequence[tuple[str, str]]) -> dict
     return values
 
 
-def list_modules(modules: Modules, client: Client) -> bytes:
+def list_modules(modules: Iterable[LoadedModule], client: Client) -> bytes:
     """Encode the loaded modules for MODULE LIST and HELLO."""
     entries = [
         {"name": each.module.name, "ver": each.module.version, "path": each.source, "args": []} for each in modules

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from ..config import kinds
-from ..execution.command import WRITING_KEY_FLAGS, Command, Function
+from ..execution.command import WRITING_KEY_FLAGS, Command
 from ..execution.syntax import format_syntax, parse_syntax
 from ..storage.types.module import GROUP, ModuleType
 from .context import Context
@@ -18,6 +18,7 @@ from .execution import replicating_effects
 from .fan_out import run_cluster_wide
 from .observers import Database, Observer, ObserverType
 from .replies import encode_text
+from .services import ModuleHandler
 from .shard_functions import ShardFunction
 from .signature import Signature
 from .values import Value
@@ -172,6 +173,7 @@ class Module:
                     event=full_name.replace("|", "-").encode(),
                     other_events=tuple(map(encode_text, events)),
                     module=self.name,
+                    get_component=lambda services: services,
                     arguments=arguments,
                     calls_commands=signature.takes_context and not (in_place or is_cluster_wide),
                     is_cluster_wide=is_cluster_wide,
@@ -294,14 +296,16 @@ class Module:
         return register
 
 
-def _create_handler(function: Callable[..., Any], signature: Signature, *, in_place: bool) -> Function:
+def _create_handler(function: Callable[..., Any], signature: Signature, *, in_place: bool) -> ModuleHandler:
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError("commands cannot yield")
     if not inspect.iscoroutinefunction(function):
         return (run_in_place if in_place else replicating_effects)(signature)
     if in_place or signature.key_specs or not signature.takes_context:
         raise TypeError("only a cluster-wide command can await: it takes a Context and no keys, and is not in-place")
-    return lambda client, args: run_cluster_wide(client, args, partial(signature.convert_and_call, client, args))
+    return lambda services, client, args: run_cluster_wide(
+        services, client, args, partial(signature.convert_and_call, client, args)
+    )
 
 
 def _check_name(name: str, pattern: re.Pattern[str], noun: str, expected: str) -> str:

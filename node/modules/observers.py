@@ -130,6 +130,7 @@ class Observers:
         self._keyspace = keyspace
         self._tasks = tasks
         self._types = types
+        keyspace.on_metadata_changed.append(self.on_metadata_changed)
         self._open: dict[stored.Database, Mapping[ObserverType[Any], Any]] = dict.fromkeys(keyspace.databases, {})  # noqa: RUF024
         """The inner mappings are replaced instead of changed, because an observer may be closed during a loop."""
 

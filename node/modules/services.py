@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Protocol
 
-from ..execution.acl.log import AclLog
+from ..execution.acl.users import Users
+from ..execution.client import Client
 from .observers import Observers
 from .tasks import Tasks
 
@@ -24,11 +24,15 @@ class Shards(Protocol):
         """Send a command as this node. `on_reply` is called once, possibly before this returns."""
 
 
-@dataclass(eq=False)
-class Services:
-    """The value of `Dispatcher.module_services`. `shards` is None outside a cluster."""
+class Services(Protocol):
+    """What the commands of modules need from the node. `shards` is None outside a cluster."""
 
-    tasks: Tasks
+    module_tasks: Tasks
     observers: Observers
-    acl_log: AclLog
-    shards: Shards | None = None
+    users: Users
+
+    @property
+    def shards(self) -> Shards | None: ...
+
+
+ModuleHandler = Callable[[Services, Client, list[bytes]], bytes]

@@ -12,6 +12,7 @@ from ..execution.scope import served_slots
 from ..protocol.errors import READONLY, TEMPORARY_CODES, CommandError
 from ..storage.keyspace import metadata
 from .context import Context
+from .services import Services
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -55,8 +56,8 @@ class ShardContext(Context):
 
     __slots__ = ("_is_write", "_slots")
 
-    def __init__(self, caller: Client, args: list[bytes], slots: int, *, is_write: bool) -> None:
-        super().__init__(caller, args)
+    def __init__(self, services: Services, caller: Client, args: list[bytes], slots: int, *, is_write: bool) -> None:
+        super().__init__(services, caller, args)
         self._slots = slots
         self._is_write = is_write
 
@@ -87,17 +88,23 @@ def answer_rejection(error: CommandError) -> Answer:
 
 
 def call(
-    client: Client, args: list[bytes], function: ShardFunction[A, Any], argument: A, slots: int, version: int
+    services: Services,
+    client: Client,
+    args: list[bytes],
+    function: ShardFunction[A, Any],
+    argument: A,
+    slots: int,
+    version: int,
 ) -> Answer:
     """Run a function for those of `slots` that this node serves, if its metadata has this version."""
     if not (slots := slots & served_slots(client)):
         return Answer(Outcome.RETRY, NOT_SERVED)
     if version != client.db.metadata.version and function is not AWAIT_METADATA:
         return Answer(Outcome.STALE)
-    journal = client.dispatcher.journal
+    journal = client.context.journal
     journal.begin()
     try:
-        result = function.function(ShardContext(client, args, slots, is_write=function.is_write), argument)
+        result = function.function(ShardContext(services, client, args, slots, is_write=function.is_write), argument)
         return Answer(Outcome.DONE, result, slots)
     except NotReadyError as reason:
         return Answer(Outcome.RETRY, str(reason))
@@ -109,11 +116,11 @@ def call(
 
 
 def _update_metadata(context: Context, payload: bytes) -> int:
-    database, dispatcher = context._caller.db, context._caller.dispatcher
-    if dispatcher.state.is_replica:  # Even a writable one: its primary sends only differences.
+    database, node = context._caller.db, context._caller.context
+    if node.state.is_replica:  # Even a writable one: its primary sends only differences.
         raise CommandError(READONLY.message)
     changed = database.metadata.apply(metadata.decode_changes(payload), metadata.next_version(database))
-    metadata.replace(database, changed, dispatcher.journal)
+    metadata.replace(database, changed, node.journal)
     return changed.version
 
 

@@ -16,6 +16,7 @@ from ..execution.syntax import Argument
 from ..protocol.arguments.numbers import parse_float, parse_integer
 from ..protocol.errors import CommandError, SyntaxError_, as_text
 from .context import Context
+from .services import Services
 from .values import InPlaceKey, InPlaceWritableKey, Key, Value, WritableKey
 
 T = TypeVar("T")
@@ -184,7 +185,7 @@ class Signature:
 
     # Parsing
 
-    def call(self, client: Client, args: list[bytes]) -> Any:
+    def call(self, services: Services, client: Client, args: list[bytes]) -> Any:
         """Parse a request whose arity has been checked, and call the function. Raise CommandError if it is invalid."""
         client.module_calls += 1
         count = len(args)
@@ -192,15 +193,15 @@ class Signature:
             count == self._args_min or self._by_keyword.keys().isdisjoint(map(bytes.upper, args[self._args_min :]))
         ):
             if self.takes_context:
-                return self._function(Context(client, args), self._read_key(client, args[1]), *args[2:])
+                return self._function(Context(services, client, args), self._read_key(client, args[1]), *args[2:])
             return self._function(self._read_key(client, args[1]), *args[2:])
-        return self.convert_and_call(client, args)
+        return self.convert_and_call(client, args, Context(services, client, args) if self.takes_context else None)
 
-    def convert_and_call(self, client: Client, args: list[bytes], context: Context | None = None) -> Any:
-        """Like `call`, without its shortcut, and optionally with a given context."""
+    def convert_and_call(self, client: Client, args: list[bytes], context: Context | None) -> Any:
+        """Like `call`, without its shortcut, and with the context to pass if the function takes one."""
         if self._precheck is not None:
             self._precheck(args)
-        values: list[Any] = [context or Context(client, args)] if self.takes_context else []
+        values: list[Any] = [context] if self.takes_context else []
         options: dict[str, Any] = {}
         at = self._first
         for number, parameter in enumerate(self._positional):

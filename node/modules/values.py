@@ -183,4 +183,4 @@ def check_is_running(client: Client, call_number: int) -> None:
 def replicate(client: Client, args: list[bytes]) -> None:
     """Journal one effect of the running command."""
     if not client.silent:
-        client.dispatcher.journal.append(client.db.index, args)
+        client.context.journal.append(client.db.index, args)

@@ -116,9 +116,9 @@ class Listeners:
     is_allowed: Callable[[str], bool]
     """Returns whether a host may connect."""
     serve: Serve
+    serve_gateway: Serve | None
 
     def __post_init__(self) -> None:
-        self.serve_gateway: Serve | None = None
         self._listeners: list[_Listener] = []
         self._failures = 0
         for name in ("port", "tls-port"):

@@ -90,8 +90,6 @@ class MigrateLinks:
     def __init__(self, connector: Connector) -> None:
         self._connector = connector
         self._links: dict[Address, MigrateLink] = {}
-        self.open_copies: Callable[[int], Callable[[bytes], None] | None] | None = None
-        """`MovedKeys.open`, in a cluster."""
 
     def __len__(self) -> int:
         return len(self._links)

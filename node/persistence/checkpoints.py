@@ -30,7 +30,7 @@ class Checkpoints:
     def __init__(self, persistence: Persistence, append_only: AppendOnlyFile, on_end: Callable[[], None]) -> None:
         self._persistence = persistence
         self._append_only = append_only
-        self._dispatcher = persistence.dispatcher
+        self._context = persistence.context
         self._on_end = on_end
         self._waiting: Checkpoint | None = None
 
@@ -43,7 +43,7 @@ class Checkpoints:
     def start_waiting(self) -> None:
         """Start the requested checkpoint, unless a child or a transaction is in the way."""
         checkpoint = self._waiting
-        if checkpoint is None or self._append_only.is_waiting or self._dispatcher.journal.held is not None:
+        if checkpoint is None or self._append_only.is_waiting or self._context.journal.held is not None:
             return
         if self._append_only.is_on:
             self._waiting = None

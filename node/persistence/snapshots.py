@@ -21,19 +21,13 @@ from ..config.kinds import ConfigError
 from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_ANY, Command
-from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.context import NodeContext
 from ..execution.observability.latency import LatencyMonitor
 from ..host.files import temporary_rdb_path, write_all, write_snapshot_file
-from ..host.logging import CHILD, set_role
 from ..host.memory import used_bytes
-from ..host.platform import IS_FORK_SAFE
 from ..networking.reactor import Reactor
 from ..protocol.errors import CommandError
 from ..scripting.functions import Functions
-from ..server.process import oom_score
-from ..server.process.affinity import set_cpu_affinity
-from ..server.process.oom_score import OomScore
-from ..server.process.title import ProcessTitle
 from ..storage.codecs import lzf
 from ..storage.keyspace import metadata
 from .fork import Child, Report, fork
@@ -71,26 +65,38 @@ class ReplicationHistory(Protocol):
     def restore(self, replid: str, offset: int, stream_database: int) -> None: ...
 
 
+class SnapshotHooks(Protocol):
+    """What snapshots need from the layers above."""
+
+    @property
+    def replication(self) -> ReplicationHistory: ...
+    @property
+    def append_only(self) -> AofPosition: ...
+    def snapshot_aux(self, *, has_all_keys: bool) -> dict[bytes, bytes]: ...
+    def prepare_child(self, title: str) -> None: ...
+
+
+class AofPosition(Protocol):
+    """Where the AOF stands. An RDB file records it, so that a restart loads the later of the two."""
+
+    def position_aux(self) -> dict[bytes, bytes]: ...
+    def is_leftover(self) -> bool: ...
+
+
 @dataclass(eq=False)
 class Persistence:
     """Writes RDB snapshots and manages the forked children."""
 
-    dispatcher: Dispatcher
+    context: NodeContext
     reactor: Reactor
     latency: LatencyMonitor
     functions: Functions
-    oom_score: OomScore
-    title: ProcessTitle
+    hooks: SnapshotHooks
 
     def __post_init__(self) -> None:
-        self._config = self.dispatcher.config
-        self._clock = self.dispatcher.clock
-        self._keyspace = self.dispatcher.keyspace
-        self.replication: ReplicationHistory
-        self.cluster_aux: Callable[[], dict[bytes, bytes]] = dict
-        self.memory_aux: Callable[[], dict[bytes, bytes]] = dict
-        self.aof_aux: Callable[[], dict[bytes, bytes]] = dict
-        self.has_leftover_aof: Callable[[], bool] = bool
+        self._config = self.context.config
+        self._clock = self.context.clock
+        self._keyspace = self.context.keyspace
         self.lock = FileLock("dbfilename")
         self.child: Child | None = None
         self._child_count = 0
@@ -171,17 +177,17 @@ class Persistence:
         more_aux: Mapping[bytes, bytes] = MappingProxyType({}),
     ) -> Iterator[bytes]:
         """Return the chunks of an RDB file of the current dataset, including its replication ID and offset."""
-        replication = self.replication
+        replication = self.hooks.replication
         database = replication.link_database
         aux = aux_fields(
             now_ms=self._clock.unix_ms,
             used_memory_bytes=used_bytes(),
             repl_id=replication.snapshot_id,
-            repl_offset=self.dispatcher.journal.offset,
-            stream_database=max(0, self.dispatcher.journal.database) if database is None else database,
+            repl_offset=self.context.journal.offset,
+            stream_database=max(0, self.context.journal.database) if database is None else database,
         )
-        aux |= {**self.dispatcher.journal.to_aux(), **self.cluster_aux(), **more_aux}
-        aux |= metadata.to_aux(self._keyspace) | self.memory_aux() if slots is None else {}
+        aux |= {**self.context.journal.to_aux(), **self.hooks.snapshot_aux(has_all_keys=slots is None), **more_aux}
+        aux |= metadata.to_aux(self._keyspace) if slots is None else {}
         checksum = self._config.rdbchecksum
         functions = self.functions.codes if with_functions else ()
         return write_snapshot(
@@ -194,7 +200,7 @@ class Persistence:
         try:
             fsync = self._config.rdb_save_incremental_fsync
             self.lock.acquire(self.rdb_path)
-            chunks = self.snapshot(self._new_progress(), more_aux=self.aof_aux())
+            chunks = self.snapshot(self._new_progress(), more_aux=self.hooks.append_only.position_aux())
             write_snapshot_file(self.rdb_path, chunks, incremental_fsync=fsync)
         except OSError as error:
             log.warning("Failed saving the DB: %s", error)
@@ -217,7 +223,8 @@ class Persistence:
             OSError: If the fork fails, a child is already running, or another node owns the file.
         """
         path, fsync = self.rdb_path, self._config.rdb_save_incremental_fsync
-        snapshot = partial(self.snapshot, more_aux=self.aof_aux())  # The AOF grows while the child runs.
+        # The AOF grows while the child runs.
+        snapshot = partial(self.snapshot, more_aux=self.hooks.append_only.position_aux())
 
         def work(report: Report) -> None:
             write_snapshot_file(path, self.with_progress(snapshot, report), incremental_fsync=fsync)
@@ -304,20 +311,16 @@ class Persistence:
 
         def on_end(child: Child) -> None:
             self._child_count -= 1
-            self.dispatcher.state.shares_memory = self._child_count > 0
+            self.context.state.shares_memory = self._child_count > 0
             on_exit(child)
 
         def in_child(report: Report) -> None:
-            self.oom_score.set_role(oom_score.CHILD)
-            set_role(CHILD)
-            if IS_FORK_SAFE:
-                self.title.show(title)
-            set_cpu_affinity(self._config.bgsave_cpulist)
+            self.hooks.prepare_child(title)
             work(report)
 
         child = fork(self.reactor, in_child, on_end, keep)
         self._child_count += 1
-        self.dispatcher.state.shares_memory = True
+        self.context.state.shares_memory = True
         self.forks += 1
         self.last_fork_us = child.fork_us
         self.latency.add("fork", self.last_fork_us * 1000)
@@ -368,9 +371,9 @@ class Persistence:
 
     def _update_admission_check(self) -> None:
         if self.rejects_writes:
-            self.dispatcher.add_admission_check(Admission.SNAPSHOT_ERROR, CHECK_ANY, self._reject_write)
+            self.context.admission.add(Admission.SNAPSHOT_ERROR, CHECK_ANY, self._reject_write)
         else:
-            self.dispatcher.remove_admission_check(Admission.SNAPSHOT_ERROR)
+            self.context.admission.remove(Admission.SNAPSHOT_ERROR)
 
     @staticmethod
     def _reject_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
@@ -397,18 +400,16 @@ class Persistence:
         """Handle FLUSHALL: cancel any child and, given save points or a leftover AOF, save the empty dataset."""
         self.kill_child()
         # A snapshot from the middle of an AOF's replay would count as later than all of that AOF.
-        if (self._config.save or self.has_leftover_aof()) and not self.dispatcher.state.is_loading:
+        if (self._config.save or self.hooks.append_only.is_leftover()) and not self.context.state.is_loading:
             self.save()
 
     def has_saved_everything(self) -> bool:
         """Return whether the RDB file contains the current dataset."""
-        return (
-            not (self.dispatcher.state.is_loading or self.changes or self._is_file_obsolete) and self.rdb_path.exists()
-        )
+        return not (self.context.state.is_loading or self.changes or self._is_file_obsolete) and self.rdb_path.exists()
 
     def saves_on_shutdown(self, save: bool | None) -> bool:
         """Return whether `prepare_shutdown` would take a snapshot."""
-        return not self.dispatcher.state.is_loading and (bool(self._config.save) if save is None else save)
+        return not self.context.state.is_loading and (bool(self._config.save) if save is None else save)
 
     def prepare_shutdown(self, save: bool | None = None) -> bool:
         """Kill the child and take the final snapshot. Return False if that save fails.

@@ -36,7 +36,8 @@ class Failover:
 
     def __init__(self, replication: Replication) -> None:
         self._replication = replication
-        self._dispatcher = replication.dispatcher
+        self._context = replication.context
+        self._blocking = replication.blocking
         self.state = FailoverState.NONE
         self._target: tuple[str, int] | None = None
         self._force = False
@@ -57,7 +58,7 @@ class Failover:
         """
         if self.state is not FailoverState.NONE:
             raise CommandError("FAILOVER already in progress.")
-        if self._dispatcher.state.is_replica:
+        if self._context.state.is_replica:
             raise CommandError("FAILOVER is not valid when server is a replica.")
         if not self._replication.primary.links:
             raise CommandError("FAILOVER requires connected replicas.")
@@ -73,8 +74,8 @@ class Failover:
         self.state = FailoverState.WAITING
         self._target = target
         self._force = force
-        self._timeout_ends_ms = self._dispatcher.clock.monotonic_ms + timeout_ms if timeout_ms else None
-        self._dispatcher.blocking.pause(PausePurpose.FAILOVER, FOREVER_MS, writes_only=True)
+        self._timeout_ends_ms = self._context.clock.monotonic_ms + timeout_ms if timeout_ms else None
+        self._blocking.pause(PausePurpose.FAILOVER, FOREVER_MS, writes_only=True)
         self._replication.primary.request_acks()
 
     def _find(self, target: tuple[str, int]) -> ReplicaLink | None:
@@ -89,7 +90,7 @@ class Failover:
         """Proceed if the target has caught up or the timeout has passed. Call it after each ACK and from cron."""
         if self.state is not FailoverState.WAITING:
             return
-        if self._timeout_ends_ms is not None and self._dispatcher.clock.monotonic_ms >= self._timeout_ends_ms:
+        if self._timeout_ends_ms is not None and self._context.clock.monotonic_ms >= self._timeout_ends_ms:
             if self._force and self._target is not None:
                 log.info("FAILOVER to %s time out exceeded, failing over.", _name(self._target))
                 self._hand_off(self._target)
@@ -130,7 +131,7 @@ class Failover:
     def _end(self) -> None:
         self.state = FailoverState.NONE
         self._target = None
-        self._dispatcher.blocking.unpause(PausePurpose.FAILOVER)
+        self._blocking.unpause(PausePurpose.FAILOVER)
 
 
 def _name(target: tuple[str, int] | None) -> str:

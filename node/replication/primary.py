@@ -41,10 +41,12 @@ class PrimarySide:
 
     __slots__ = (
         "_acks_wanted",
+        "_all_links",
         "_backlog_needed_at_ms",
+        "_blocking",
         "_clock",
         "_config",
-        "_dispatcher",
+        "_context",
         "_journal",
         "_last_ping_ms",
         "_replication",
@@ -60,14 +62,17 @@ class PrimarySide:
 
     def __init__(self, replication: Replication) -> None:
         self._replication = replication
-        self._dispatcher = replication.dispatcher
-        self._config = replication.dispatcher.config
-        self._clock = replication.dispatcher.clock
-        self._journal = replication.dispatcher.journal
+        self._context = replication.context
+        self._blocking = replication.blocking
+        self._config = replication.context.config
+        self._clock = replication.context.clock
+        self._journal = replication.context.journal
         self.identity = replication.identity
         self.backlog: Backlog | None = None
         self.links: dict[Client, ReplicaLink] = {}
         """The replicas that have sent PSYNC or SYNC, oldest first."""
+        self._all_links: dict[Client, ReplicaLink] = {}
+        """Unlike `links`, this includes the clients that have not asked for the stream yet."""
         self.full_sync: FullSync | None = None
         self.full_syncs = dict.fromkeys(FULL_SYNC_REASONS, 0)
         self.partial_syncs = 0
@@ -156,17 +161,16 @@ class PrimarySide:
 
     def link_of(self, client: Client) -> ReplicaLink:
         """Return a client's replica link, creating it if necessary."""
-        link = client.replica
-        if not isinstance(link, ReplicaLink):
-            link = client.replica = ReplicaLink(client)
-        return link
+        if client.feed is None:
+            client.feed, self._all_links[client] = self, ReplicaLink(client)
+        return self._all_links[client]
 
     def psync(self, client: Client, replid: str, offset: int) -> bytes:
         """Handle PSYNC with a partial sync if possible, or else a full one. The reply is sent separately."""
         link = self.link_of(client)
         if link.state is not None:
             return NO_REPLY
-        if self._replication.shard and self._replication.shard.is_recovering:
+        if self._replication.hooks.shard and self._replication.hooks.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
         self._replication.restart_guard.admit(link.address, ReplicationProgress(replid, offset - 1), link.claim)
         backlog = self.backlog
@@ -195,11 +199,11 @@ class PrimarySide:
         link = self.link_of(client)
         if link.state is not None:
             return NO_REPLY
-        if self._replication.shard and self._replication.shard.is_recovering:
+        if self._replication.hooks.shard and self._replication.hooks.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
         link.answers_psync = answers_psync
-        if self._replication.shard and link.node_id:
-            self._replication.shard.on_full_sync(link.node_id)
+        if self._replication.hooks.shard and link.node_id:
+            self._replication.hooks.shard.on_full_sync(link.node_id)
         self.full_syncs[reason] += 1
         if self.backlog is None:
             self.identity.renew()
@@ -233,13 +237,14 @@ class PrimarySide:
 
     def forget(self, client: Client) -> None:
         """Remove a replica whose connection has closed."""
+        client.feed = None
+        del self._all_links[client]
         link = self.links.pop(client, None)
         if link is None:
             return
-        client.replica = None  # Break the reference cycle.
         log.info("Connection with replica %s lost.", link.name)
-        if self._replication.shard and link.node_id:
-            self._replication.shard.on_link_closed(link.node_id)
+        if self._replication.hooks.shard and link.node_id:
+            self._replication.hooks.shard.on_link_closed(link.node_id)
         if self.full_sync is not None and link in self.full_sync.links:
             self.full_sync.forget(link)
         self._backlog_needed_at_ms = self._clock.monotonic_ms
@@ -254,7 +259,7 @@ class PrimarySide:
 
     def on_unexpected_reply(self, client: Client, args: list[bytes], reply: bytes) -> None:
         """Disconnect a replica whose command produced a reply, which would corrupt the stream."""
-        command = self._dispatcher.table.find(args)
+        command = self._context.table.find(args)
         name = command.name if command is not None else "<unknown>"
         if reply.startswith(b"-"):
             log.critical("== CRITICAL == This master is sending an error to its replica: '%s' after processing the "
@@ -353,8 +358,8 @@ class PrimarySide:
             link.is_saving = is_saving
             link.synced_offset = max(link.synced_offset, synced_offset)
             link.acknowledge(offset, self._clock.monotonic_ms)
-            if self._replication.shard and link.node_id and may_commit:
-                self._replication.shard.on_ack(link.node_id, link.incarnation, offset)
+            if self._replication.hooks.shard and link.node_id and may_commit:
+                self._replication.hooks.shard.on_ack(link.node_id, link.incarnation, offset)
             if self.backlog is not None:
                 link.push(self.backlog)
 
@@ -381,17 +386,16 @@ class PrimarySide:
     def update_admission_check(self) -> None:
         """Reject or allow writes according to `min-replicas-to-write`, and to what the replicas can apply."""
         config = self._config
-        dispatcher = self._dispatcher
         # As in Redis, setting either directive to 0 disables the check.
         needed = config.min_replicas_to_write if config.min_replicas_max_lag else 0
-        if needed and not self._dispatcher.state.is_replica and self.good_replicas() < needed:
-            dispatcher.add_admission_check(Admission.MIN_REPLICAS, CHECK_WRITE, self._reject_write)
+        if needed and not self._context.state.is_replica and self.good_replicas() < needed:
+            self._context.admission.add(Admission.MIN_REPLICAS, CHECK_WRITE, self._reject_write)
         else:
-            dispatcher.remove_admission_check(Admission.MIN_REPLICAS)
+            self._context.admission.remove(Admission.MIN_REPLICAS)
         if any(link.unusable_modules for link in self.links.values()):
-            dispatcher.add_admission_check(Admission.REPLICA_LIBRARIES, CHECK_WRITE, self._reject_unreplicable)
+            self._context.admission.add(Admission.REPLICA_LIBRARIES, CHECK_WRITE, self._reject_unreplicable)
         else:
-            dispatcher.remove_admission_check(Admission.REPLICA_LIBRARIES)
+            self._context.admission.remove(Admission.REPLICA_LIBRARIES)
 
     def _reject_unreplicable(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Reject a write at which a working replica would stop, so that a failover would lose all later ones."""
@@ -423,7 +427,7 @@ class PrimarySide:
         self.update_admission_check()
         ttl_ms = config.repl_backlog_ttl * 1000
         is_needed = (
-            self.links or self._dispatcher.state.is_replica or self._replication.append_only.needed_from is not None
+            self.links or self._context.state.is_replica or self._replication.append_only.needed_from is not None
         )
         if is_needed or config.cluster_enabled:  # A cluster's recovery compares offsets, so they must keep advancing.
             self._backlog_needed_at_ms = now_ms
@@ -433,7 +437,7 @@ class PrimarySide:
 
     def _ping(self) -> None:
         """Send keepalives: PING in the stream, and a newline to replicas whose transfer has not begun."""
-        if not self._dispatcher.state.is_replica and not self._dispatcher.blocking.pauses.is_offset_final:
+        if not self._context.state.is_replica and not self._blocking.pauses.is_offset_final:
             self._journal.append_control([b"PING"])
         to_file = self.full_sync is None or self.full_sync.marker is None
         for link in self.links.values():

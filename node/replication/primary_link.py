@@ -92,18 +92,19 @@ class PrimaryLink:
 
     def __init__(self, replication: Replication, host: str, port: int, node_id: str = "") -> None:
         self._replication = replication
-        self._dispatcher = replication.dispatcher
-        self._config = replication.dispatcher.config
-        self._clock = replication.dispatcher.clock
-        self._journal = replication.dispatcher.journal
+        self._context = replication.context
+        self._blocking = replication.blocking
+        self._config = replication.context.config
+        self._clock = replication.context.clock
+        self._journal = replication.context.journal
         self.host = host
         self.port = port
         self.node_id = node_id
         """The ID of the cluster node that is expected at the address, or ""."""
-        self._shard = replication.shard if node_id else None
+        self._shard = replication.hooks.shard if node_id else None
         self.state = LinkState.DOWN
         self.down_since_ms = self._clock.monotonic_ms
-        self.client = self._replication.create_client()
+        self.client = self._replication.hooks.create_replay_client()
         self.client.peer = f"{host}:{port}".encode()
         self.transfer: Transfer | None = None
         self._stream = Replayer(self.client, partial(_report_divergence, replication))
@@ -216,7 +217,7 @@ class PrimaryLink:
         self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis rejects this.
         if self.claim and config.replica_priority and self._replication.restart_guard.is_monitored:
             self._request([b"REPLCONF", b"capa", self.claim], self._on_optional_reply)
-        for module in self._replication.find_unusable_modules():
+        for module in self._replication.hooks.find_unusable_modules():
             self._request([b"REPLCONF", b"capa", LACKS + module.encode()], self._on_optional_reply)
         self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._on_capa_reply)
 
@@ -302,7 +303,7 @@ class PrimaryLink:
 
     def _begin_transfer(self, replid: str, offset: int) -> None:
         self.state = LinkState.TRANSFER
-        self.transfer = Transfer(self._dispatcher.keyspace, self._config, replid, offset)
+        self.transfer = Transfer(self._context.keyspace, self._config, replid, offset)
 
     def _on_snapshot_data(self, data: bytes) -> None:
         transfer = self.transfer
@@ -358,7 +359,7 @@ class PrimaryLink:
     # Stream
 
     def _is_paused(self) -> bool:
-        return self._dispatcher.blocking.pauses.has(PausePurpose.CLIENT)
+        return self._blocking.pauses.has(PausePurpose.CLIENT)
 
     def _on_stream_data(self, data: bytes) -> None:
         """Apply stream data, or buffer it during CLIENT PAUSE."""
@@ -403,7 +404,7 @@ class PrimaryLink:
         if stream.save_wanted:  # Before the ACK, which reports it.
             stream.save_wanted, append_only = False, self._replication.append_only
             self._replication.persistence.scheduled |= append_only.is_node_persistent and not append_only.is_on
-        if stream.ack_wanted or (applied and self._dispatcher.state.is_synchronous):
+        if stream.ack_wanted or (applied and self._context.state.is_synchronous):
             stream.ack_wanted = False
             self.acknowledge()
         if self._shard and self._journal.epoch.numbers != epoch:
@@ -416,7 +417,7 @@ class PrimaryLink:
         """Send REPLCONF ACK with the applied offset."""
         self._last_ack_ms = self._clock.monotonic_ms
         append_only = self._replication.append_only
-        if self._dispatcher.state.is_synchronous and append_only.is_failing_to_sync:
+        if self._context.state.is_synchronous and append_only.is_failing_to_sync:
             more = [VOLATILE, b"1"]
         else:
             more = [b"FACK", b"%d" % synced] if (synced := append_only.synced_offset) >= 0 else []
@@ -509,18 +510,18 @@ def _report_divergence(replication: Replication, reply: bytes, name: str) -> Non
         "== CRITICAL == This replica is sending an error to its master: '%s' after processing the command '%s'",
         user_data(reply[1:-2].decode(errors="replace")), name,
     )  # fmt: skip
-    config = replication.dispatcher.config
+    config = replication.context.config
     if config.propagation_error_behavior in ("panic", "panic-on-replicas") and config.replica_read_only:
         log.critical("This replica panicked sending an error to its master after processing the command '%s'", name)
-        replication.stop_node(1)
+        replication.hooks.stop(1)
         return
     if is_internal_error(reply):
         raise PartialTransactionError(f"the replicated command '{name}' failed with an internal error")
     if is_missing_dependency(reply):
         raise PartialTransactionError(f"the replicated command '{name}' needs a library that this node lacks")
-    if replication.dispatcher.table.is_custom(name):  # It may have changed a value before it failed.
+    if replication.context.table.is_custom(name):  # It may have changed a value before it failed.
         raise PartialTransactionError(f"the replicated command '{name}' failed: load the primary's module version")
-    is_read_only = config.replica_read_only or replication.dispatcher.state.is_synchronous
+    is_read_only = config.replica_read_only or replication.context.state.is_synchronous
     if config.cluster_enabled and is_read_only and config.replica_ignore_maxmemory:
         # Otherwise this replica would count as an exact copy, and a failover to it would lose the write.
         raise ReplayError(f"the replicated command '{name}' failed, so a full sync is needed")

@@ -39,7 +39,7 @@ class SyncState(enum.Enum):
 
 
 class ReplicaLink:
-    """The state of one replica, which is stored in `client.replica`."""
+    """The state of one replica."""
 
     __slots__ = (
         "_progress",

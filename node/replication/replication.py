@@ -12,19 +12,18 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ..execution.admission import Admission
+from ..execution.blocking import Blocking
 from ..execution.client import CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_ANY, CHECK_NOT_STALE, CHECK_WRITE, Command
-from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.context import NodeContext
 from ..execution.output_limits import OutputLimits
 from ..execution.pubsub.channels import PubSub
-from ..host.logging import PRIMARY, REPLICA, set_role
 from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
 from ..persistence.aof.manager import AppendOnlyFile
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import READONLY, CommandError
-from ..server.process import oom_score
 from .failover import Failover
 from .identity import Identity
 from .local_expiry import expire_local_keys
@@ -61,11 +60,23 @@ class Shard(Protocol):
     def on_stream_record(self, packed: bytes) -> None: ...
 
 
+class ReplicationHooks(Protocol):
+    """What replication needs from the layers above."""
+
+    @property
+    def shard(self) -> Shard | None: ...
+    def create_replay_client(self) -> Client: ...
+    def find_unusable_modules(self) -> set[str]: ...
+    def on_role_change(self) -> None: ...
+    def stop(self, status: int) -> None: ...
+
+
 @dataclass(eq=False)
 class Replication:
     """Owns both sides of replication. `follow` makes this node a replica and `promote` a primary."""
 
-    dispatcher: Dispatcher
+    context: NodeContext
+    blocking: Blocking
     reactor: Reactor
     connector: Connector
     clients: dict[int, Client]
@@ -74,15 +85,12 @@ class Replication:
     pubsub: PubSub
     persistence: Persistence
     append_only: AppendOnlyFile
-    create_client: Callable[[], Client]
-    stop_node: Callable[[int], None]
+    hooks: ReplicationHooks
 
     def __post_init__(self) -> None:
-        self._config = self.dispatcher.config
-        self._journal = self.dispatcher.journal
-        self._state = self.dispatcher.state
-        self.shard: Shard | None = None
-        """Set on a cluster node."""
+        self._config = self.context.config
+        self._journal = self.context.journal
+        self._state = self.context.state
         self.identity = Identity()
         self.primary = PrimarySide(self)
         self.link: PrimaryLink | None = None
@@ -91,10 +99,8 @@ class Replication:
         """Called when the link comes up or goes down."""
         self.on_replica_lost: list[Callable[[], None]] = []
         """Called in the next event-loop iteration after a replica's connection has closed."""
-        self.on_ack: Callable[[], None] = lambda: None
-        self.find_unusable_modules: Callable[[], set[str]] = set
         self.failover = Failover(self)
-        self.restart_guard = RestartGuard(self.dispatcher.clock, self.dispatcher, self.pubsub)
+        self.restart_guard = RestartGuard(self.context, self.pubsub)
         self._incarnation = 0
         self._data_loaded = False
         config = self._config
@@ -131,7 +137,7 @@ class Replication:
         if transfer is None or not transfer.started:
             return "none"
         mode = self._config.repl_diskless_load
-        if mode == "disabled" or (mode == "on-empty-db" and any(map(len, self.dispatcher.keyspace.databases))):
+        if mode == "disabled" or (mode == "on-empty-db" and any(map(len, self.context.keyspace.databases))):
             return "file"
         same = transfer.replid == self.identity.replid and self.primary.backlog is not None
         return "async" if mode == "swapdb" and same else "other"
@@ -172,7 +178,7 @@ class Replication:
         If `connect` is False or the dataset is still loading, the connection is made later.
         """
         self.restart_guard.disarm()
-        down_since_ms = self.dispatcher.clock.monotonic_ms
+        down_since_ms = self.context.clock.monotonic_ms
         if self.link is not None:
             if (self.link.host, self.link.port, self.link.node_id) == (host, port, node_id):
                 return
@@ -182,8 +188,8 @@ class Replication:
             database = self.link.client.db
         else:
             # The router hands a gateway's blocked commands back, so that they continue on the new primary.
-            self.dispatcher.blocking.abort_all(_DEMOTED, keep=lambda client: client.backend is not None)
-            database = self.dispatcher.keyspace.databases[max(0, self._journal.database)]
+            self.blocking.abort_all(_DEMOTED, keep=lambda client: client.backend is not None)
+            database = self.context.keyspace.databases[max(0, self._journal.database)]
         self._journal.set_frozen(True)
         self.link = PrimaryLink(self, host, port, node_id)
         self._state.is_replica = True
@@ -192,8 +198,7 @@ class Replication:
         self.link.client.db = database
         if not self._config.cluster_enabled:
             self._config.replicaof = (host, port)
-        set_role(REPLICA)
-        self.persistence.oom_score.set_role(oom_score.REPLICA)
+        self.hooks.on_role_change()
         # Replicas stay connected, and are dropped only if the replication ID changes.
         self.update_admission_checks()
         self.primary.update_admission_check()
@@ -212,8 +217,7 @@ class Replication:
         self._accept_partial_transaction()
         if not self._config.cluster_enabled:
             self._config.replicaof = None
-        set_role(PRIMARY)
-        self.persistence.oom_score.set_role(oom_score.PRIMARY)
+        self.hooks.on_role_change()
         self.identity.shift(self.offset)
         self._journal.set_frozen(False)
         self._journal.database = -1
@@ -257,7 +261,7 @@ class Replication:
     def _arm_restart_guard(self) -> None:
         loaded_offset = max(0, self.identity.second_offset - 1)
         # Data that was saved without an offset cannot be compared with a replica's.
-        is_comparable = loaded_offset or not any(map(len, self.dispatcher.keyspace.databases))
+        is_comparable = loaded_offset or not any(map(len, self.context.keyspace.databases))
         if is_comparable and not self._config.cluster_enabled:
             self.restart_guard.arm(ReplicationProgress(self.identity.replid2, loaded_offset))
 
@@ -291,7 +295,7 @@ class Replication:
 
     def on_snapshot_loaded(self, transfer: Transfer) -> None:
         """Replace the keys with the primary's snapshot."""
-        keyspace = self.dispatcher.keyspace
+        keyspace = self.context.keyspace
         for ours, theirs in zip(keyspace.databases, transfer.staging.databases, strict=True):
             ours.swap_contents(theirs)
         keyspace.locally_expiring.clear()
@@ -316,25 +320,24 @@ class Replication:
     # Admission checks
 
     def update_admission_checks(self) -> None:
-        dispatcher = self.dispatcher
         config = self._config
-        self.dispatcher.expiry_rule.update()
+        self.context.keyspace.expiry_rule.update()
         if self.link is not None and (config.replica_read_only or self._state.is_synchronous):
-            dispatcher.add_admission_check(Admission.READ_ONLY, CHECK_WRITE, self._reject_write)
+            self.context.admission.add(Admission.READ_ONLY, CHECK_WRITE, self._reject_write)
         elif self.link is not None:
-            dispatcher.add_admission_check(Admission.READ_ONLY, CHECK_WRITE, self._record_local_write)
+            self.context.admission.add(Admission.READ_ONLY, CHECK_WRITE, self._record_local_write)
         else:
-            dispatcher.remove_admission_check(Admission.READ_ONLY)
+            self.context.admission.remove(Admission.READ_ONLY)
         if self.link is not None and not self.link_up and not config.replica_serve_stale_data:
-            dispatcher.add_admission_check(Admission.STALE_REPLICA, CHECK_NOT_STALE, self._reject_stale)
+            self.context.admission.add(Admission.STALE_REPLICA, CHECK_NOT_STALE, self._reject_stale)
         elif self._journal.has_partial_transaction:
-            dispatcher.add_admission_check(Admission.STALE_REPLICA, CHECK_ANY, self._reject_data_command)
+            self.context.admission.add(Admission.STALE_REPLICA, CHECK_ANY, self._reject_data_command)
         else:
-            dispatcher.remove_admission_check(Admission.STALE_REPLICA)
+            self.context.admission.remove(Admission.STALE_REPLICA)
         if self.async_loading:
-            dispatcher.add_admission_check(Admission.ASYNC_LOADING, CHECK_ANY, self._reject_while_loading)
+            self.context.admission.add(Admission.ASYNC_LOADING, CHECK_ANY, self._reject_while_loading)
         else:
-            dispatcher.remove_admission_check(Admission.ASYNC_LOADING)
+            self.context.admission.remove(Admission.ASYNC_LOADING)
 
     @staticmethod
     def _reject_while_loading(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
@@ -363,7 +366,7 @@ class Replication:
 
     def forget(self, client: Client) -> None:
         """Clean up after a client has disconnected, if it was a replica."""
-        if client.replica is not None:
+        if client.feed is not None:
             self.primary.forget(client)
             self.reactor.continue_later(self)
 
@@ -384,5 +387,5 @@ class Replication:
         if self.link is not None:
             self.link.cron()
         self.failover.check()
-        expire_local_keys(self.dispatcher.keyspace)
+        expire_local_keys(self.context.keyspace)
         self.primary.cron()

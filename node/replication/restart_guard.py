@@ -12,9 +12,8 @@ from typing import Final, NamedTuple
 from ..execution.admission import Admission
 from ..execution.client import Client
 from ..execution.command import CHECK_ANY, Command
-from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.context import NodeContext
 from ..execution.pubsub.channels import PubSub
-from ..host.clock import Clock
 from ..protocol.errors import CommandError
 
 log = logging.getLogger("pyredis")
@@ -64,10 +63,10 @@ class RestartGuard:
             replica, so that every Sentinel knows it.
     """
 
-    def __init__(self, clock: Clock, dispatcher: Dispatcher, pubsub: PubSub) -> None:
+    def __init__(self, context: NodeContext, pubsub: PubSub) -> None:
         self.ahead: tuple[str, int, int] | None = None
-        self._clock = clock
-        self._dispatcher = dispatcher
+        self._clock = context.clock
+        self._context = context
         self._pubsub = pubsub
         self._monitored_until_ms = self._armed_until_ms = 0
         self._loaded = ReplicationProgress("", 0)
@@ -90,7 +89,7 @@ class RestartGuard:
     def disarm(self) -> None:
         """Serve again, because a Sentinel or an operator has assigned this node's role."""
         self._armed_until_ms, self.ahead = 0, None
-        self._dispatcher.remove_admission_check(Admission.RESTART_GUARD)
+        self._context.admission.remove(Admission.RESTART_GUARD)
 
     def admit(self, replica: tuple[str, int], history: ReplicationProgress, claim: bytes) -> None:
         """Check a replica that asks for a sync. If it shows that this primary is behind, raise CommandError."""
@@ -99,7 +98,7 @@ class RestartGuard:
         if is_ahead(history, self._loaded, claim):
             self.ahead = (*replica, history.offset)
             log.warning("%s Replica %s:%d has offset %d, not %d.", _MESSAGE, *self.ahead, self._loaded.offset)
-            self._dispatcher.add_admission_check(Admission.RESTART_GUARD, CHECK_ANY, _reject)
+            self._context.admission.add(Admission.RESTART_GUARD, CHECK_ANY, _reject)
             raise CommandError(_MESSAGE, "MASTERDOWN")
         self._admitted.add(replica)
 

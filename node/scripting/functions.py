@@ -9,12 +9,13 @@ from __future__ import annotations
 import logging
 import re
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
+from ..execution.context import NodeContext
 from ..protocol.errors import CommandError, as_text
 from ..protocol.quoting import split_args
 from ..storage.codecs import rdb
@@ -71,14 +72,19 @@ class Policy(Enum):
 class Functions:
     """The loaded libraries and their functions."""
 
-    def __init__(self, runner: ScriptRunner) -> None:
+    def __init__(self, context: NodeContext, runner: ScriptRunner) -> None:
+        self._context = context
         self._runner = runner
         self.libraries: dict[bytes, Library] = {}
         self._functions: dict[bytes, Function] = {}
         self.deleted_names: deque[bytes] = deque(maxlen=DELETED_NAMES_MAX)
         """The libraries most recently deleted here, which `adopt` does not bring back."""
-        self.on_change: Callable[[], None] = lambda: None
-        """Called after libraries were added or deleted."""
+
+    def _update_import(self) -> None:
+        """Suspend expiry and eviction while the marker library of `pyredis-cluster import` is loaded."""
+        rule = self._context.keyspace.expiry_rule
+        rule.is_importing = IMPORT_LIBRARY in self.libraries and self._context.config.cluster_enabled
+        rule.update()
 
     def __len__(self) -> int:
         return len(self._functions)
@@ -126,14 +132,14 @@ class Functions:
         self.deleted_names.append(name)
         for function in library.functions:
             del self._functions[function.lower()]
-        self.on_change()
+        self._update_import()
 
     def flush(self) -> None:
         """Delete all libraries and discard the interpreter."""
         self.deleted_names += self.libraries
         self.libraries, self._functions = {}, {}
         self._runner.reset()
-        self.on_change()
+        self._update_import()
 
     @property
     def codes(self) -> list[bytes]:
@@ -214,7 +220,7 @@ class Functions:
         for library in libraries:
             self.libraries[library.name] = library
             self._functions.update({name.lower(): function for name, function in library.functions.items()})
-        self.on_change()
+        self._update_import()
 
     def _check_additions(self, kept: Sequence[Library], added: Sequence[Library]) -> None:
         names: set[bytes] = set()

@@ -28,6 +28,7 @@ from ..execution.client import (
     Client,
 )
 from ..execution.command import CHECK_ANY, CHECK_DENYOOM, CHECK_KEYS, Command
+from ..execution.context import NodeContext
 from ..execution.dispatch.dispatcher import Dispatcher
 from ..execution.dispatch.permits import find_permit, grant_permit
 from ..execution.memory.eviction import LARGE_BYTES
@@ -82,6 +83,7 @@ class ScriptRunner:
 
     __slots__ = (
         "_client",
+        "_context",
         "_dispatcher",
         "_engine",
         "_killed",
@@ -102,6 +104,7 @@ class ScriptRunner:
 
     def __init__(
         self,
+        context: NodeContext,
         dispatcher: Dispatcher,
         reactor: Reactor,
         user: User,
@@ -113,10 +116,11 @@ class ScriptRunner:
         self._reactor = reactor
         self._on_busy = on_busy
         self._must_replicate = must_replicate
+        self._context = context
         self._dispatcher = dispatcher
         self._engine: Engine | None = None
         self.kill_command = kill_command
-        self._client = Client(dispatcher, user)
+        self._client = Client(context, dispatcher, user)
         self._client.script = self
         self._client.flags = CLIENT_SCRIPT
         self.caller: Client | None = None
@@ -135,7 +139,7 @@ class ScriptRunner:
     def engine(self) -> Engine:
         """The Lua interpreter, created on first use."""
         if self._engine is None:
-            self._engine = Engine(self, self._dispatcher.config.lua_memory_max)
+            self._engine = Engine(self, self._context.config.lua_memory_max)
         return self._engine
 
     @property
@@ -167,7 +171,7 @@ class ScriptRunner:
             CommandError: If the script cannot start.
         """
         keys = number_of_keys(args, is_eval)
-        client, journal = self._client, self._dispatcher.journal
+        client, journal = self._client, self._context.journal
         client.db, client.user, client.silent = caller.db, caller.user, False
         client.flags = CLIENT_SCRIPT | caller.flags & _INHERITED_FLAGS | (CLIENT_NO_WRITES if read_only else 0)
         client.only_slot, self.allows_oom = None, False
@@ -188,7 +192,7 @@ class ScriptRunner:
             caller.commands_processed += client.commands_processed
             client.commands_processed = 0
             if self.is_busy:
-                self._dispatcher.remove_admission_check(Admission.BUSY_SCRIPT)
+                self._context.admission.remove(Admission.BUSY_SCRIPT)
 
     def _apply_flags(self, flags: ScriptFlags, first_key: bytes | None) -> None:
         client, names = self._client, flags.names
@@ -280,7 +284,7 @@ class ScriptRunner:
     def _admit(self, args: list[bytes]) -> Command:
         """Return the command if the script may run it now. Raises _Rejected or CommandError otherwise."""
         try:
-            command = self._dispatcher.table.resolve(args)
+            command = self._context.table.resolve(args)
         except CommandError:
             raise _Rejected("Unknown Redis command called from script") from None
         try:
@@ -296,7 +300,7 @@ class ScriptRunner:
         dispatcher = self._dispatcher
         if not command.takes(len(args)):
             raise _Rejected("Wrong number of args calling Redis command from script")
-        if "noscript" in command.flags and not self._dispatcher.state.allows_noscript:
+        if "noscript" in command.flags and not self._context.state.allows_noscript:
             raise _Rejected("This Redis command is not allowed from script")
         rejection: CommandError | None
         if self._client.flags & CLIENT_NO_WRITES and command.may_write:
@@ -346,7 +350,7 @@ class ScriptRunner:
     def acl_check_cmd(self, request: bytes) -> bool | None:
         args = _parse_request(request)
         try:
-            command = self._dispatcher.table.resolve(args)
+            command = self._context.table.resolve(args)
         except CommandError:
             return None
         return self._client.user.denial(command, args, self._client.db.index) is None
@@ -366,9 +370,7 @@ class ScriptRunner:
     def started_us(self) -> int:
         """The Unix time in microseconds at which the script started. TIME returns this inside the script."""
         if not self._started_us:
-            self._started_us = (
-                self._dispatcher.clock.uncached_unix_us() - (perf_counter_ns() - self._started_ns) // 1000
-            )
+            self._started_us = self._context.clock.uncached_unix_us() - (perf_counter_ns() - self._started_ns) // 1000
         return self._started_us
 
     @property
@@ -381,15 +383,15 @@ class ScriptRunner:
         if self.caller is None:
             late = self._load_ends_ns is not None and now_ns > self._load_ends_ns
             return b"ERR FUNCTION LOAD timeout" if late else None
-        threshold_ms = self._dispatcher.config.busy_reply_threshold
+        threshold_ms = self._context.config.busy_reply_threshold
         if not self.is_busy and (not threshold_ms or self.duration_ms < threshold_ms):
             return None
         if not self.is_busy:
             self._enter_busy_state()
         self._reactor.serve_others(self._must_wait)
         self._on_busy()
-        if self._dispatcher.state.is_stopping:
-            self._dispatcher.journal.discard()
+        if self._context.state.is_stopping:
+            self._context.journal.discard()
             return b"ERR Script aborted because the server is shutting down"
         return _KILLED % self.kill_command.encode() if self._killed else None
 
@@ -417,7 +419,7 @@ class ScriptRunner:
             is_allowed = client is self._client or "allow_busy" in command.flags or command.name == "select"
             return None if is_allowed else busy
 
-        self._dispatcher.add_admission_check(Admission.BUSY_SCRIPT, CHECK_ANY, reject)
+        self._context.admission.add(Admission.BUSY_SCRIPT, CHECK_ANY, reject)
         # Earlier commands' replies reach the commit barrier first. It lets the replies after them pass.
         try:
             self._reactor.serve_others(lambda handler: True)

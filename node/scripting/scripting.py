@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from ..execution.command import Command
+from ..execution.context import NodeContext
 from ..protocol.errors import CommandError
 from .flags import ScriptFlags
 from .functions import Functions
@@ -17,11 +18,11 @@ _NOT_BUSY = CommandError("No scripts in execution right now.", "NOTBUSY")
 class Scripting:
     """`scripts` run on `evals` for EVAL, and `functions` run on `calls` for FCALL."""
 
-    def __init__(self, evals: ScriptRunner, calls: ScriptRunner) -> None:
+    def __init__(self, context: NodeContext, evals: ScriptRunner, calls: ScriptRunner) -> None:
         self.evals = evals
         self.calls = calls
         self.scripts = Scripts(self.evals)
-        self.functions = Functions(self.calls)
+        self.functions = Functions(context, self.calls)
         self._effective_commands: dict[tuple[Command, ScriptFlags | None], Command] = {}
 
     def with_effective_flags(self, command: Command, flags: ScriptFlags | None) -> Command:

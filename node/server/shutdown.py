@@ -13,8 +13,9 @@ from dataclasses import dataclass
 from pyredis_cluster.gossip.failover.manual import MANUAL_TIMEOUT_MS
 
 from ..cluster.cluster import Cluster
+from ..execution.blocking import Blocking
 from ..execution.client import Client
-from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.context import NodeContext
 from ..execution.pausing import FOREVER_MS, PausePurpose
 from ..persistence.aof.manager import AppendOnlyFile
 from ..persistence.snapshots import Persistence
@@ -55,16 +56,16 @@ class ShutdownOptions(Options):
 class Shutdown:
     """The shutdown sequence. `request` starts it, and `abort` cancels it while it is waiting."""
 
-    dispatcher: Dispatcher
+    context: NodeContext
+    blocking: Blocking
     scripting: Scripting
     replication: Replication
     persistence: Persistence
     append_only: AppendOnlyFile
+    cluster: Cluster | None
     stop: Callable[[int], None]
 
     def __post_init__(self) -> None:
-        self._blocking = self.dispatcher.blocking
-        self.cluster: Cluster | None = None
         self._options: ShutdownOptions | None = None
         self._phase = _Phase.CATCH_UP
         self.deadline_ms = 0
@@ -73,33 +74,24 @@ class Shutdown:
         """Whether the node is stopping with everything saved that it was asked to save."""
         self._waiting: list[Client] = []
 
-    @property
-    def in_progress(self) -> bool:
-        """Whether a shutdown is waiting for replicas."""
-        return self._options is not None
-
     def request(self, options: ShutdownOptions) -> bool:
         """Shut down, at once or after waiting for replicas. Return False if that has already failed."""
-        if self.in_progress or self.dispatcher.state.is_stopping:
+        if self._options is not None or self.context.state.is_stopping:
             return True
         log.info("User requested shutdown...")
-        self._options = options
+        self._options, self.context.state.is_shutting_down = options, True
         if self.cluster is not None:
             self.cluster.set_shutting_down(is_shutting_down=True)
         if options.failover and self.scripting.running is None and self._ask_replica_to_take_over():
             log.info("Failing over to a replica before shutting down.")
-            self._blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
+            self.blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
             self._enter(_Phase.FAILOVER, MANUAL_TIMEOUT_MS)
             return True
         return self._catch_up(options)
 
-    def on_signal(self, actions: tuple[str, ...] = ()) -> bool:
-        """Start a shutdown with the options of shutdown-on-sigterm. Return False if it has already failed."""
-        return self.request(ShutdownOptions.parse([action.encode() for action in actions], 0))
-
     def _enter(self, phase: _Phase, timeout_ms: int) -> None:
-        self.dispatcher.clock.update_if_stale()  # The caller may be a signal handler, or have waited for the disk.
-        self._phase, self.deadline_ms = phase, self.dispatcher.clock.monotonic_ms + timeout_ms
+        self.context.clock.update_if_stale()  # The caller may be a signal handler, or have waited for the disk.
+        self._phase, self.deadline_ms = phase, self.context.clock.monotonic_ms + timeout_ms
 
     def _ask_replica_to_take_over(self) -> bool:
         # A replica without a link counts too: it may be reconnecting, or have won and not announced it yet.
@@ -107,13 +99,13 @@ class Shutdown:
 
     def on_demotion(self) -> None:
         """Redirect the paused clients, if this node was waiting for a replica to take over."""
-        if self.in_progress and self._phase is _Phase.FAILOVER:
+        if self._options is not None and self._phase is _Phase.FAILOVER:
             self._enter(_Phase.REDIRECTING, REDIRECT_GRACE_MS)
-            self._blocking.unpause(PausePurpose.SHUTDOWN)
+            self.blocking.unpause(PausePurpose.SHUTDOWN)
 
     def _catch_up(self, options: ShutdownOptions) -> bool:
-        self._blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
-        timeout_ms = self.dispatcher.config.shutdown_timeout * 1000
+        self.blocking.pause(PausePurpose.SHUTDOWN, FOREVER_MS, writes_only=True)
+        timeout_ms = self.context.config.shutdown_timeout * 1000
         if self.cluster is not None and self.cluster.is_awaited_by_primary() and self._save_cluster_config():
             self._announce_stop(is_stopped=True)
         if options.now or not timeout_ms or self._is_ready():
@@ -125,9 +117,9 @@ class Shutdown:
 
     def wait(self, client: Client) -> bytes:
         """Block the client that sent SHUTDOWN. It gets a reply only if the shutdown fails or is aborted."""
-        if self.in_progress and client.may_block:
+        if self._options is not None and client.may_block:
             self._waiting.append(client)
-            return self._blocking.block(client, [], [], 0, lambda _: NO_REPLY, kind="shutdown")
+            return self.blocking.block(client, [], [], 0, lambda _: NO_REPLY, kind="shutdown")
         return NO_REPLY
 
     def abort(self) -> bool:
@@ -139,30 +131,30 @@ class Shutdown:
         return True
 
     def _cancel(self) -> None:
-        self._options = None
+        self._options, self.context.state.is_shutting_down = None, False
         if self.cluster is not None:
             self.cluster.set_shutting_down(is_shutting_down=False)
         self._announce_stop(is_stopped=False)
-        self._blocking.unpause(PausePurpose.SHUTDOWN)
+        self.blocking.unpause(PausePurpose.SHUTDOWN)
         waiting, self._waiting = self._waiting, []
         for client in waiting:
             if client.blocked is not None:
-                self._blocking.complete(client, FAILED.encode())
+                self.blocking.complete(client, FAILED.encode())
 
     def _is_ready(self) -> bool:
-        if self.cluster is not None and self.dispatcher.state.is_replica and self.scripting.running is None:
+        if self.cluster is not None and self.context.state.is_replica and self.scripting.running is None:
             # A primary that has just been replaced may be rewriting its AOF after a full sync.
             is_rewriting = self.append_only.is_waiting and self.append_only.rewriting.active
             if is_rewriting or self.cluster.is_awaited_by_primary():
                 return False
-        offset = self.dispatcher.journal.offset
+        offset = self.context.journal.offset
         return all(link.ack_offset >= offset for link in self.replication.primary.links.values())
 
     def cron(self) -> None:
         options = self._options
         if options is None:
             return
-        is_late = self.dispatcher.clock.monotonic_ms >= self.deadline_ms
+        is_late = self.context.clock.monotonic_ms >= self.deadline_ms
         match self._phase:
             case _Phase.FAILOVER if is_late or not self._ask_replica_to_take_over():
                 log.warning("No replica took over%s. Shutting down anyway.", " (timed out)" if is_late else "")
@@ -183,7 +175,7 @@ class Shutdown:
 
     def _log_replicas(self) -> None:
         links = [*self.replication.primary.links.values()]
-        offset = self.dispatcher.journal.offset
+        offset = self.context.journal.offset
         lagging = [link for link in links if link.ack_offset != offset]
         for link in lagging:
             host, port = link.address
@@ -198,12 +190,12 @@ class Shutdown:
 
     def _finish(self, options: ShutdownOptions) -> bool:
         self._log_replicas()
-        self.is_clean = self.dispatcher.config.is_sentinel or self._save(options)
+        self.is_clean = self._save(options)
         if not self.is_clean and not options.force:
             log.warning("Errors trying to shut down the server. Check the logs for more information.")
             self._cancel()
             return False
-        self._options = None
+        self._options, self.context.state.is_shutting_down = None, False
         self.stop(0)
         return True
 
@@ -213,7 +205,7 @@ class Shutdown:
             # Until the rewrite finishes, the AOF does not contain the dataset.
             log.warning("Writing initial AOF. Exit anyway." if options.force else "Writing initial AOF, can't exit.")
             is_aof_complete = False
-        if not self.dispatcher.state.is_replica and not self.append_only.sync():
+        if not self.context.state.is_replica and not self.append_only.sync():
             log.warning("The AOF lacks the latest writes%s", ". Exit anyway." if options.force else ", can't exit.")
             is_aof_complete = False
         if not is_aof_complete and not options.force:
@@ -243,5 +235,5 @@ class Shutdown:
 
     def _has_complete_copy(self) -> bool:
         """Return whether a replica or the disk already has every write."""
-        is_replicated = self.replication.primary.count_acknowledged(self.dispatcher.journal.offset) > 0
+        is_replicated = self.replication.primary.count_acknowledged(self.context.journal.offset) > 0
         return is_replicated or self.append_only.is_on or self.persistence.has_saved_everything()

@@ -14,14 +14,14 @@ from typing import Any
 
 import trio
 
-from ..config.config import Config
 from ..host.files import temporary_rdb_path
-from .shutdown import Shutdown
+from .base import Server
+from .shutdown import ShutdownOptions
 
 log = logging.getLogger("pyredis")
 
 
-def watch_signals(config: Config, shutdown: Shutdown) -> Callable[[], Awaitable[None]]:
+def watch_signals(server: Server) -> Callable[[], Awaitable[None]]:
     """Install the handlers and return the task that acts on signals, including any received before it starts."""
     queued: list[int] = []
     is_stopping = False
@@ -37,16 +37,15 @@ def watch_signals(config: Config, shutdown: Shutdown) -> Callable[[], Awaitable[
         nonlocal is_stopping
         log.warning("Received %s scheduling shutdown...", signal.Signals(number).name)
         is_stopping = True
-        is_stopping = shutdown.on_signal(
-            config.shutdown_on_sigint if number == signal.SIGINT else config.shutdown_on_sigterm
-        )
+        actions = server.config.shutdown_on_sigint if number == signal.SIGINT else server.config.shutdown_on_sigterm
+        is_stopping = server.request_shutdown(ShutdownOptions.parse([action.encode() for action in actions], 0))
 
     async def run() -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             receive = signal.getsignal(signal.SIGINT)
 
             def on_sigint(number: int, frame: Any) -> None:
-                if is_stopping or shutdown.in_progress:
+                if is_stopping or server.state.is_shutting_down:
                     _exit_now()
                 assert callable(receive)
                 receive(number, frame)

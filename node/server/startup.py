@@ -15,7 +15,7 @@ import trio
 from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_NOT_LOADING, Command
-from ..execution.dispatch.dispatcher import Dispatcher
+from ..execution.context import NodeContext
 from ..networking.reactor import Reactor
 from ..persistence.aof.load import AofLoad
 from ..persistence.aof.manager import AppendOnlyFile
@@ -24,6 +24,7 @@ from ..persistence.lock import FileInUseError
 from ..persistence.rdb.load import FileLoad, log_metadata
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import CommandError
+from ..replication.replication import Replication
 from ..scripting.functions import Functions
 from ..storage.codecs.errors import LoadError, RdbFormatError
 from ..storage.keyspace import metadata
@@ -37,15 +38,16 @@ _LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
 class Loader:
     """Loads the dataset. Call `prepare` before serving clients, then `load`."""
 
-    dispatcher: Dispatcher
+    context: NodeContext
     reactor: Reactor
     functions: Functions
     persistence: Persistence
     append_only: AppendOnlyFile
+    replication: Replication
     create_client: Callable[[], Client]
 
     def __post_init__(self) -> None:
-        self._config = self.dispatcher.config
+        self._config = self.context.config
         self.loading: FileLoad | AofLoad | None = None
         self.loaded_aux: dict[bytes, bytes] = {}
         self._manifest_error: LoadError | None = None
@@ -108,11 +110,11 @@ class Loader:
 
     def _set_loading(self, load: FileLoad | AofLoad | None) -> None:
         """Record the load in progress. While there is one, commands that need data get LOADING."""
-        self.loading, self.dispatcher.state.is_loading = load, load is not None
+        self.loading, self.context.state.is_loading = load, load is not None
         if load is None:
-            self.dispatcher.remove_admission_check(Admission.LOADING)
+            self.context.admission.remove(Admission.LOADING)
         else:
-            self.dispatcher.add_admission_check(Admission.LOADING, CHECK_NOT_LOADING, _reject)
+            self.context.admission.add(Admission.LOADING, CHECK_NOT_LOADING, _reject)
 
     async def load(self) -> None:
         """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.
@@ -133,7 +135,7 @@ class Loader:
             log.warning("%s: %s. Terminating server after rdb file reading failure.", self.persistence.rdb_path, error)
             raise LoadError("Fatal error loading the DB, check server logs. Exiting.") from error
         if isinstance(load, FileLoad):
-            self.dispatcher.journal.load_aux(load.aux)
+            self.context.journal.load_aux(load.aux)
             self._finish_rdb_load(load)
         self._replace_older_file(load)
         self._set_loading(None)
@@ -148,20 +150,20 @@ class Loader:
                 await trio.sleep(max(0, keys * self._config.key_load_delay) / 1e6)
 
     def _aof_load(self) -> AofLoad:
-        return AofLoad(self.dispatcher, self.append_only.files, self.create_client, self.load_functions)
+        return AofLoad(self.context, self.append_only.files, self.create_client, self.load_functions)
 
     def _file_load(self, *, may_replace: bool = False) -> FileLoad:
         config = self._config
         # A replica keeps expired keys until its primary sends DEL. A cluster node may yet turn out to be one.
-        keeps_expired = self.dispatcher.state.is_replica or config.cluster_enabled
-        expired_before_ms = None if keeps_expired else self.dispatcher.clock.unix_ms
+        keeps_expired = self.context.state.is_replica or config.cluster_enabled
+        expired_before_ms = None if keeps_expired else self.context.clock.unix_ms
         return FileLoad(
             self.persistence.rdb_path,
-            self.dispatcher.keyspace,
+            self.context.keyspace,
             config,
             expired_before_ms=expired_before_ms,
             may_replace=may_replace,
-            verify_checksum=config.rdbchecksum and self.dispatcher.state.verifies_checksums,
+            verify_checksum=config.rdbchecksum and self.context.state.verifies_checksums,
         )
 
     def load_functions(self, codes: list[bytes], *, replace: bool = False) -> None:
@@ -175,7 +177,7 @@ class Loader:
         self.keys_loaded = load.keys_loaded
         self.keys_expired = len(load.expired)
         self.load_functions(load.reader.functions, replace=may_replace)
-        log_metadata(load.reader, self.dispatcher.clock.unix_ms)
+        log_metadata(load.reader, self.context.clock.unix_ms)
         skipped = load.reader.empty_keys_skipped
         text = f"Done loading RDB, keys loaded: {load.keys_loaded}, keys expired: {self.keys_expired}"
         log.info("%s%s.", text, f", empty keys skipped: {skipped}" if skipped else "")
@@ -186,15 +188,15 @@ class Loader:
         replid = aux.get(b"repl-id", b"")
         offset = aux.get(b"repl-offset", b"")
         database = aux.get(b"repl-stream-db", b"0")
-        in_range = database.isdigit() and int(database) < len(self.dispatcher.keyspace.databases)
+        in_range = database.isdigit() and int(database) < len(self.context.keyspace.databases)
         if len(replid) == 40 and replid.isalnum() and offset.isdigit() and in_range:
-            self.persistence.replication.restore(replid.decode(), int(offset), int(database))
+            self.replication.restore(replid.decode(), int(offset), int(database))
             self._journal_expired(load)
 
     def _journal_expired(self, load: FileLoad | AofLoad) -> None:
         """Delete the keys that the load has skipped as expired from the replicas and the AOF, which still have them."""
         for index, key in load.expired:
-            self.dispatcher.journal.append(index, [b"DEL", key])
+            self.context.journal.append(index, [b"DEL", key])
 
     def reload(self, *, save: bool = True, flush: bool = True, merge: bool = False) -> bool:
         """Save, flush and load the dataset (DEBUG RELOAD). Return whether that succeeded."""
@@ -202,7 +204,7 @@ class Loader:
             return False
         changes = self.persistence.changes
         if flush:
-            self.dispatcher.keyspace.flush()
+            self.context.keyspace.flush()
             self.functions.flush()
         load = self._file_load(may_replace=merge)
         try:
@@ -221,14 +223,14 @@ class Loader:
         self.append_only.flush(force=True)
         if self.append_only.error is not None:
             return False
-        journal, subscribers = self.dispatcher.journal, self.dispatcher.journal.subscribers
+        journal, subscribers = self.context.journal, self.context.journal.subscribers
         for subscriber in subscribers:  # They have already seen the commands that are replayed.
             journal.unsubscribe(subscriber)
         self._set_loading(load := self._aof_load())
         try:
-            self.dispatcher.keyspace.flush()
+            self.context.keyspace.flush()
             self.functions.flush()
-            metadata.load_aux(self.dispatcher.keyspace, {})
+            metadata.load_aux(self.context.keyspace, {})
             for _ in load.steps():
                 pass
         except LoadError as error:
@@ -247,7 +249,7 @@ class Loader:
         fields: dict[str, str | int] = {"loading": int(load is not None), "async_loading": 0}
         if load is None:
             return fields
-        elapsed_seconds = (self.dispatcher.clock.monotonic_ms - load.started.monotonic_ms) // 1000
+        elapsed_seconds = (self.context.clock.monotonic_ms - load.started.monotonic_ms) // 1000
         remaining_bytes = load.bytes_total - load.bytes_loaded
         memory = load.aux.get(b"used-mem", b"")
         return fields | {

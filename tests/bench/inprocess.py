@@ -15,10 +15,10 @@ from dataclasses import dataclass
 
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.local.ports import PortClaims
+from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.protocol.reply import bulk, integer
-from pyredis_cluster.node.server.data_node import Server
+from pyredis_cluster.node.server.data_node import DataNode
 
 RECEIVE_BYTES = 1 << 20
 STORED_ELEMENTS = 300
@@ -104,7 +104,7 @@ REQUESTS: dict[str, Request] = {
 class InProcessNode:
     """A node with one connection. Its event loop runs only when `run_once` is called."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: DataNode) -> None:
         self.server = server
         self._server_socket, self.socket = socket.socketpair()
         self._server_socket.setblocking(False)
@@ -143,7 +143,7 @@ def in_process_node(**directives: str) -> Iterator[InProcessNode]:
     with tempfile.TemporaryDirectory(prefix="pyredis-profile-") as directory, PortClaims("127.0.0.1") as ports:
         values = {"cluster_enabled": "yes", "port": str(ports.choose(1)[0]), "save": "", "cluster_secret": "in-process"}
         values["cluster_config_file"] = os.path.join(directory, "nodes.conf")
-        server = create_server(Config(**values | directives))
+        server = DataNode(Config(**values | directives), discover())
         node = InProcessNode(server)
         try:
             node.exchange(encode_command([b"CLUSTER", b"ADDSLOTSRANGE", b"0", b"16383"]))

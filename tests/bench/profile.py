@@ -107,7 +107,7 @@ class Profiler:
 
     def _functions(self, data: bytes, commands: list[list[bytes]]) -> int:
         client = self._node.connection.client
-        function = self._node.server.dispatcher.table.resolve(commands[0]).function
+        function = self._node.server.table.resolve(commands[0]).function
         began = perf_counter_ns()
         for args in commands:
             function(client, args)

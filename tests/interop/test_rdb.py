@@ -10,8 +10,6 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
-from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.host.files import write_snapshot_file
 from pyredis_cluster.node.persistence.rdb.load import FileLoad
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
@@ -27,6 +25,7 @@ from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet
 from pyredis_cluster.node.storage.types.stream.groups import Group
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
+from tests.support.node import create_keyspace
 from tests.support.processes import Processes, ServerProcess, wait_until
 
 pytestmark = pytest.mark.requires("redis-server")
@@ -89,7 +88,7 @@ def sample() -> dict[bytes, Any]:
 
 
 def filled() -> Keyspace:
-    keyspace = Keyspace(Config(), 16, Clock(), Random(1))
+    keyspace = create_keyspace(16)
     for key, value in sample().items():
         keyspace.databases[0].set(key, value)
     keyspace.databases[0].set_expiry(b"{tag}dies", FAR_FUTURE_MS)
@@ -227,7 +226,7 @@ def test_file_saved_by_redis_server_loads(redis: ServerProcess, compression: str
     redis.call("SET", "repeating", b"abcabcab" * 500 + b"a" * 5000)
     keyspace.databases[0].set(b"repeating", b"abcabcab" * 500 + b"a" * 5000)
     redis.call("SAVE")
-    loaded = Keyspace(Config(), 16, Clock(), Random(1))
+    loaded = create_keyspace(16)
     load = FileLoad(redis.directory / "dump.rdb", loaded, LIMITS, expired_before_ms=loaded.clock.unix_ms)
     load.run()
     assert contents(loaded) == contents(keyspace)

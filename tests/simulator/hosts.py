@@ -113,6 +113,9 @@ class SimNode(LocalReplication):
     def offset(self) -> int:
         return 0 if self._is_loading else self.head.offset
 
+    def can_take(self, node_id: str, slot: int) -> bool:
+        return True
+
     def count_keys(self, slot: int | None) -> int:
         return sum(slot is None or slot == each for each in self._slots_with_keys())
 

@@ -12,11 +12,8 @@ from importlib.metadata import packages_distributions
 from importlib.util import resolve_name
 from itertools import chain
 from pathlib import Path
-from typing import get_origin, get_type_hints
 
 import pytest
-
-from tests.support.node import Node
 
 pytestmark = pytest.mark.exhaustive
 
@@ -115,13 +112,3 @@ def test_every_imported_library_is_declared() -> None:
     distributions = packages_distributions()
     imported = set().union(*map(imported_packages, MODULES)) - provided
     assert not {name for name in imported if declared.isdisjoint(map(normalize, distributions.get(name, ())))}
-
-
-def test_handlers_get_components_of_the_types_that_they_declare() -> None:
-    """They are bound by name, which mypy cannot check."""
-    for command in Node().server.dispatcher.table.each():
-        function = command.function
-        for name in reversed(command.components):
-            declared = get_type_hints(function)[name]
-            assert isinstance(function.__self__, get_origin(declared) or declared), command.name
-            function = function.__func__

@@ -19,7 +19,7 @@ def serving_node() -> Node:
     """Return a node that takes batches for all slots."""
     node = Node()
     node.server._cluster = Mock()
-    node.server._enable_migrations(Mock())
+    node.server._create_migrations(Mock())
     node.client.db.served = bytearray(b"\x01" * SLOT_COUNT)
     return node
 

@@ -29,6 +29,9 @@ class FakeReplication(LocalReplication):
         self.hands_over = False
         self.used_databases = 0
 
+    def can_take(self, node_id: str, slot: int) -> bool:
+        return True
+
     def count_keys(self, slot: int | None) -> int:
         return 0
 

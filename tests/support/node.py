@@ -9,12 +9,18 @@ from __future__ import annotations
 import gc
 from random import Random
 from typing import Any, ClassVar
+from unittest.mock import Mock
 
 import hiredis
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.execution.client import Client
+from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.host.platform import Poller
 from pyredis_cluster.node.main import create_server
+from pyredis_cluster.node.state import NodeState
+from pyredis_cluster.node.storage.journal.journal import Journal
+from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace, KeyspaceHooks
+from pyredis_cluster.node.storage.lazy_free import LazyFree
 
 START_MS = 1_700_000_000_000
 SEED = 20240611
@@ -96,6 +102,12 @@ class Node:
         """Return the commands journalled since the last call, except SELECT, MULTI and EXEC."""
         commands, self.recorder.commands = self.recorder.commands, []
         return [args for args in commands if args not in ([b"MULTI"], [b"EXEC"])]
+
+
+def create_keyspace(databases: int, clock: Clock | None = None) -> Keyspace:
+    """Return a keyspace that belongs to no node."""
+    config = Config(databases=str(databases))
+    return Keyspace(config, clock or Clock(), Random(1), NodeState(), Journal(), LazyFree(), Mock(KeyspaceHooks))
 
 
 def wait(node: Node, *args: str) -> Client:

@@ -32,7 +32,7 @@ from ...execution.client import (
 from ...execution.client_info import check_client_name
 from ...execution.command import NO_MULTI, Command
 from ...execution.connection import Connection
-from ...execution.dispatch.dispatcher import SUBSCRIPTION_COMMANDS
+from ...execution.dispatch.dispatcher import SUBSCRIPTION_COMMANDS, Dispatcher
 from ...execution.pausing import PausePurpose
 from ...execution.pubsub.channels import PubSub
 from ...protocol.errors import TEMPORARY_CODES, CommandError, RedirectError, SyntaxError_
@@ -58,12 +58,21 @@ class Backend:
     """Runs the batches of one upstream connection. `is_trusted` means that the gateway logged in as a node."""
 
     def __init__(
-        self, connection: Connection, cluster: Cluster, users: Users, pubsub: PubSub, *, is_trusted: bool
+        self,
+        dispatcher: Dispatcher,
+        connection: Connection,
+        cluster: Cluster,
+        users: Users,
+        pubsub: PubSub,
+        *,
+        is_trusted: bool,
     ) -> None:
         self.boundary = secrets.token_bytes(BOUNDARY_BYTES)
         self._connection = connection
         self._client = connection.client
-        self._dispatcher = connection.client.dispatcher
+        self._context = connection.client.context
+        self._blocking = connection.client.blocking
+        self._dispatcher = dispatcher
         self._cluster = cluster
         self._users = users
         self._pubsub = pubsub
@@ -97,7 +106,7 @@ class Backend:
                 elif client.blocked is not None:
                     # The short pauses of migrations and failovers do not count as blocking, nor does a fan-out.
                     is_short = client.blocked.kind in ("pause", "deferred")
-                    if not is_short or self._dispatcher.blocking.pauses.has(PausePurpose.CLIENT):
+                    if not is_short or self._blocking.pauses.has(PausePurpose.CLIENT):
                         self._send(Frame.BLOCKED)
                     break
         return done
@@ -156,7 +165,7 @@ class Backend:
                 self._queue(client.transaction, args)
             case [b"MULTI"]:
                 if not self._is_trusted:
-                    self._authorize(self._dispatcher.table.original[b"multi"], words)
+                    self._authorize(self._context.table.original[b"multi"], words)
                 client.begin_transaction()
             case [b"ASKING"]:
                 client.flags |= CLIENT_ASKING
@@ -174,7 +183,7 @@ class Backend:
                 client.flags |= CLIENT_SCOPED
             case [b"RULES", rules]:
                 # Use undeclared keys, which the gateway cannot check, only if the user has the same permissions here.
-                self._rules_differ = rules != identity.rules_digest(client.user)
+                self._rules_differ = rules != client.user.rules_digest()
                 client.flags |= CLIENT_SCOPED if self._rules_differ else 0
             # These change the connection.
             case [b"UNWATCH"]:
@@ -192,7 +201,7 @@ class Backend:
                 if command.name not in STATE_COMMANDS:
                     raise SyntaxError_
                 # The permission may have been revoked since. Skip the check for a trusted gateway with the same rules.
-                if not self._is_trusted or rules != identity.rules_digest(client.user):
+                if not self._is_trusted or rules != client.user.rules_digest():
                     self._authorize(command, args)
                 command.function(client, args)
             case [b"RESTORED"]:
@@ -212,7 +221,7 @@ class Backend:
         self._client.queue(command, args)
 
     def _resolve(self, args: Args) -> Command:
-        command = self._dispatcher.table.resolve(args)
+        command = self._context.table.resolve(args)
         if not command.takes(len(args)):
             raise command.arity_error()
         return command
@@ -229,7 +238,7 @@ class Backend:
             self._users, client, name
         ):
             raise CommandError("Too many failed logins, try again later")
-        client.command = self._dispatcher.table.original[b"auth"]
+        client.command = self._context.table.original[b"auth"]
         identity.log_in(self._users, client, name, password, digest, is_trusted=self._is_trusted)
 
     # Routing
@@ -246,7 +255,7 @@ class Backend:
         if not required and not client.flags & CLIENT_SCOPED:
             return None
         served = self._cluster.router.served_slots
-        if self._dispatcher.state.is_replica or required & ~served or self._written_slots & self._lost_slots:
+        if self._context.state.is_replica or required & ~served or self._written_slots & self._lost_slots:
             return _NOT_SERVED
         self.covered_slots = self._wanted_slots & served
         return None
@@ -261,14 +270,14 @@ class Backend:
             return False
         client, blocked = self._client, self._client.blocked
         resume_args = (
-            _resume_args(blocked, self._dispatcher.clock.monotonic_ms) if blocked is not None and blocked.keys else None
+            _resume_args(blocked, self._context.clock.monotonic_ms) if blocked is not None and blocked.keys else None
         )
         self._rejection = Rejection(1, error.code, error.message, self._redirect_for(error), resume_args)
         self._skipped = 1
         if blocked is None:
             client.flags |= CLIENT_BLOCKED  # Stops the dispatcher. `_run_commands` clears it.
         else:
-            self._dispatcher.blocking.complete(client, NO_REPLY)
+            self._blocking.complete(client, NO_REPLY)
         return True
 
     def _redirect_for(self, error: CommandError) -> str:
@@ -304,7 +313,7 @@ class Backend:
     def _is_copying_data(self) -> bool:
         """Return whether the current change only repeats one that was made on another node."""
         caller = self._dispatcher.caller
-        if caller is None or (self._dispatcher.keyspace.is_reclaiming and not self._dispatcher.state.is_replica):
+        if caller is None or (self._context.keyspace.is_reclaiming and not self._context.state.is_replica):
             return False
         is_migrating = caller.command is not None and caller.command.name in ("migrate", "restore-asking")
         return is_migrating or bool(caller.flags & CLIENT_TRUSTED)

@@ -40,7 +40,9 @@ class Frontend:
         self._topology = gateway.topology
         self._connection = connection
         self._client = connection.client
-        self.session = Session(self._client, self, gateway.topology, gateway.routes, gateway.eviction)
+        self.session = Session(
+            gateway.dispatcher, self._client, self, gateway.topology, gateway.routes, gateway.eviction
+        )
         self._operation = self.session.run()
         self._effect = next(self._operation)
         """What the session is waiting for."""

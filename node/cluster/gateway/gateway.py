@@ -11,8 +11,10 @@ from pyredis_cluster.gossip.core import ClusterCore
 
 from ...config.config import Config
 from ...execution.acl.users import Users
+from ...execution.blocking import Blocking
 from ...execution.client import Client
 from ...execution.connection import Connection
+from ...execution.context import NodeContext
 from ...execution.dispatch.dispatcher import Dispatcher
 from ...execution.memory.eviction import Eviction
 from ...execution.pubsub.tracking import Tracking
@@ -78,6 +80,8 @@ class Gateway:
     Sessions are only ever advanced from the reactor, never from inside the command or bus message that woke them.
     """
 
+    context: NodeContext
+    blocking: Blocking
     dispatcher: Dispatcher
     cluster: Cluster
     connector: Connector
@@ -89,7 +93,7 @@ class Gateway:
     modules: Modules
 
     def __post_init__(self) -> None:
-        self.topology = ClusterTopology(self.cluster.core, self.dispatcher.config)
+        self.topology = ClusterTopology(self.cluster.core, self.context.config)
         self._frontends: dict[Client, Frontend] = {}
         self._closed: list[Frontend] = []
         self._retrying: list[Frontend] = []
@@ -104,7 +108,7 @@ class Gateway:
     @cached_property
     def routes(self) -> Routes:
         """The routing tables, built for the first client."""
-        table = self.dispatcher.table
+        table = self.context.table
         routes = Routes(table)
         self.modules.on_change.append(lambda: routes.update(table))
         return routes
@@ -144,7 +148,7 @@ class Gateway:
     def _reroute_blocked(self) -> None:
         """Follow keys that have left a migrating slot while a command was blocked on them."""
         if self.cluster.core.slot_map.migrating:
-            for client in self.dispatcher.blocking:
+            for client in self.blocking:
                 if client.backend is not None and client.blocked is not None:
                     client.backend.reroute_blocked(client.blocked)
 

@@ -8,11 +8,9 @@ that the user has the same credentials on both nodes.
 from __future__ import annotations
 
 import hmac
-from hashlib import sha256
 
 from ...config.config import Config
 from ...execution.acl.auth import authenticate
-from ...execution.acl.user import User
 from ...execution.acl.users import DEFAULT_USER, Users, set_authenticated
 from ...execution.client import Client
 from ...execution.client_info import is_valid_attribute
@@ -25,11 +23,6 @@ def node_credentials(config: Config) -> tuple[bytes, bytes]:
     return name or DEFAULT_USER, password
 
 
-def rules_digest(user: User) -> bytes:
-    """Return a hash of the user's permissions."""
-    return sha256(b"\n".join(selector.describe() for selector in user.selectors)).digest()
-
-
 def can_vouch(client: Client) -> bool:
     """Return whether the client is `masteruser`, or could give itself any permission anyway."""
     if not client.authenticated:
@@ -37,7 +30,7 @@ def can_vouch(client: Client) -> bool:
     user = client.user
     if client.config.masteruser and user.name == node_credentials(client.config)[0]:
         return True
-    setuser = client.dispatcher.table.original[b"acl|setuser"]
+    setuser = client.context.table.original[b"acl|setuser"]
     return user.denial(setuser, [b"ACL", b"SETUSER", user.name], client.db.index) is None
 
 

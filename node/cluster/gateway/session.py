@@ -28,6 +28,7 @@ from ...execution.client import (
     Transaction,
 )
 from ...execution.command import NO_MULTI, Command
+from ...execution.dispatch.dispatcher import Dispatcher
 from ...execution.memory.eviction import Eviction
 from ...execution.scope import database_slots
 from ...protocol.arguments.numbers import parse_cursor, parse_integer
@@ -37,7 +38,6 @@ from ..routing import CROSSSLOT
 from .backend import STATE_COMMANDS
 from .effects import Batch, Disconnect, Driver, Operation, SlotOwners, Wait
 from .forwarder import Forwarder, is_error, scope
-from .identity import rules_digest
 from .protocol import Args, control
 from .routes import SPLITTABLE, Route, Routes, can_use_undeclared_keys, route_of, slots_of
 
@@ -52,7 +52,13 @@ class Session:
     """Runs the commands in `queue`, in order. `run` is the generator that the driver advances."""
 
     def __init__(
-        self, client: Client, driver: Driver, topology: SlotOwners, routes: Routes, eviction: Eviction
+        self,
+        dispatcher: Dispatcher,
+        client: Client,
+        driver: Driver,
+        topology: SlotOwners,
+        routes: Routes,
+        eviction: Eviction,
     ) -> None:
         self.queue: deque[Args] = deque()
         self.is_listening = False
@@ -64,7 +70,8 @@ class Session:
         self._topology = topology
         self._routes = routes
         self._eviction = eviction
-        self._dispatcher = client.dispatcher
+        self._context = client.context
+        self._dispatcher = dispatcher
         self._forwarder = Forwarder(topology, client.clock, client.config, client.db.keyspace.rng)
         self._batch_size = BATCH_COMMANDS_MAX
         self._queued_slots: set[int] = set()
@@ -110,7 +117,7 @@ class Session:
                 break
             if is_restricted and user.denial(command, args, client.db.index) is not None:
                 break
-            if self._dispatcher.check_mask and self._eviction.check_request_size(command, args) is not None:
+            if self._context.admission.mask and self._eviction.check_request_size(command, args) is not None:
                 break
             if pinned_slot is not None and command.group != "pubsub":
                 slot = pinned_slot
@@ -157,7 +164,7 @@ class Session:
         user = self._client.user
         if user.is_unrestricted or not any(map(can_use_undeclared_keys, commands)):
             return []
-        return [control(b"RULES", rules_digest(user))]
+        return [control(b"RULES", user.rules_digest())]
 
     def _run_one(self, args: Args) -> Operation[None]:
         client, dispatcher = self._client, self._dispatcher
@@ -165,7 +172,7 @@ class Session:
         self._forwarder.is_caching = bool(client.flags & CLIENT_CACHING)
         client.command = command = None
         try:
-            client.last_command = command = dispatcher.table.resolve(args)
+            client.last_command = command = client.context.table.resolve(args)
             if not command.takes(len(args)):
                 raise command.arity_error()
             rejection = dispatcher.check_admission(client, command, args, runs_here=False)
@@ -346,7 +353,7 @@ class Session:
         elif name == "client|tracking":
             self._driver.mirror(self._tracking_state(known_prefixes))
         elif name in STATE_COMMANDS:
-            self._driver.mirror([control(b"STATE", rules_digest(client.user), *args)])
+            self._driver.mirror([control(b"STATE", client.user.rules_digest(), *args)])
         else:
             return reply
         yield from self._confirm_state(name)
@@ -398,7 +405,7 @@ class Session:
         return controls
 
     def _state(self, command: str, *args: bytes) -> Args:
-        return control(b"STATE", rules_digest(self._client.user), self._routes.name(command), *args)
+        return control(b"STATE", self._client.user.rules_digest(), self._routes.name(command), *args)
 
     def _hello(self) -> Args:
         return control(b"HELLO", b"%d" % self._client.resp.version, self._client.name)

@@ -52,6 +52,8 @@ class IncomingMigration:
         self, migrations: Migrations, connection: Connection, job: Job, on_end: Callable[[IncomingMigration], None]
     ) -> None:
         self._migrations = migrations
+        self._context = migrations.context
+        self._blocking = migrations.blocking
         self._dispatcher = migrations.dispatcher
         self.job = job
         self.slots = frozenset(job.slots)
@@ -61,7 +63,7 @@ class IncomingMigration:
         self._primary = migrations.replication.primary
         self._on_end = on_end
         self._parser = RequestParser(BULK_MAX_BYTES)
-        self._single_key_writes = self._dispatcher.table.single_key_writes()
+        self._single_key_writes = self._context.table.single_key_writes()
         self._database = connection.client.db
         """The database selected by the last validated command, which may not have run yet."""
         self._replies: deque[tuple[int, bytearray]] = deque()
@@ -70,9 +72,9 @@ class IncomingMigration:
         """The links of the replicas that were in sync at the start."""
         self._checkpoint: Checkpoint | None = None
         self._save_token = b""
-        self._dispatcher.keyspace.importing_slots |= self.slots
+        self._context.keyspace.importing_slots |= self.slots
         self._listen(self)
-        job.transition(JobState.SNAPSHOT, self._dispatcher.clock.unix_ms)
+        job.transition(JobState.SNAPSHOT, self._context.clock.unix_ms)
 
     @property
     def client(self) -> Client:
@@ -100,7 +102,7 @@ class IncomingMigration:
             return
         if self.job.state.is_final:
             return  # Rejected: the source disconnects when it reads the error.
-        connection.client.last_interaction_ms = self._dispatcher.clock.monotonic_ms
+        connection.client.last_interaction_ms = self._context.clock.monotonic_ms
         self._migrations.stats.net_input_bytes += len(data)
         self._migrations.stats.reads_processed += 1
         commands = self._parser.feed(data)
@@ -120,7 +122,7 @@ class IncomingMigration:
 
     def _apply(self, commands: list[list[bytes]]) -> None:
         stray = self._find_stray(commands)
-        if stray is not None and self._dispatcher.table.find_for_replay(stray) is None:
+        if stray is not None and self._context.table.find_for_replay(stray) is None:
             self.reject(
                 CommandError(f"The target has no command {stray[0][:64]!r}: load the same modules on all nodes")
             )
@@ -129,12 +131,12 @@ class IncomingMigration:
             self.abort(f"the source sent an unexpected command: {stray[0]!r}" if stray else "data after FINISH")
             return
         out = self.client.out
-        offset, start = self._dispatcher.journal.offset, len(out)
+        offset, start = self._context.journal.offset, len(out)
         keys_before = self._count_keys()
         self._run_trusted(commands)
         self.job.keys_moved += self._count_keys() - keys_before
-        if not self.job.state.is_final and (self._replies or self._dispatcher.journal.offset != offset):
-            self._replies.append((self._dispatcher.journal.offset, out[start:]))
+        if not self.job.state.is_final and (self._replies or self._context.journal.offset != offset):
+            self._replies.append((self._context.journal.offset, out[start:]))
             del out[start:]
             self._primary.request_acks()
         if not self.job.state.is_final:
@@ -146,13 +148,13 @@ class IncomingMigration:
         client.flags |= CLIENT_MIGRATION
         client.user = self._migrations.superuser
         try:
-            with self._dispatcher.expiry_rule.applying():
+            with self._context.keyspace.expiry_rule.applying():
                 self._dispatcher.run(client, commands)
         finally:
             client.user = user
 
     def _count_keys(self) -> int:
-        return sum(map(len, self._dispatcher.keyspace.databases))
+        return sum(map(len, self._context.keyspace.databases))
 
     def save(self, token: bytes) -> None:
         """Handle SAVE: put the keys on disk, and then send `token` between two replies. A repeated token is ignored."""
@@ -178,7 +180,7 @@ class IncomingMigration:
         if not replies:
             return
         offsets = [link.ack_offset for link in self._migrations.responsive_replicas()]
-        replicated = min(offsets, default=self._dispatcher.journal.offset)
+        replicated = min(offsets, default=self._context.journal.offset)
         while replies and replies[0][0] <= replicated:
             self.client.out += replies.popleft()[1]
         if self.client.out:
@@ -195,10 +197,10 @@ class IncomingMigration:
 
     def _may_run(self, args: list[bytes], *, is_last: bool) -> bool:
         """Return whether `args` is a control command or a write to the imported slots only."""
-        name, databases = args[0].upper(), self._dispatcher.keyspace.databases
+        name, databases = args[0].upper(), self._context.keyspace.databases
         if name == b"SELECT" and len(args) == 2 and args[1].isdigit() and int(args[1]) < len(databases):
             self._database = databases[int(args[1])]
-        command = self._dispatcher.table.find_for_replay(args)
+        command = self._context.table.find_for_replay(args)
         if command is None:
             return False
         if command.name in CONTROL_COMMANDS:
@@ -230,7 +232,7 @@ class IncomingMigration:
 
         reply = claim_when_possible()
         if reply is None:
-            self._dispatcher.blocking.block_until(self.client, args, CLAIM_TIMEOUT_MS, claim_when_possible, give_up)
+            self._blocking.block_until(self.client, args, CLAIM_TIMEOUT_MS, claim_when_possible, give_up)
             return NO_REPLY
         return reply
 
@@ -241,9 +243,9 @@ class IncomingMigration:
         if self.job.state.is_final:
             raise CommandError("The slot migration has ended")
         # Imports are not paused, so the final save may lack their keys.
-        if self._dispatcher.state.is_stopping or self._migrations.shutdown.in_progress:
+        if self._context.state.is_stopping or self._context.state.is_shutting_down:
             raise CommandError("The target is shutting down")
-        if self._dispatcher.state.is_replica or not cluster.can_hand_off():
+        if self._context.state.is_replica or not cluster.can_hand_off():
             raise CommandError("I can't take over slots now")
         if not cluster.is_owned_by(self.job.slots, self.job.source_id):
             raise CommandError("The source does not own the slots")
@@ -251,7 +253,7 @@ class IncomingMigration:
             raise CommandError("Slots are being moved with CLUSTER SETSLOT")
         # A replica that rejects a module's data would never catch up, which would leave the slots with a single copy.
         links = self._primary.links.values()
-        if self._dispatcher.config.modules and not all(link in links for link in self._replicas):
+        if self._context.config.modules and not all(link in links for link in self._replicas):
             raise CommandError("A replica of the target dropped out: check that it has the same modules, and retry")
 
     def _claim(self, epoch: int) -> bytes:
@@ -263,7 +265,7 @@ class IncomingMigration:
         except CommandError as error:
             migrations.resume_writes(self.job)
             return error.encode()
-        self.job.transition(JobState.SUCCESS, self._dispatcher.clock.unix_ms)
+        self.job.transition(JobState.SUCCESS, self._context.clock.unix_ms)
         self._leave()
         if not self._connection.closed:
             self._listen(self._connection)
@@ -283,11 +285,11 @@ class IncomingMigration:
 
     def _fail(self, reason: str, state: JobState = JobState.FAILED) -> None:
         if not self.job.state.is_final:
-            self.job.transition(state, self._dispatcher.clock.unix_ms, reason)
+            self.job.transition(state, self._context.clock.unix_ms, reason)
             log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, user_data(reason))
             self._leave()
 
     def _leave(self) -> None:
-        self._dispatcher.keyspace.importing_slots -= self.slots
+        self._context.keyspace.importing_slots -= self.slots
         self.client.flags &= ~CLIENT_MIGRATION
         self._on_end(self)

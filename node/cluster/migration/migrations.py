@@ -15,7 +15,9 @@ from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...execution.acl.user import User
+from ...execution.blocking import Blocking
 from ...execution.client import Client
+from ...execution.context import NodeContext
 from ...execution.dispatch.dispatcher import Dispatcher
 from ...execution.dispatch.replay import SAVE
 from ...execution.pausing import FOREVER_MS, PausePurpose
@@ -29,7 +31,6 @@ from ...protocol.reply import NO_REPLY, OK
 from ...replication.replica_link import ReplicaLink
 from ...replication.replication import Replication
 from ...scripting.scripting import Scripting
-from ...server.shutdown import Shutdown
 from ..cluster import Cluster
 from .incoming import IncomingMigration
 from .job import JOBS_KEPT_MAX, Job, JobState
@@ -56,6 +57,8 @@ _NOT_PURGED = CommandError("Keys of the slots are still being removed")
 class Migrations:
     """Starts, tracks and cleans up after slot migrations."""
 
+    context: NodeContext
+    blocking: Blocking
     dispatcher: Dispatcher
     reactor: Reactor
     connector: Connector
@@ -63,40 +66,36 @@ class Migrations:
     cluster: Cluster
     scripting: Scripting
     replication: Replication
-    shutdown: Shutdown
     superuser: User
     shards: Shards
 
     def __post_init__(self) -> None:
-        self._keyspace = self.dispatcher.keyspace
-        self._blocking = self.dispatcher.blocking
-        self._state = self.dispatcher.state
+        self._keyspace = self.context.keyspace
+        self._state = self.context.state
         self._outgoing: dict[str, OutgoingMigration] = {}
         self._waiting: deque[OutgoingMigration] = deque()
         self._incoming: dict[Client, IncomingMigration] = {}
-        self._requests = MigrationRequests(self.dispatcher, self.cluster, self.shards)
+        self._requests = MigrationRequests(self.context, self.cluster, self.shards)
         self._ended: deque[Job] = deque(maxlen=JOBS_KEPT_MAX)
         self._cleaning: list[Job] = []
         self._pausing: dict[Job, int] = {}
         """The jobs for which writes are paused."""
         self._promotion_check: ConvergenceCheck | None = None
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
-        self.purge = SlotPurge(self.dispatcher, self.reactor, self.cluster, self.on_purge_progress)
+        self.purge = SlotPurge(self.context, self.blocking, self.reactor, self.cluster, self.on_purge_progress)
         self.checkpoints = Checkpoints(self.replication.persistence, self.replication.append_only, self._on_checkpoint)
         self._shard_saves: dict[Checkpoint, tuple[Checkpoint, int]] = {}
         """For each running `save_shard`, this node's own checkpoint and the offset of the request to the replicas."""
         self._tracked: dict[tuple[int, bytes], Checkpoint | None] = {}
         """The slots and tokens of the moves whose source keeps copies until this shard has saved the keys."""
-        self.moved_keys = MovedKeys(self.dispatcher.config, self.cluster, self.shards, lambda: self.is_shard_persistent)
-        self._keyspace.is_leftover = self._is_leftover
-        self._keyspace.hidden_slots = self.hidden_slots
+        self.moved_keys = MovedKeys(self.context.config, self.cluster, self.shards, lambda: self.is_shard_persistent)
         self._keyspace.on_flush.append(lambda: self._abort_incoming("the database was flushed"))
 
     # Admin commands
 
     def start(self, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> Job:
         """Queue an outgoing job (CLUSTER MIGRATESLOTS), or raise CommandError."""
-        unix_ms = self.dispatcher.clock.unix_ms
+        unix_ms = self.context.clock.unix_ms
         job = Job(secrets.token_hex(20), True, tuple(sorted(slots)), self.cluster.my_id, target_id, unix_ms, unix_ms)
         job.max_bytes_per_s = max_bytes_per_s
         self._queue(job)
@@ -226,15 +225,15 @@ class Migrations:
 
     def pause_writes(self, job: Job, duration_ms: int = FOREVER_MS) -> None:
         """Pause client writes for `duration_ms`, or until every job that paused them has resumed them."""
-        self._pausing[job] = until_ms = self.dispatcher.clock.monotonic_ms + duration_ms
+        self._pausing[job] = until_ms = self.context.clock.monotonic_ms + duration_ms
         # A target that believes this node to have failed serves the slots without waiting for their release.
-        self._blocking.pauses_reads |= job.exporting and self._state.is_synchronous
-        self._blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)
+        self.blocking.pauses_reads |= job.exporting and self._state.is_synchronous
+        self.blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)
 
     def resume_writes(self, job: Job) -> None:
         """End the write pause of `job`."""
         self._pausing.pop(job, None)
-        blocking = self._blocking
+        blocking = self.blocking
         blocking.pauses_reads &= any(other.exporting for other in self._pausing)
         if self._pausing:
             blocking.pauses.drop(PausePurpose.SLOT_MIGRATION)
@@ -254,7 +253,7 @@ class Migrations:
         if claimed and not self.cluster.is_awaiting_release():
             for job in claimed:
                 self.resume_writes(job)
-            self._blocking.check_conditions()
+            self.blocking.check_conditions()
 
     def on_slots_lost(self, slots: Iterable[int]) -> None:
         self.purge.add(slots)
@@ -275,9 +274,9 @@ class Migrations:
         for job in [*self._cleaning]:
             if not self.purge.has_pending(job.slots):
                 self._cleaning.remove(job)
-                job.transition(JobState.SUCCESS, self.dispatcher.clock.unix_ms)
+                job.transition(JobState.SUCCESS, self.context.clock.unix_ms)
                 self._ended.append(job)
-        self._blocking.check_conditions()
+        self.blocking.check_conditions()
 
     # Target side
 
@@ -304,16 +303,16 @@ class Migrations:
         reply = start_when_empty()
         if reply is None:
             self.purge.add(job.slots)
-            self._blocking.block_until(client, args, PURGE_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode())
+            self.blocking.block_until(client, args, PURGE_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode())
             return NO_REPLY
         return reply
 
     def require_no_leftovers(self, slot: int) -> None:
         """Raise CommandError if `slot` has keys that await a purge. They may be stale, so no import may adopt them."""
-        if self._is_leftover(slot) and self._keyspace.count_in_slot(slot):
+        if self.is_leftover(slot) and self._keyspace.count_in_slot(slot):
             raise _NOT_PURGED
 
-    def _is_leftover(self, slot: int) -> bool:
+    def is_leftover(self, slot: int) -> bool:
         return self._is_purge_due(slot) and not self.cluster.is_ours(slot)
 
     def _is_purge_due(self, slot: int) -> bool:
@@ -371,7 +370,7 @@ class Migrations:
         # 3. It returns first, and leads without the keys.
         self.ask_replicas_to_save()
         checkpoint = Checkpoint()
-        self._shard_saves[checkpoint] = self.checkpoints.request(), self.dispatcher.journal.offset
+        self._shard_saves[checkpoint] = self.checkpoints.request(), self.context.journal.offset
         self._end_shard_saves()
         return checkpoint
 
@@ -384,19 +383,19 @@ class Migrations:
 
     def responsive_replicas(self) -> list[ReplicaLink]:
         """Return the links of the replicas that an import waits for."""
-        oldest_ms = self.dispatcher.clock.monotonic_ms - REPLICA_SILENCE_MS
+        oldest_ms = self.context.clock.monotonic_ms - REPLICA_SILENCE_MS
         links = self.replication.primary.links.values()
         return [link for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
 
     def ask_replicas_to_save(self) -> None:
         """Make the replicas that keep snapshots take one, because the source's replicas drop the imported keys."""
         if self.replication.primary.links:
-            self.dispatcher.journal.append_control([b"REPLCONF", b"GETACK", b"*", SAVE])
+            self.context.journal.append_control([b"REPLCONF", b"GETACK", b"*", SAVE])
             self.replication.primary.request_acks()
 
     def _on_checkpoint(self) -> None:
         self.release_replies()
-        self._blocking.check_conditions()
+        self.blocking.check_conditions()
 
     def slots_sent_by(self, client: Client) -> frozenset[int]:
         """Return the slots that `client` is filling. There are none unless it is the source of a migration."""
@@ -424,7 +423,7 @@ class Migrations:
         """Let imports answer the commands that the replicas have now acknowledged."""
         if self._shard_saves:
             self._end_shard_saves()
-            self._blocking.check_conditions()
+            self.blocking.check_conditions()
         for found in [*self._incoming.values()]:
             found.release_replies()
 

@@ -89,13 +89,14 @@ class OutgoingMigration:
     def __init__(
         self, migrations: Migrations, job: Job, address: Address, on_end: Callable[[OutgoingMigration], None]
     ) -> None:
-        self._dispatcher = migrations.dispatcher
-        self._clock = migrations.dispatcher.clock
+        self._context = migrations.context
+        self._blocking = migrations.blocking
+        self._clock = migrations.context.clock
         self.job = job
         self._migrations = migrations
         self._cluster = migrations.cluster
         self._on_end = on_end
-        tls = self._dispatcher.config.tls_cluster
+        tls = self._context.config.tls_cluster
         self.connection = self._migrations.connector.create(self, address, tls=tls, output_max_bytes=TAIL_MAX_BYTES)
         self._reader = hiredis.Reader(notEnoughData=_INCOMPLETE)
         self._unanswered: deque[tuple[int, int]] = deque()
@@ -106,9 +107,9 @@ class OutgoingMigration:
         self._last_sent_ms = 0
         self._snapshot: ForkedSnapshot | None = None
         self._tail = JournalTail(
-            self._dispatcher.keyspace.databases,
+            self._context.keyspace.databases,
             job.slots,
-            self._dispatcher.table,
+            self._context.table,
             self._on_tail_data,
             lambda: self.fail("the database was flushed"),
         )
@@ -225,7 +226,7 @@ class OutgoingMigration:
     def proceed(self) -> None:
         """Take the job as far as it can go now."""
         job = self.job
-        if self._migrations.scripting.running is not None or self._dispatcher.journal.held is not None:
+        if self._migrations.scripting.running is not None or self._context.journal.held is not None:
             return  # A busy script's writes are not in the journal yet. Cron calls this again.
         if job.state is JobState.CONNECTING and self.connection.connected and not self._unanswered:
             self._start_snapshot()
@@ -236,7 +237,7 @@ class OutgoingMigration:
 
     def _start_snapshot(self) -> None:
         job = self.job
-        databases = self._dispatcher.keyspace.databases
+        databases = self._context.keyspace.databases
         small = take_small_snapshot(databases, job.slots)
         if small is None:
             if self._migrations.has_snapshot_child:
@@ -252,7 +253,7 @@ class OutgoingMigration:
             except OSError as error:
                 self.fail(f"cannot fork for the snapshot: {error.strerror}")
                 return
-        self._dispatcher.journal.subscribe(self._tail)
+        self._context.journal.subscribe(self._tail)
         job.transition(JobState.SNAPSHOT if small is None else JobState.STREAMING, self._clock.unix_ms)
         self._last_sent_ms = self._clock.monotonic_ms
         if small is not None and small.commands:
@@ -278,7 +279,7 @@ class OutgoingMigration:
 
     def _throttle_writes(self) -> None:
         """Slow the writers down if they keep the target from catching up, or are about to overflow the tail."""
-        blocking, now_ms, state = self._dispatcher.blocking, self._clock.monotonic_ms, self.job.state
+        blocking, now_ms, state = self._blocking, self._clock.monotonic_ms, self.job.state
         if state not in (JobState.SNAPSHOT, JobState.STREAMING) or blocking.pauses.active:
             return
         excess_bytes = self._behind_bytes - HANDOFF_BACKLOG_BYTES if state is JobState.STREAMING else 0
@@ -303,7 +304,7 @@ class OutgoingMigration:
             job.transition(JobState.PAUSED, self._clock.unix_ms)
             self._paused_since_ms = now_ms
             self._migrations.pause_writes(job)
-            for database in self._dispatcher.keyspace.databases:
+            for database in self._context.keyspace.databases:
                 if database.metadata.version:
                     is_home = self._cluster.owns_all([database.home_slot])
                     self._send_command(*offer_command(database, is_home=is_home))
@@ -317,7 +318,7 @@ class OutgoingMigration:
             else:
                 job.transition(JobState.HANDOFF, self._clock.unix_ms)
                 # The bus may report the claim before the answer arrives. The purge's DELs must not reach the target.
-                self._dispatcher.journal.unsubscribe(self._tail)
+                self._context.journal.unsubscribe(self._tail)
                 self._request_claim()
         elif job.state is JobState.HANDOFF and not self._epoch and not self._take_back_reason and self._reserve_epoch():
             self._request_claim()
@@ -437,7 +438,7 @@ class OutgoingMigration:
             self._end(JobState.FAILED, reason)
         elif self._cluster.is_owned_by(self.job.slots, self.job.target_id):
             self._complete_handoff()
-        elif self._dispatcher.state.is_replica:
+        elif self._context.state.is_replica:
             self._end(JobState.FAILED, reason)
         else:
             self._take_back_reason = self._take_back_reason or reason
@@ -467,7 +468,7 @@ class OutgoingMigration:
         self._on_end(self)
 
     def _close(self) -> None:
-        self._dispatcher.journal.unsubscribe(self._tail)
+        self._context.journal.unsubscribe(self._tail)
         self.connection.close()
         self._tail.clear()
         if self._snapshot is not None:

@@ -13,7 +13,8 @@ from time import perf_counter_ns
 
 import trio
 
-from ...execution.dispatch.dispatcher import Dispatcher
+from ...execution.blocking import Blocking
+from ...execution.context import NodeContext
 from ...networking.reactor import Reactor
 from ..cluster import Cluster
 
@@ -27,7 +28,8 @@ UNDECIDED_INTERVAL_SECONDS = 0.05
 class SlotPurge:
     """The queue of slots to purge, and the task that works through it."""
 
-    dispatcher: Dispatcher
+    context: NodeContext
+    blocking: Blocking
     reactor: Reactor
     cluster: Cluster
     on_progress: Callable[[], None]
@@ -38,7 +40,7 @@ class SlotPurge:
 
     def add(self, slots: Iterable[int]) -> None:
         """Queue the slots that have keys. Their owner is checked again before each deletion."""
-        count = self.dispatcher.keyspace.count_in_slot
+        count = self.context.keyspace.count_in_slot
         self._slots.update((slot, None) for slot in slots if count(slot))
         if self._slots:
             self._wake.set()
@@ -58,12 +60,12 @@ class SlotPurge:
 
     def run_slice(self) -> bool:
         """Delete keys for up to TIME_SLICE_NS, and return whether there were any."""
-        if self.dispatcher.state.is_loading or self.dispatcher.expiry_rule.is_halted:
+        if self.context.state.is_loading or self.context.keyspace.expiry_rule.is_halted:
             # The load restores its file's replication offset, so a partial sync would never repair a deletion.
             return False
-        if self.dispatcher.blocking.pauses.is_offset_final:
+        if self.blocking.pauses.is_offset_final:
             return False
-        cluster, keyspace = self.cluster, self.dispatcher.keyspace
+        cluster, keyspace = self.cluster, self.context.keyspace
         ends_ns = perf_counter_ns() + TIME_SLICE_NS
         removed = False
         for slot in [*self._slots]:
@@ -73,7 +75,7 @@ class SlotPurge:
                 keys = [*islice(database.keys_in_slot(slot), KEYS_PER_DEL)]
                 for key in keys:
                     database.drop(key, 1, b"")  # No keyspace event, because the key still exists elsewhere.
-                self.dispatcher.journal.append(database.index, [b"DEL", *keys])
+                self.context.journal.append(database.index, [b"DEL", *keys])
                 removed = True
                 if perf_counter_ns() > ends_ns:
                     return True

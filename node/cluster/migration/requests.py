@@ -13,7 +13,7 @@ from functools import partial
 
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
-from ...execution.dispatch.dispatcher import Dispatcher
+from ...execution.context import NodeContext
 from ...modules.services import Shards
 from ...protocol.errors import CommandError
 from ..cluster import Cluster
@@ -30,9 +30,9 @@ RETRY_DELAY_MAX_MS = 30_000
 class MigrationRequests:
     """The active task, of which there is at most one, and the recently ended ones."""
 
-    def __init__(self, dispatcher: Dispatcher, cluster: Cluster, shards: Shards) -> None:
-        self._clock = dispatcher.clock
-        self._state = dispatcher.state
+    def __init__(self, context: NodeContext, cluster: Cluster, shards: Shards) -> None:
+        self._clock = context.clock
+        self._state = context.state
         self._cluster = cluster
         self._shards = shards
         self.active: Job | None = None

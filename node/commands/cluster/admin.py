@@ -13,19 +13,19 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...cluster.cluster import Cluster
 from ...execution.client import CLIENT_ASKING, CLIENT_READONLY, Client
-from ...execution.command import command
 from ...protocol.arguments.numbers import integer_or_none, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
 from ...protocol.reply import OK, bulk_array, integer, simple
-from ...server.data_node import Server
+from ...server.data_node import DataNode
 from ...storage.keyspace import metadata
+from ..components import node_command
 from ..docs import container_help
 
 GROUP = "cluster"
 ADMIN = "no_async_loading admin stale"
 
 
-def require_cluster(server: Server) -> Cluster:
+def require_cluster(server: DataNode) -> Cluster:
     """Return the cluster, or raise CommandError if cluster mode is disabled."""
     return server.cluster
 
@@ -60,8 +60,8 @@ def _has_keys(client: Client) -> bool:
     return any(map(len, client.db.keyspace.databases))
 
 
-@command("cluster|meet", arity=-4, flags=ADMIN, since="3.0.0", group=GROUP)
-def meet(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|meet", arity=-4, flags=ADMIN, since="3.0.0", group=GROUP)
+def meet(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MEET ip port [cluster-bus-port] -> OK
 
     Forces a node to handshake with another node.
@@ -83,8 +83,8 @@ def meet(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|forget", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
-def forget(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|forget", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
+def forget(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FORGET node-id -> OK
 
     Removes a node from the nodes table. A running primary without slots is not removed while it has keys, except inside
@@ -106,8 +106,8 @@ def forget(server: Server, client: Client, args: list[bytes]) -> bytes:
     return cluster.run_when_answered(client, args, attempt)
 
 
-@command("cluster|replicate", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
-def replicate(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|replicate", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
+def replicate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER REPLICATE node-id -> OK
 
     Configure a node as replica of a master node.
@@ -121,8 +121,8 @@ def replicate(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|failover", arity=-2, flags=ADMIN, since="3.0.0", group=GROUP)
-def failover(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|failover", arity=-2, flags=ADMIN, since="3.0.0", group=GROUP)
+def failover(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FAILOVER [FORCE | TAKEOVER] -> OK
 
     Forces a replica to perform a manual failover of its master.
@@ -140,8 +140,8 @@ def failover(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|reset", arity=-2, flags="admin stale noscript", since="3.0.0", group=GROUP)
-def reset(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|reset", arity=-2, flags="admin stale noscript", since="3.0.0", group=GROUP)
+def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER RESET [HARD | SOFT] -> OK
 
     Resets a node.
@@ -162,8 +162,8 @@ def reset(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|bumpepoch", arity=2, flags=ADMIN, since="3.0.0", group=GROUP, tips=("nondeterministic_output",))
-def bump_epoch(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|bumpepoch", arity=2, flags=ADMIN, since="3.0.0", group=GROUP, tips=("nondeterministic_output",))
+def bump_epoch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER BUMPEPOCH -> BUMPED epoch | STILL epoch
 
     Advances the cluster config epoch.
@@ -174,8 +174,8 @@ def bump_epoch(server: Server, client: Client, args: list[bytes]) -> bytes:
     return simple(b"%b %d" % (b"BUMPED" if bumped else b"STILL", cluster.core.myself.config_epoch))
 
 
-@command("cluster|set-config-epoch", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
-def set_config_epoch(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|set-config-epoch", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
+def set_config_epoch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SET-CONFIG-EPOCH config-epoch -> OK
 
     Sets the configuration epoch for a new node.
@@ -187,8 +187,8 @@ def set_config_epoch(server: Server, client: Client, args: list[bytes]) -> bytes
     return OK
 
 
-@command("cluster|saveconfig", arity=2, flags=ADMIN, since="3.0.0", group=GROUP)
-def save_config(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|saveconfig", arity=2, flags=ADMIN, since="3.0.0", group=GROUP)
+def save_config(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SAVECONFIG -> OK
 
     Forces a node to save the cluster configuration to disk.
@@ -214,8 +214,8 @@ def _delete(cluster: Cluster, slots: list[int]) -> bytes:
     return OK
 
 
-@command("cluster|addslots", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
-def add_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|addslots", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
+def add_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER ADDSLOTS slot [slot ...] -> OK
 
     Assigns new hash slots to a node.
@@ -224,8 +224,8 @@ def add_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     return _add(server.cluster, _parse_slots(args[2:]))
 
 
-@command("cluster|addslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
-def add_slots_range(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|addslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
+def add_slots_range(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER ADDSLOTSRANGE start-slot end-slot [start-slot end-slot ...] -> OK
 
     Assigns new hash slot ranges to a node.
@@ -234,8 +234,8 @@ def add_slots_range(server: Server, client: Client, args: list[bytes]) -> bytes:
     return _add(server.cluster, _parse_slot_ranges(args))
 
 
-@command("cluster|delslots", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
-def del_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|delslots", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
+def del_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER DELSLOTS slot [slot ...] -> OK
 
     Sets hash slots as unbound for a node.
@@ -244,8 +244,8 @@ def del_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     return _delete(server.cluster, _parse_slots(args[2:]))
 
 
-@command("cluster|delslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
-def del_slots_range(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|delslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
+def del_slots_range(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER DELSLOTSRANGE start-slot end-slot [start-slot end-slot ...] -> OK
 
     Sets hash slot ranges as unbound for a node.
@@ -254,8 +254,8 @@ def del_slots_range(server: Server, client: Client, args: list[bytes]) -> bytes:
     return _delete(server.cluster, _parse_slot_ranges(args))
 
 
-@command("cluster|flushslots", arity=2, flags=ADMIN, since="3.0.0", group=GROUP)
-def flush_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|flushslots", arity=2, flags=ADMIN, since="3.0.0", group=GROUP)
+def flush_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FLUSHSLOTS -> OK
 
     Deletes all slots information from a node.
@@ -270,8 +270,8 @@ def flush_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|setslot", arity=-4, flags=ADMIN, since="3.0.0", group=GROUP)
-def set_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|setslot", arity=-4, flags=ADMIN, since="3.0.0", group=GROUP)
+def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SETSLOT slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> -> OK
 
     Binds a hash slot to a node. A node does not take the slot while its owner has keys in it, or inside MULTI, where it
@@ -315,13 +315,13 @@ def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
             )
 
 
-def _start_migrating(server: Server, slot: int, node_id: str) -> None:
-    if not server.cluster.core.key_migration.can_take(node_id, slot):
+def _start_migrating(server: DataNode, slot: int, node_id: str) -> None:
+    if not server.cluster.bus.can_take(node_id, slot):
         raise AnswerPending(f"The target has not received the metadata of slot {slot}, see this node's log")
     admin.set_slot_migrating(server.cluster.core, slot, node_id)
 
 
-def _assign_slot(server: Server, client: Client, slot: int, node_id: str) -> None:
+def _assign_slot(server: DataNode, client: Client, slot: int, node_id: str) -> None:
     core, now_ms = server.cluster.core, server.cluster.bus.now_ms()
     if node_id == core.myself.id:
         if not client.may_block and core.slot_map.owners[slot] not in (None, core.myself):
@@ -330,8 +330,8 @@ def _assign_slot(server: Server, client: Client, slot: int, node_id: str) -> Non
     admin.set_slot_node(core, slot, node_id, keys=server.keyspace.count_in_slot(slot), now_ms=now_ms)
 
 
-@command("cluster|keyslot", arity=3, flags="stale", since="3.0.0", group=GROUP)
-def keyslot(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|keyslot", arity=3, flags="stale", since="3.0.0", group=GROUP)
+def keyslot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER KEYSLOT key -> integer
 
     Returns the hash slot of a key in the selected database.
@@ -341,8 +341,8 @@ def keyslot(server: Server, client: Client, args: list[bytes]) -> bytes:
     return integer(client.db.slot_of(args[2]))
 
 
-@command("cluster|countkeysinslot", arity=3, flags="stale", since="3.0.0", group=GROUP)
-def count_keys_in_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|countkeysinslot", arity=3, flags="stale", since="3.0.0", group=GROUP)
+def count_keys_in_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER COUNTKEYSINSLOT slot -> integer
 
     Returns the number of keys in a hash slot of the selected database.
@@ -355,7 +355,7 @@ def count_keys_in_slot(server: Server, client: Client, args: list[bytes]) -> byt
     return integer(len(client.db.keys_in_slot(slot)))
 
 
-@command(
+@node_command(
     "cluster|getkeysinslot",
     arity=4,
     flags="stale",
@@ -363,7 +363,7 @@ def count_keys_in_slot(server: Server, client: Client, args: list[bytes]) -> byt
     group=GROUP,
     tips=("nondeterministic_output",),
 )
-def get_keys_in_slot(server: Server, client: Client, args: list[bytes]) -> bytes:
+def get_keys_in_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER GETKEYSINSLOT slot count -> array of keys
 
     Returns the key names in a hash slot of the selected database.
@@ -376,8 +376,8 @@ def get_keys_in_slot(server: Server, client: Client, args: list[bytes]) -> bytes
     return bulk_array([*islice(client.db.keys_in_slot(slot), count)])
 
 
-@command("cluster|help", arity=2, flags="loading stale", since="5.0.0", group=GROUP)
-def cluster_help(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|help", arity=2, flags="loading stale", since="5.0.0", group=GROUP)
+def cluster_help(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER HELP -> array
 
     Returns helpful text about the different subcommands.
@@ -390,8 +390,8 @@ def cluster_help(server: Server, client: Client, args: list[bytes]) -> bytes:
 # Connection state
 
 
-@command("asking", arity=1, flags="fast", categories="connection", since="3.0.0", group=GROUP)
-def asking(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("asking", arity=1, flags="fast", categories="connection", since="3.0.0", group=GROUP)
+def asking(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """ASKING -> OK
 
     Signals that a cluster client is following an -ASK redirect.
@@ -402,8 +402,8 @@ def asking(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("readonly", arity=1, flags="fast loading stale", categories="connection", since="3.0.0", group=GROUP)
-def readonly(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("readonly", arity=1, flags="fast loading stale", categories="connection", since="3.0.0", group=GROUP)
+def readonly(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """READONLY -> OK
 
     Enables read-only queries for a connection to a Redis Cluster replica node.
@@ -414,8 +414,8 @@ def readonly(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("readwrite", arity=1, flags="fast loading stale", categories="connection", since="3.0.0", group=GROUP)
-def readwrite(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("readwrite", arity=1, flags="fast loading stale", categories="connection", since="3.0.0", group=GROUP)
+def readwrite(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """READWRITE -> OK
 
     Enables read-write queries for a connection to a Redis Cluster replica node.

@@ -9,19 +9,19 @@ from pyredis_cluster.gossip.model.errors import Dropped
 
 from ...cluster.gateway.identity import require_node
 from ...execution.client import Client
-from ...execution.command import command
 from ...modules import shard_functions
 from ...modules.execution import to_command_error
 from ...modules.fan_out import Request, encode_answer, unpack
 from ...modules.shard_functions import Answer, Outcome
 from ...protocol.errors import CommandError
 from ...protocol.reply import RESP2, RESP3, bulk
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 from .admin import require_cluster
 
 
-@command("cluster|fanout", arity=4, flags="admin noscript no_multi skip_slowlog", since="9.0.0", group="cluster")
-def cluster_fanout(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|fanout", arity=4, flags="admin noscript no_multi skip_slowlog", since="9.0.0", group="cluster")
+def cluster_fanout(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FANOUT request slots -> bulk
 
     An internal command that runs a module's shard function as a client of another node.
@@ -37,16 +37,16 @@ def cluster_fanout(server: Server, client: Client, args: list[bytes]) -> bytes:
         raise CommandError("Invalid request") from None
     if user is None or not has_same_login:
         return bulk(encode_answer(Answer(Outcome.RETRY, "The user differs between nodes. See `acl check`.")))
-    found = server.dispatcher.table.original.get(request.command.encode())
+    found = server.table.original.get(request.command.encode())
     function = None if found is None else server.modules.find_shard_function(found, request.function)
     if found is None or function is None:
         raise CommandError(f"It cannot run '{request.command}': load the same modules on all nodes")
-    caller = Client(server.dispatcher, user)
+    caller = Client(server.context, server.dispatcher, user)
     caller.db, caller.command, caller.resp = database, found, RESP3 if request.protocol == 3 else RESP2
     server.dispatcher.caller = caller
     try:
         answer = shard_functions.check_admission(caller, request.args) or shard_functions.call(
-            caller, request.args, function, request.argument, slots, request.version
+            server, caller, request.args, function, request.argument, slots, request.version
         )
         return bulk(encode_answer(answer))
     except BaseException as error:

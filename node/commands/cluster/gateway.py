@@ -7,17 +7,17 @@ from ...cluster.gateway.backend import Backend
 from ...execution.acl.auth import block_if_throttled, reset_to_default_user
 from ...execution.acl.certificate_login import log_in_by_certificate
 from ...execution.client import Client
-from ...execution.command import command
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import NO_REPLY, OK, simple
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 from .admin import require_cluster
 
 _FLAGS = "admin noscript loading stale no_auth no_multi allow_busy"
 
 
-@command("cluster|gateway", arity=-4, flags=_FLAGS, since="7.2.0", group="cluster")
-def cluster_gateway(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|gateway", arity=-4, flags=_FLAGS, since="7.2.0", group="cluster")
+def cluster_gateway(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER GATEWAY <UPSTREAM | RELAY> address [credential [credential ...]] -> status
 
     Internal. Turns a new connection into a gateway's upstream connection, or into a client of this node's gateway.
@@ -38,7 +38,7 @@ def cluster_gateway(server: Server, client: Client, args: list[bytes]) -> bytes:
                 return NO_REPLY
             identity.log_in(server.users, client, name, password, digest, is_trusted=is_trusted)
             connection.dispatcher = client.backend = backend = Backend(
-                connection, server.cluster, server.users, server.pubsub, is_trusted=is_trusted
+                server.dispatcher, connection, server.cluster, server.users, server.pubsub, is_trusted=is_trusted
             )
             reply = simple(b"%d %b" % (client.id, backend.boundary.hex().encode()))
         case [b"RELAY", *certificate_names]:

@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from ...execution.client import CLIENT_MIGRATION, Client
-from ...execution.command import Command, command, key
+from ...execution.command import Command, key
 from ...protocol.arguments.numbers import integer_or_none
 from ...protocol.errors import CommandError, as_text
 from ...protocol.parser import RequestParser
 from ...protocol.reply import OK
-from ...server.data_node import Server
+from ...server.data_node import DataNode
 from ...storage.keyspace.database import Database
+from ..components import node_command
 from .admin import require_cluster
 from .restore_batch import NOT_SERVED, RESTORE_BATCH
 
@@ -21,7 +22,7 @@ _NO_IMPORT: Final = CommandError("No import is in progress on this node", "TRYAG
 _CONFLICT: Final = CommandError("The checkpoint does not have the expected value", "TRYAGAIN")
 
 
-@command(
+@node_command(
     "cluster|importbatch",
     arity=6,
     flags="write denyoom admin noscript no_multi",
@@ -31,7 +32,7 @@ _CONFLICT: Final = CommandError("The checkpoint does not have the expected value
     group="cluster",
     event="",
 )
-def import_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
+def import_batch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER IMPORTBATCH checkpoint expected new commands -> OK
 
     An internal command of `pyredis-cluster import`. If the key `checkpoint` has the value `expected`, which is empty
@@ -42,24 +43,24 @@ def import_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
     require_cluster(server)
     _, _, checkpoint, expected, new, encoded = args
     dispatcher, original_db = client.dispatcher, client.db
-    if not client.dispatcher.expiry_rule.is_importing:
+    if not client.context.keyspace.expiry_rule.is_importing:
         raise _NO_IMPORT
     if (original_db.lookup_write(checkpoint) or b"") != expected:
         raise _CONFLICT
     writes = _parse_batch(client, encoded)
     # Replicas replay a transaction slowly. Restored keys need none, because restoring them again is harmless.
     is_transaction = any(write.name != RESTORE_BATCH for _, write, _ in writes)
-    writes.append((original_db, dispatcher.table.original[b"set"], [b"SET", checkpoint, new]))
-    before = dispatcher.keyspace.dirty
+    writes.append((original_db, client.context.table.original[b"set"], [b"SET", checkpoint, new]))
+    before = client.context.keyspace.dirty
     client.flags |= CLIENT_MIGRATION
     if is_transaction:
-        dispatcher.journal.begin()
+        client.context.journal.begin()
     try:
         for client.db, write, write_args in writes:
             reply = dispatcher.call(client, write, write_args)
             if reply.startswith(b"-"):
                 client.db = original_db
-                dispatcher.call(client, dispatcher.table.original[b"del"], [b"DEL", checkpoint])
+                dispatcher.call(client, client.context.table.original[b"del"], [b"DEL", checkpoint])
                 if reply == NOT_SERVED.encode():
                     return reply
                 # Not raised, because the earlier writes stand.
@@ -67,17 +68,17 @@ def import_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
         return OK
     finally:
         if is_transaction:
-            dispatcher.journal.commit()
+            client.context.journal.commit()
         client.flags &= ~CLIENT_MIGRATION
         client.db = original_db
-        if dispatcher.keyspace.dirty != before:
+        if client.context.keyspace.dirty != before:
             client.propagate_as()
 
 
 def _parse_batch(client: Client, encoded: bytes) -> list[_Write]:
     """Return the writes of a batch, or raise CommandError unless the client may run all of them here."""
     dispatcher, original_db = client.dispatcher, client.db
-    databases = dispatcher.keyspace.databases
+    databases = client.context.keyspace.databases
     parser = RequestParser(len(encoded))
     commands = parser.feed(encoded) if encoded else []
     if parser.error is not None or parser.pending_bytes:
@@ -85,7 +86,7 @@ def _parse_batch(client: Client, encoded: bytes) -> list[_Write]:
     writes = []
     try:
         for args in commands:
-            found = dispatcher.table.resolve(args, for_replay=True)
+            found = client.context.table.resolve(args, for_replay=True)
             if not found.takes(len(args)):
                 raise found.arity_error()
             if (denial := dispatcher.check_permissions(client, found, args)) is not None:

@@ -11,18 +11,18 @@ from pyredis_cluster.gossip.model.member import NEVER, ClusterNode
 from ...cluster.bus_report import info_fields
 from ...cluster.cluster import Cluster
 from ...execution.client import Client
-from ...execution.command import command
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.reply import array, bulk, bulk_array, integer
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 
 GROUP = "cluster"
 NONDETERMINISTIC = ("nondeterministic_output",)
 
 
-@command("cluster|myid", arity=2, flags="stale", since="3.0.0", group=GROUP)
-def my_id(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|myid", arity=2, flags="stale", since="3.0.0", group=GROUP)
+def my_id(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MYID -> bulk
 
     Returns the ID of a node.
@@ -31,8 +31,8 @@ def my_id(server: Server, client: Client, args: list[bytes]) -> bytes:
     return bulk(server.cluster.my_id.encode())
 
 
-@command("cluster|myshardid", arity=2, flags="stale", since="7.2.0", group=GROUP, tips=NONDETERMINISTIC)
-def my_shard_id(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|myshardid", arity=2, flags="stale", since="7.2.0", group=GROUP, tips=NONDETERMINISTIC)
+def my_shard_id(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MYSHARDID -> bulk
 
     Returns the shard ID of a node.
@@ -41,8 +41,8 @@ def my_shard_id(server: Server, client: Client, args: list[bytes]) -> bytes:
     return bulk(server.cluster.core.myself.record.shard_id.encode())
 
 
-@command("cluster|nodes", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def nodes(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|nodes", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
+def nodes(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER NODES -> verbatim text
 
     Returns the cluster configuration for a node.
@@ -53,7 +53,7 @@ def nodes(server: Server, client: Client, args: list[bytes]) -> bytes:
     return client.resp.verbatim(cluster.core.nodes_text(cluster.bus.wall_ms, tls=tls).encode())
 
 
-def _replicas(server: Server, client: Client, args: list[bytes]) -> bytes:
+def _replicas(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     cluster = server.cluster
     node = cluster.bus.operate(lambda: admin.require_node(cluster.core, as_text(args[2])))
     if not node.is_primary:
@@ -63,8 +63,8 @@ def _replicas(server: Server, client: Client, args: list[bytes]) -> bytes:
     return bulk_array([cluster.core.describe(other, cluster.bus.wall_ms, tls=tls).encode() for other in replicas])
 
 
-@command("cluster|replicas", arity=3, flags="admin stale", since="5.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def replicas(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|replicas", arity=3, flags="admin stale", since="5.0.0", group=GROUP, tips=NONDETERMINISTIC)
+def replicas(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER REPLICAS node-id -> array
 
     Lists the replica nodes of a master node.
@@ -73,8 +73,8 @@ def replicas(server: Server, client: Client, args: list[bytes]) -> bytes:
     return _replicas(server, client, args)
 
 
-@command("cluster|slaves", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def slaves(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|slaves", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
+def slaves(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SLAVES node-id -> array
 
     Lists the replica nodes of a master node.
@@ -83,10 +83,10 @@ def slaves(server: Server, client: Client, args: list[bytes]) -> bytes:
     return _replicas(server, client, args)
 
 
-@command(
+@node_command(
     "cluster|count-failure-reports", arity=3, flags="admin stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC
 )
-def count_failure_reports(server: Server, client: Client, args: list[bytes]) -> bytes:
+def count_failure_reports(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER COUNT-FAILURE-REPORTS node-id -> integer
 
     Returns the number of active failure reports for a node.
@@ -104,7 +104,7 @@ def _offset(cluster: Cluster, node: ClusterNode) -> int:
     return cluster.bus.offset() if node is cluster.core.myself else cluster.core.copies.offset_of(node)
 
 
-def _endpoint(server: Server, client: Client, node: ClusterNode) -> bytes:
+def _endpoint(server: DataNode, client: Client, node: ClusterNode) -> bytes:
     """Encode a node for CLUSTER SLOTS: its preferred endpoint, port, ID and additional metadata."""
     cluster = server.cluster
     kind = client.config.cluster_preferred_endpoint_type
@@ -121,8 +121,8 @@ def _endpoint(server: Server, client: Client, node: ClusterNode) -> bytes:
     return array([endpoint, integer(port), bulk(node.id.encode()), client.resp.bulk_map(metadata)])
 
 
-@command("cluster|slots", arity=2, flags="loading stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def slots(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|slots", arity=2, flags="loading stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
+def slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SLOTS -> array of slot ranges with their nodes
 
     Returns the mapping of cluster slots to nodes.
@@ -145,7 +145,7 @@ def slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     return array([entry for _, entry in sorted(entries)])
 
 
-def _shard_node(server: Server, client: Client, node: ClusterNode) -> bytes:
+def _shard_node(server: DataNode, client: Client, node: ClusterNode) -> bytes:
     cluster, record = server.cluster, node.record
     offset = _offset(cluster, node)
     fields = [
@@ -176,8 +176,8 @@ def _shards(members: Sequence[ClusterNode]) -> list[list[ClusterNode]]:
     return [*shards.values()]
 
 
-@command("cluster|shards", arity=2, flags="loading stale", since="7.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def shards(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|shards", arity=2, flags="loading stale", since="7.0.0", group=GROUP, tips=NONDETERMINISTIC)
+def shards(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SHARDS -> array of maps with slots and nodes
 
     Returns the mapping of cluster slots to shards.
@@ -195,8 +195,8 @@ def shards(server: Server, client: Client, args: list[bytes]) -> bytes:
     return array(replies)
 
 
-@command("cluster|links", arity=2, flags="stale", since="7.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def links(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|links", arity=2, flags="stale", since="7.0.0", group=GROUP, tips=NONDETERMINISTIC)
+def links(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER LINKS -> array of maps
 
     Returns the links to and from peer nodes. The bus is connectionless, so two are listed for each node that has
@@ -225,8 +225,8 @@ def links(server: Server, client: Client, args: list[bytes]) -> bytes:
 # INFO
 
 
-@command("cluster|info", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def info(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|info", arity=2, flags="stale", since="3.0.0", group=GROUP, tips=NONDETERMINISTIC)
+def info(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER INFO -> verbatim text
 
     Returns information about the state of a node.
@@ -236,8 +236,8 @@ def info(server: Server, client: Client, args: list[bytes]) -> bytes:
     return client.resp.verbatim("".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode())
 
 
-@command("cluster|events", arity=-2, flags="loading stale", since="9.0.0", group=GROUP, tips=NONDETERMINISTIC)
-def events(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|events", arity=-2, flags="loading stale", since="9.0.0", group=GROUP, tips=NONDETERMINISTIC)
+def events(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER EVENTS [after-id] -> array of [ID, Unix time in microseconds, kind, text]
 
     Returns the last 1,024 cluster events that this node has seen, oldest first. Redis does not have this command.

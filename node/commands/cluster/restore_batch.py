@@ -10,25 +10,25 @@ from collections.abc import Collection
 from typing import Final
 
 from ...execution.client import CLIENT_MIGRATION, Client
-from ...execution.command import command
 from ...execution.dispatch.partial_writes import journal_keys
 from ...persistence.rdb.batch import decode_batch
 from ...persistence.rdb.load import load_entries
 from ...persistence.rdb.reader import Entry
 from ...protocol.errors import CommandError
 from ...protocol.reply import OK
-from ...server.data_node import Server
+from ...server.data_node import DataNode
 from ...storage.codecs.errors import RdbFormatError
 from ...storage.keyspace.expiry_rule import ExpiryPolicy
 from ...storage.keyspace.slots import key_slot
 from ...storage.types.rewrite import rewrite_key
+from ..components import node_command
 from .admin import require_cluster
 
 RESTORE_BATCH: Final = "cluster|restorebatch"
 NOT_SERVED: Final = CommandError("The batch has a key in a slot that is migrating or not served here", "TRYAGAIN")
 
 
-@command(
+@node_command(
     RESTORE_BATCH,
     arity=3,
     flags="write denyoom admin noscript no_multi",
@@ -37,7 +37,7 @@ NOT_SERVED: Final = CommandError("The batch has a key in a slot that is migratin
     group="cluster",
     event="restore",
 )
-def restore_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
+def restore_batch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER RESTOREBATCH batch -> OK
 
     An internal command for moving data in bulk. It stores the keys of a short RDB file as RESTORE with REPLACE would.
@@ -63,8 +63,8 @@ def restore_batch(server: Server, client: Client, args: list[bytes]) -> bytes:
             database.drop(key, event=b"del" if key in deleted else b"")
         load_entries(client.db.keyspace, entries)
         for key in deleted:
-            client.dispatcher.journal.append(database.index, [b"UNLINK", key])
-        if client.dispatcher.journal.active:
+            client.context.journal.append(database.index, [b"UNLINK", key])
+        if client.context.journal.active:
             _journal_entries(client, entries, replaced)
     except Exception:
         journal_keys(client, RESTORE_BATCH, [database], by_key)
@@ -78,13 +78,13 @@ def _require_permission(client: Client, keys: Collection[bytes]) -> None:
     dispatcher = client.dispatcher
     if client.user.is_unrestricted:
         return
-    restore = dispatcher.table.original[b"restore"]
+    restore = client.context.table.original[b"restore"]
     for key in keys:
         if (denial := dispatcher.check_permissions(client, restore, [b"RESTORE", key, b"0", b""])) is not None:
             raise denial
 
 
-def _require_slots(server: Server, client: Client, keys: Collection[bytes]) -> None:
+def _require_slots(server: DataNode, client: Client, keys: Collection[bytes]) -> None:
     database = client.db
     slots = map(key_slot if database.pinned_slot is None else database.slot_of, keys)
     if imported := server.migrations.slots_sent_by(client):
@@ -95,7 +95,7 @@ def _require_slots(server: Server, client: Client, keys: Collection[bytes]) -> N
 
 
 def _journal_entries(client: Client, entries: list[Entry], replaced: Collection[bytes]) -> None:
-    journal, index = client.dispatcher.journal, client.db.index
+    journal, index = client.context.journal, client.db.index
     # Transactions are slow to replay, and the keys of an unfinished migration or import are discarded anyway.
     needs_transactions = not client.flags & CLIENT_MIGRATION
     pairs_by_slot: defaultdict[int, list[bytes]] = defaultdict(list)

@@ -12,11 +12,12 @@ from typing import Final
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, key_slot
 
 from ...execution.client import Client
-from ...execution.command import KeySpec, command
+from ...execution.command import KeySpec
 from ...protocol.arguments.options import option
 from ...protocol.errors import CommandError
 from ...protocol.reply import array, bulk, bulk_array
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 from ..server.databases import KeyScanOptions
 from .admin import parse_slot
 
@@ -47,7 +48,7 @@ def _find_keys(args: list[bytes]) -> list[int]:
     return [] if args[1] == START else [1]
 
 
-@command(
+@node_command(
     "clusterscan",
     arity=-2,
     flags="readonly",
@@ -58,7 +59,7 @@ def _find_keys(args: list[bytes]) -> list[int]:
     tips=("nondeterministic_output", "request_policy:special", "response_policy:special"),
     find_keys=_find_keys,
 )
-def cluster_scan(server: Server, client: Client, args: list[bytes]) -> bytes:
+def cluster_scan(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot] -> [cursor, [key, ...]]
 
     Iterates over the keys in the cluster.

@@ -12,12 +12,12 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
 from ...cluster.migration.job import Job, JobState
 from ...execution.client import Client
-from ...execution.command import command
 from ...protocol.arguments.numbers import integer_or_none, parse_integer
 from ...protocol.arguments.options import Options, option, repeated
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import OK, array, bulk, integer
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 from .admin import parse_slot, require_cluster
 
 FLAGS = "admin stale no_async_loading noscript"
@@ -78,8 +78,8 @@ class _MigrateOptions(Options):
     max_bytes_per_s: int = option("MAXRATE", _parse_rate, 0, once=True)
 
 
-@command("cluster|migrateslots", arity=-7, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
-def migrate_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|migrateslots", arity=-7, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
+def migrate_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id [MAXRATE bytes] -> OK
 
     Starts migrating slots and their keys to another primary. Ownership changes atomically at the end. MAXRATE
@@ -93,8 +93,10 @@ def migrate_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("cluster|cancelslotmigrations", arity=2, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
-def cancel_slot_migrations(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command(
+    "cluster|cancelslotmigrations", arity=2, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous"
+)
+def cancel_slot_migrations(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER CANCELSLOTMIGRATIONS -> OK
 
     Cancels this node's outgoing slot migrations. The node keeps the slots.
@@ -122,8 +124,8 @@ def _describe(client: Client, job: Job) -> bytes:
     return client.resp.map([item for name, value in fields for item in (bulk(name), value)])
 
 
-@command("cluster|getslotmigrations", arity=2, flags="admin stale", since="9.0.0", group="cluster")
-def get_slot_migrations(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|getslotmigrations", arity=2, flags="admin stale", since="9.0.0", group="cluster")
+def get_slot_migrations(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER GETSLOTMIGRATIONS -> array of maps
 
     Lists this node's running and recent slot migrations, newest first.
@@ -133,8 +135,8 @@ def get_slot_migrations(server: Server, client: Client, args: list[bytes]) -> by
     return array([_describe(client, job) for job in server.migrations.jobs()])
 
 
-@command("cluster|migration", arity=-4, flags="admin stale no_async_loading", since="8.4.0", group="cluster")
-def migration(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|migration", arity=-4, flags="admin stale no_async_loading", since="8.4.0", group="cluster")
+def migration(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MIGRATION <IMPORT start end [start end ...] | CANCEL <ID id | ALL> | STATUS <ID id | ALL>> -> varies
 
     Starts an atomic migration of slots to this node and returns its ID, or cancels or describes migrations.
@@ -188,8 +190,8 @@ def _describe_task(client: Client, task: Job) -> bytes:
     return client.resp.map([item for name, value in fields for item in (bulk(name), value)])
 
 
-@command("cluster|syncslots", arity=-4, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
-def sync_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|syncslots", arity=-4, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
+def sync_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SYNCSLOTS <ESTABLISH id name SLOTSRANGE start end [start end ...] | FINISH name epoch | CEDED node> -> OK
 
     An internal command that the source of a slot migration sends to the target. The reply to FINISH is the target's

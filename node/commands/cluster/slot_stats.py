@@ -9,14 +9,14 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...execution.client import Client
-from ...execution.command import command
 from ...execution.observability.slot_stats import SlotCost
 from ...protocol.arguments.numbers import parse_integer_between
 from ...protocol.arguments.options import Options, choice, option
 from ...protocol.errors import CommandError, SyntaxError_, subcommand_error
 from ...protocol.reply import OK, array, bulk, integer
-from ...server.data_node import Server
+from ...server.data_node import DataNode
 from ...storage.keyspace.sizes import slot_bytes
+from ..components import node_command
 from .admin import parse_slot, require_cluster
 
 Measure = Callable[[int], int]
@@ -48,7 +48,7 @@ def _parse_order(args: list[bytes]) -> _Order:
         raise
 
 
-def _shard_slots(server: Server, client: Client, first: int, last: int) -> list[int]:
+def _shard_slots(server: DataNode, client: Client, first: int, last: int) -> list[int]:
     """Return the shard's slots in a range, and discard the statistics of the range's other slots."""
     core = server.cluster.core
     primary = core.myself if core.myself.is_primary else core.nodes.get(core.myself.primary_id)
@@ -57,7 +57,7 @@ def _shard_slots(server: Server, client: Client, first: int, last: int) -> list[
     return [*slot_set.slots_of(wanted & owned)]
 
 
-def _measures(server: Server, client: Client, slots: int) -> dict[bytes, Measure]:
+def _measures(server: DataNode, client: Client, slots: int) -> dict[bytes, Measure]:
     """Return a function for each available metric, by name. `slots` is the number of slots to be measured."""
     samples = min(SAMPLES_MAX, max(1, SAMPLES_TOTAL // max(1, slots)))
     databases = [*filter(None, server.keyspace.databases)]
@@ -76,7 +76,7 @@ def _measures(server: Server, client: Client, slots: int) -> dict[bytes, Measure
     return found
 
 
-@command(
+@node_command(
     "cluster|slot-stats",
     arity=-4,
     flags="loading stale",
@@ -84,7 +84,7 @@ def _measures(server: Server, client: Client, slots: int) -> dict[bytes, Measure
     group="cluster",
     tips=("nondeterministic_output", "request_policy:all_shards"),
 )
-def slot_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
+def slot_stats(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER SLOT-STATS <SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]> -> array
 
     Returns the key count of each slot in the shard, and its resource usage if cluster-slot-stats-enabled is set.
@@ -111,8 +111,8 @@ def slot_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
     return array([_encode_slot(client, slot, measures) for slot in chosen])
 
 
-@command("cluster|measureslots", arity=2, flags="admin noscript no_multi stale", since="9.0.0", group="cluster")
-def measure_slots(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("cluster|measureslots", arity=2, flags="admin noscript no_multi stale", since="9.0.0", group="cluster")
+def measure_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER MEASURESLOTS -> OK
 
     Has the effect of cluster-slot-stats-enabled until this connection is closed or reset.

@@ -15,15 +15,15 @@ from ...execution.client import (
 )
 from ...execution.client_info import check_client_name
 from ...execution.command import command
-from ...execution.observability.observation import Observation
-from ...execution.pubsub.channels import PubSub
-from ...execution.pubsub.tracking import Tracking
-from ...modules.loader import Modules, list_modules
+from ...modules.loader import list_modules
 from ...protocol.arguments.numbers import INT_MAX, parse_integer, parse_integer_between
 from ...protocol.arguments.options import Options, option
 from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.reply import NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
+from ...server.base import Server
+from ...server.data_node import DataNode
 from ...version import REDIS_VERSION
+from ..components import acl_command, server_command
 
 HANDSHAKE = "noscript loading stale fast no_auth allow_busy"
 CONNECTION = "connection"
@@ -75,7 +75,7 @@ def select(client: Client, args: list[bytes]) -> bytes:
     if not 0 <= index < len(client.db.keyspace.databases):
         raise CommandError("DB index is out of range")
     client.select(index)
-    client.waiting_offset = client.dispatcher.journal.offset  # Redis updates this after every command
+    client.waiting_offset = client.context.journal.offset  # Redis updates this after every command
     return OK
 
 
@@ -91,30 +91,28 @@ def quit_(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("reset", arity=1, flags=HANDSHAKE, since="6.2.0", group=CONNECTION)
-def reset(
-    observation: Observation, pubsub: PubSub, tracking: Tracking, users: Users, client: Client, args: list[bytes]
-) -> bytes:
+@server_command("reset", arity=1, flags=HANDSHAKE, since="6.2.0", group=CONNECTION)
+def reset(server: Server, client: Client, args: list[bytes]) -> bytes:
     """RESET -> RESET
 
     Resets the connection's database, protocol, user, name, transaction, subscriptions and modes.
     Complexity: O(1)
     """
     client.end_transaction()
-    observation.remove_client(client)
-    pubsub.forget(client)
-    tracking.disable(client)
+    server.observation.remove_client(client)
+    server.pubsub.forget(client)
+    server.tracking.disable(client)
     client.select(0)
     client.resp = RESP2
     client.name = b""
     is_skipped, client.reply_mode = client.reply_mode == b"skipped", b"on"
     client.no_evict = False
     client.flags &= ~(CLIENT_REPLY | CLIENT_ASKING | CLIENT_READONLY | CLIENT_NO_TOUCH | CLIENT_NO_LISTENERS)
-    reset_to_default_user(users, client)
+    reset_to_default_user(server.users, client)
     return NO_REPLY if is_skipped else simple(b"RESET")
 
 
-@command("auth", arity=-2, flags=HANDSHAKE, since="1.0.0", group=CONNECTION)
+@acl_command("auth", arity=-2, flags=HANDSHAKE, since="1.0.0", group=CONNECTION)
 def auth(users: Users, client: Client, args: list[bytes]) -> bytes:
     """AUTH [username] password -> OK
 
@@ -154,8 +152,8 @@ class _HelloOptions(Options):
         return CommandError(f"Syntax error in HELLO option '{as_text(word)}'")
 
 
-@command("hello", arity=-1, flags=HANDSHAKE, since="6.0.0", group=CONNECTION)
-def hello(modules: Modules, users: Users, client: Client, args: list[bytes]) -> bytes:
+@server_command("hello", arity=-1, flags=HANDSHAKE, since="6.0.0", group=CONNECTION)
+def hello(server: Server, client: Client, args: list[bytes]) -> bytes:
     """HELLO [protover [AUTH username password] [SETNAME clientname]] -> map
 
     Selects the protocol version, optionally authenticates and names the connection, and returns server information.
@@ -168,9 +166,9 @@ def hello(modules: Modules, users: Users, client: Client, args: list[bytes]) -> 
             raise CommandError("unsupported protocol version", "NOPROTO")
     options = _HelloOptions.parse(args, 2) if len(args) > 2 else _HelloOptions()
     if options.login is not None:
-        if block_if_throttled(users, client, args, options.login[0]):
+        if block_if_throttled(server.users, client, args, options.login[0]):
             return NO_REPLY
-        authenticate(users, client, args, *options.login)
+        authenticate(server.users, client, args, *options.login)
     if not client.authenticated:
         raise CommandError(
             "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> "
@@ -184,15 +182,15 @@ def hello(modules: Modules, users: Users, client: Client, args: list[bytes]) -> 
         client.resp = RESP3 if version == 3 else RESP2
     is_direct = client.frontend is None
     mode = client.config.mode.encode() if is_direct else b"standalone"
-    role = [(b"role", bulk(b"replica" if client.dispatcher.state.is_replica and is_direct else b"master"))]
+    role = [(b"role", bulk(b"replica" if client.context.state.is_replica and is_direct else b"master"))]
     fields = [
         (b"server", bulk(b"redis")),
         (b"version", bulk(REDIS_VERSION.encode())),
         (b"proto", integer(client.resp.version)),
         (b"id", integer(client.id)),
         (b"mode", bulk(mode)),
-        *([] if client.config.is_sentinel else role),
-        (b"modules", list_modules(modules, client)),
+        *(role if isinstance(server, DataNode) else []),
+        (b"modules", list_modules(server.modules if isinstance(server, DataNode) else (), client)),
     ]
     if client.config.availability_zone:
         fields.append((b"availability_zone", bulk(client.config.availability_zone.encode())))

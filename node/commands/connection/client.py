@@ -10,7 +10,9 @@ from ...execution.pausing import PausePurpose
 from ...protocol.arguments.numbers import INT64_MAX, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
 from ...protocol.reply import NO_REPLY, OK, ONE, ZERO, integer
-from ...server.data_node import Server
+from ...server.base import Server
+from ...server.data_node import DataNode
+from ..components import server_command
 from ..docs import container_help
 
 QUERY = "noscript loading stale"
@@ -40,7 +42,7 @@ def client_info(client: Client, args: list[bytes]) -> bytes:
     return client.resp.verbatim(info_line(client, args) + b"\n")
 
 
-@command("client|list", arity=-2, flags=ADMIN, since="2.4.0", group=GROUP, tips=NONDETERMINISTIC)
+@server_command("client|list", arity=-2, flags=ADMIN, since="2.4.0", group=GROUP, tips=NONDETERMINISTIC)
 def client_list(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLIENT LIST [TYPE <NORMAL | MASTER | REPLICA | PUBSUB>] [ID client-id [client-id ...]] [USER username] [ADDR ip:port] [LADDR ip:port] [IP ip] [SKIPME <YES | NO>] [MAXAGE maxage] [IDLE idle] [FLAGS flags] [NAME client-name] [LIB-NAME lib-name] [LIB-VER lib-ver] [DB db-id] -> text
 
@@ -55,7 +57,7 @@ def client_list(server: Server, client: Client, args: list[bytes]) -> bytes:
 
 def _kill(server: Server, caller: Client, chosen: list[Client]) -> int:
     killed = 0
-    link = server.replication.link
+    link = server.replication.link if isinstance(server, DataNode) else None
     for other in chosen:
         if link is not None and other is link.client:
             link.disconnect("CLIENT KILL")
@@ -69,7 +71,7 @@ def _kill(server: Server, caller: Client, chosen: list[Client]) -> int:
     return killed
 
 
-@command("client|kill", arity=-3, flags=ADMIN, since="2.4.0", group=GROUP)
+@server_command("client|kill", arity=-3, flags=ADMIN, since="2.4.0", group=GROUP)
 def client_kill(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLIENT KILL [ip:port] [ID client-id] [TYPE <NORMAL | MASTER | SLAVE | REPLICA | PUBSUB>] [USER username] [ADDR ip:port] [LADDR ip:port] [SKIPME <YES | NO>] [MAXAGE maxage] -> OK | integer
 
@@ -225,7 +227,7 @@ def client_unpause(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("client|unblock", arity=-3, flags=ADMIN, since="5.0.0", group=GROUP)
+@server_command("client|unblock", arity=-3, flags=ADMIN, since="5.0.0", group=GROUP)
 def client_unblock(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLIENT UNBLOCK client-id [TIMEOUT | ERROR] -> integer
 

@@ -6,11 +6,13 @@ from collections.abc import Sequence
 
 from ...execution.client import CLIENT_CACHING, Client, TrackingState
 from ...execution.command import command
-from ...execution.pubsub.tracking import Tracking, check_prefixes
+from ...execution.pubsub.tracking import check_prefixes
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.arguments.options import Options, flag, repeated
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import MINUS_ONE, OK, bulk, bulk_array, integer
+from ...server.base import Server
+from ..components import server_command
 
 QUERY = "noscript loading stale"
 GROUP = "connection"
@@ -42,8 +44,8 @@ def _check_options(options: _TrackingOptions, current: TrackingState | None) -> 
         check_prefixes(current.prefixes if current is not None else (), options.prefixes)
 
 
-@command("client|tracking", arity=-3, flags=QUERY, since="6.0.0", group=GROUP)
-def client_tracking(clients: dict[int, Client], tracking: Tracking, client: Client, args: list[bytes]) -> bytes:
+@server_command("client|tracking", arity=-3, flags=QUERY, since="6.0.0", group=GROUP)
+def client_tracking(server: Server, client: Client, args: list[bytes]) -> bytes:
     """CLIENT TRACKING <ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP] -> OK
 
     Controls server-assisted client-side caching for the connection.
@@ -52,12 +54,12 @@ def client_tracking(clients: dict[int, Client], tracking: Tracking, client: Clie
     options = _TrackingOptions.parse(args, 3) if len(args) > 3 else _TrackingOptions()
     if len(options.redirects) > 1:
         raise CommandError("A client can only redirect to a single other client")
-    target = clients.get(options.redirects[0]) if options.redirects else client
+    target = server.clients.get(options.redirects[0]) if options.redirects else client
     if target is None:
         raise CommandError("The client ID you want redirect to does not exist")
     mode = args[2].lower()
     if mode == b"off":
-        tracking.disable(client)
+        server.tracking.disable(client)
         return OK
     if mode != b"on":
         raise SyntaxError_
@@ -67,7 +69,7 @@ def client_tracking(clients: dict[int, Client], tracking: Tracking, client: Clie
     tracked.is_broadcast, tracked.no_loop = options.is_broadcast, options.no_loop
     tracked.opt_in, tracked.opt_out = options.opt_in, options.opt_out
     tracked.prefixes = dict.fromkeys(options.prefixes or [b""]) if options.is_broadcast else {}
-    tracking.enable(tracked)
+    server.tracking.enable(tracked)
     return OK
 
 

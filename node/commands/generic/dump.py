@@ -18,6 +18,7 @@ from ...storage.keyspace.accesses import AccessMetric
 from ...storage.keyspace.sizes import value_bytes
 from ...storage.types.module import MissingModuleError
 from ...storage.types.payload import PayloadFooterError, dump_value, load_value
+from ..components import eviction_command
 
 log = logging.getLogger("pyredis")
 
@@ -90,7 +91,7 @@ def _restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     if ttl_ms < 0:
         raise CommandError("Invalid TTL value, must be >= 0")
     try:
-        value = load_value(args[3], client.config, verify_checksum=client.dispatcher.state.verifies_checksums)
+        value = load_value(args[3], client.config, verify_checksum=client.context.state.verifies_checksums)
     except PayloadFooterError:
         raise CommandError("DUMP payload version or checksum are wrong") from None
     except MissingModuleError as error:
@@ -119,7 +120,7 @@ def _restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command(
+@eviction_command(
     "restore",
     arity=-4,
     flags="write denyoom",
@@ -139,7 +140,7 @@ def restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     return _restore(eviction, client, args)
 
 
-@command(
+@eviction_command(
     "restore-asking",
     arity=-4,
     flags="write denyoom asking",

@@ -50,7 +50,7 @@ def expire_at(client: Client, name: bytes, when_ms: int) -> None:
         return
     db.set_expiry(name, when_ms)
     db.mark_modified(name)
-    if client.dispatcher.journal.active:
+    if client.context.journal.active:
         client.propagated = [[b"PEXPIREAT", name, format_integer(when_ms)]]
 
 

@@ -9,15 +9,17 @@ import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...execution.client import Client
-from ...execution.command import KeySpec, command
+from ...execution.command import KeySpec
 from ...networking.migrate_links import LinkError, MigrateLink, MigrateLinks
 from ...networking.outgoing import Address, DisconnectReason
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.arguments.options import Options, as_given, everything, flag, option
 from ...protocol.errors import CommandError
 from ...protocol.reply import OK, simple
+from ...server.data_node import DataNode
 from ...storage.keyspace.database import Database
 from ...storage.types.payload import dump_value
+from ..components import node_command
 
 _KEY = 3
 _FIRST_OPTION = 6
@@ -72,7 +74,7 @@ def _parse(args: list[bytes]) -> _Request:
     )
 
 
-@command(
+@node_command(
     "migrate",
     arity=-6,
     flags="write movablekeys",
@@ -87,7 +89,7 @@ def _parse(args: list[bytes]) -> _Request:
     event="del",
     tips=("nondeterministic_output",),
 )
-def migrate(migrate_links: MigrateLinks, client: Client, args: list[bytes]) -> bytes:
+def migrate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS key [key ...]] -> OK or NOKEY
 
     Transfers keys to another node and deletes each one once it is acknowledged. Blocks all clients meanwhile, for up to
@@ -96,7 +98,7 @@ def migrate(migrate_links: MigrateLinks, client: Client, args: list[bytes]) -> b
     Complexity: that of DUMP, RESTORE and DEL for each key, and the transfer.
     """  # noqa: E501
     request = _parse(args)
-    if client.dispatcher.state.is_synchronous and not client.config.cluster_allow_data_loss:
+    if client.context.state.is_synchronous and not client.config.cluster_allow_data_loss:
         raise CommandError(
             "MIGRATE can send uncommitted values. With cluster-durability sync, use CLUSTER MIGRATESLOTS or "
             "CONFIG SET cluster-allow-data-loss yes"
@@ -110,10 +112,10 @@ def migrate(migrate_links: MigrateLinks, client: Client, args: list[bytes]) -> b
     if not found:
         return simple(b"NOKEY")
     names, payload = _encode(client, request, found)
-    open_copies = None if request.copy else migrate_links.open_copies
-    append_copies = open_copies(database.slot_of(names[0])) if open_copies else None
+    is_moving_slot = client.config.cluster_enabled and not request.copy
+    append_copies = server.migrations.moved_keys.open(database.slot_of(names[0])) if is_moving_slot else None
     try:
-        acknowledged, rejection = _transfer(migrate_links, client, request, names, payload)
+        acknowledged, rejection = _transfer(server.migrate_links, client, request, names, payload)
     except _TransferError as error:
         acknowledged, rejection = error.acknowledged, error
     if acknowledged and not request.copy:

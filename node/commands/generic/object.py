@@ -9,6 +9,7 @@ from ...protocol.errors import CommandError
 from ...protocol.reply import ONE, bulk, integer
 from ...storage.keyspace.accesses import AccessMetric
 from ...storage.types.string.format import encoding_under
+from ..components import eviction_command
 from ..docs import container_help
 
 
@@ -61,7 +62,7 @@ def object_refcount(client: Client, args: list[bytes]) -> bytes:
     return client.resp.null if client.db.lookup_notouch(args[2]) is None else ONE
 
 
-@command(
+@eviction_command(
     "object|idletime",
     arity=3,
     flags="readonly",
@@ -89,7 +90,7 @@ def object_idletime(eviction: Eviction, client: Client, args: list[bytes]) -> by
     return integer(accesses.idle_ms(client.db, args[2]) // 1000)
 
 
-@command(
+@eviction_command(
     "object|freq",
     arity=3,
     flags="readonly",

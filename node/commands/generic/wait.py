@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ...execution.client import Client
-from ...execution.command import command
-from ...persistence.aof.manager import AppendOnlyFile
 from ...protocol.arguments.numbers import integer_or_none, parse_integer, parse_integer_between, parse_non_negative
 from ...protocol.errors import CommandError
 from ...protocol.reply import NO_REPLY, array, integer
 from ...replication.replication import Replication
+from ..components import replication_command
 
 _WAIT_TIMEOUT_MAX_MS = 1 << 53
 
@@ -29,15 +28,15 @@ def _wait(
     return NO_REPLY
 
 
-@command("wait", arity=3, flags="blocking", categories="connection", since="3.0.0", group="generic",
-         tips=("request_policy:all_shards", "response_policy:agg_min"))  # fmt: skip
+@replication_command("wait", arity=3, flags="blocking", categories="connection", since="3.0.0", group="generic",
+                     tips=("request_policy:all_shards", "response_policy:agg_min"))  # fmt: skip
 def wait(replication: Replication, client: Client, args: list[bytes]) -> bytes:
     """WAIT numreplicas timeout -> integer
 
     Blocks until the asynchronous replication of all preceding write commands sent by the connection is completed.
     Complexity: O(1)
     """
-    if client.dispatcher.state.is_replica:
+    if client.context.state.is_replica:
         raise CommandError(
             "WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is "
             "configured to be writable (which is not the default) writes to replicas are just local and are not "
@@ -52,9 +51,9 @@ def wait(replication: Replication, client: Client, args: list[bytes]) -> bytes:
     return _wait(replication, client, args, lambda: count() >= num_replicas, lambda: integer(count()))
 
 
-@command("waitaof", arity=4, flags="blocking", categories="connection", since="7.2.0", group="generic",
-         tips=("request_policy:all_shards", "response_policy:agg_min"))  # fmt: skip
-def wait_aof(append_only: AppendOnlyFile, replication: Replication, client: Client, args: list[bytes]) -> bytes:
+@replication_command("waitaof", arity=4, flags="blocking", categories="connection", since="7.2.0", group="generic",
+                     tips=("request_policy:all_shards", "response_policy:agg_min"))  # fmt: skip
+def wait_aof(replication: Replication, client: Client, args: list[bytes]) -> bytes:
     """WAITAOF numlocal numreplicas timeout -> [number of local fsyncs, number of replicas that fsynced]
 
     Blocks until all of the preceding write commands sent by the connection are written to the append-only file of the
@@ -64,7 +63,7 @@ def wait_aof(append_only: AppendOnlyFile, replication: Replication, client: Clie
     num_local = parse_integer_between(args[1], 0, 1)
     num_replicas = parse_non_negative(args[2])
     parse_wait_timeout_ms(args[3])
-    if client.dispatcher.state.is_replica:
+    if client.context.state.is_replica:
         raise CommandError(
             "WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local "
             "and are not propagated."
@@ -75,7 +74,7 @@ def wait_aof(append_only: AppendOnlyFile, replication: Replication, client: Clie
     offset = client.waiting_offset
 
     def counts() -> tuple[int, int]:
-        return int(append_only.synced_offset >= offset), replication.primary.count_synced(offset)
+        return int(replication.append_only.synced_offset >= offset), replication.primary.count_synced(offset)
 
     def is_done() -> bool:
         local, replicas = counts()

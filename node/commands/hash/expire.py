@@ -129,7 +129,7 @@ def _expire_fields(client: Client, name: bytes, fields: list[bytes], when_ms: in
     if fields:
         hashes.set_expiry(client.db, name, fields, when_ms, value)
         client.db.keyspace.dirty += len(fields) - 1
-        if client.dispatcher.journal.active:
+        if client.context.journal.active:
             count = format_integer(len(fields))
             client.propagated = [[b"HPEXPIREAT", name, format_integer(when_ms), b"FIELDS", count, *fields]]
 
@@ -447,7 +447,7 @@ def hsetex(client: Client, args: list[bytes]) -> bytes:
         hashes.put(db, name, pairs, when_ms, value)
         if db.listener is not None:
             db.notify(name, SubkeyEvent(b"hexpire", pairs[::2]) if db.keyspace.reports_subkeys else b"hexpire")
-        if client.dispatcher.journal.active:
+        if client.context.journal.active:
             count = format_integer(len(pairs) // 2)
             client.propagated = [[b"HSETEX", name, b"PXAT", format_integer(when_ms), b"FIELDS", count, *pairs]]
     return ONE

@@ -8,6 +8,7 @@ from ...protocol.errors import CommandError
 from ...protocol.reply import OK, ONE, ZERO, array, bulk
 from ...scripting.running import number_of_keys
 from ...scripting.scripting import Scripting
+from ..components import script_command
 from ..docs import container_help
 
 GROUP = "scripting"
@@ -41,8 +42,8 @@ def _evalsha(scripting: Scripting, client: Client, args: list[bytes], read_only:
     return scripting.evals.run(client, args, script.function, script.sha1, script.flags, read_only, True)
 
 
-@command("eval", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
-         effective_flags=_effective_flags)  # fmt: skip
+@script_command("eval", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
+                effective_flags=_effective_flags)  # fmt: skip
 def eval_(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """EVAL script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -52,8 +53,8 @@ def eval_(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     return _eval(scripting, client, args)
 
 
-@command("eval_ro", arity=-3, flags=f"{FLAGS} readonly", keys=READ_ONLY_KEYS, since="7.0.0", group=GROUP,
-         effective_flags=_effective_flags)  # fmt: skip
+@script_command("eval_ro", arity=-3, flags=f"{FLAGS} readonly", keys=READ_ONLY_KEYS, since="7.0.0", group=GROUP,
+                effective_flags=_effective_flags)  # fmt: skip
 def eval_ro(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """EVAL_RO script numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -63,8 +64,8 @@ def eval_ro(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     return _eval(scripting, client, args, read_only=True)
 
 
-@command("evalsha", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
-         effective_flags=_effective_flags)  # fmt: skip
+@script_command("evalsha", arity=-3, flags=f"{FLAGS} may_replicate", keys=KEYS, since="2.6.0", group=GROUP,
+                effective_flags=_effective_flags)  # fmt: skip
 def evalsha(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """EVALSHA sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -74,8 +75,8 @@ def evalsha(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     return _evalsha(scripting, client, args)
 
 
-@command("evalsha_ro", arity=-3, flags=f"{FLAGS} readonly", keys=READ_ONLY_KEYS, since="7.0.0", group=GROUP,
-         effective_flags=_effective_flags)  # fmt: skip
+@script_command("evalsha_ro", arity=-3, flags=f"{FLAGS} readonly", keys=READ_ONLY_KEYS, since="7.0.0", group=GROUP,
+                effective_flags=_effective_flags)  # fmt: skip
 def evalsha_ro(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """EVALSHA_RO sha1 numkeys [key [key ...]] [arg [arg ...]] -> what the script returns
 
@@ -85,7 +86,7 @@ def evalsha_ro(scripting: Scripting, client: Client, args: list[bytes]) -> bytes
     return _evalsha(scripting, client, args, read_only=True)
 
 
-@command("script|load", arity=3, flags="noscript stale", since="2.6.0", group=GROUP, tips=ALL_NODES)
+@script_command("script|load", arity=3, flags="noscript stale", since="2.6.0", group=GROUP, tips=ALL_NODES)
 def script_load(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """SCRIPT LOAD script -> its SHA1 digest
 
@@ -95,7 +96,7 @@ def script_load(scripting: Scripting, client: Client, args: list[bytes]) -> byte
     return bulk(scripting.scripts.load(args[2]).sha1)
 
 
-@command(
+@script_command(
     "script|exists",
     arity=-3,
     flags="noscript",
@@ -113,7 +114,7 @@ def script_exists(scripting: Scripting, client: Client, args: list[bytes]) -> by
     return array([ONE if sha1 in scripts else ZERO for sha1 in args[2:]])
 
 
-@command("script|show", arity=3, flags="noscript", since="8.0.0", group=GROUP)
+@script_command("script|show", arity=3, flags="noscript", since="8.0.0", group=GROUP)
 def script_show(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """SCRIPT SHOW sha1 -> the script
 
@@ -123,7 +124,7 @@ def script_show(scripting: Scripting, client: Client, args: list[bytes]) -> byte
     return bulk(scripting.scripts.by_sha1(args[2]).body)
 
 
-@command("script|flush", arity=-2, flags="noscript", since="2.6.0", group=GROUP, tips=ALL_NODES)
+@script_command("script|flush", arity=-2, flags="noscript", since="2.6.0", group=GROUP, tips=ALL_NODES)
 def script_flush(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """SCRIPT FLUSH [ASYNC | SYNC] -> OK
 
@@ -136,7 +137,7 @@ def script_flush(scripting: Scripting, client: Client, args: list[bytes]) -> byt
     return OK
 
 
-@command(
+@script_command(
     "script|kill",
     arity=2,
     flags="noscript allow_busy",

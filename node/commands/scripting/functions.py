@@ -12,6 +12,7 @@ from ...protocol.errors import CommandError, as_text, subcommand_error
 from ...protocol.reply import OK, array, bulk, integer, simple
 from ...scripting.functions import ENGINE, IMPORT_LIBRARY, Function, Library, Policy, parse_dump, parse_shebang
 from ...scripting.scripting import Scripting
+from ..components import script_command
 from ..docs import container_help
 
 GROUP = "scripting"
@@ -32,8 +33,8 @@ def _fcall(scripting: Scripting, client: Client, args: list[bytes], read_only: b
     return scripting.calls.run(client, args, function.callback, function.name, function.flags, read_only, False)
 
 
-@command("fcall", arity=-3, flags=f"{FLAGS} may_replicate", keys=numkeys("RW access update", 2), since="7.0.0",
-         group=GROUP, effective_flags=_effective_flags)  # fmt: skip
+@script_command("fcall", arity=-3, flags=f"{FLAGS} may_replicate", keys=numkeys("RW access update", 2), since="7.0.0",
+                group=GROUP, effective_flags=_effective_flags)  # fmt: skip
 def fcall(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FCALL function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
 
@@ -43,8 +44,8 @@ def fcall(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     return _fcall(scripting, client, args)
 
 
-@command("fcall_ro", arity=-3, flags=f"{FLAGS} readonly", keys=numkeys("RO access", 2), since="7.0.0",
-         group=GROUP, effective_flags=_effective_flags)  # fmt: skip
+@script_command("fcall_ro", arity=-3, flags=f"{FLAGS} readonly", keys=numkeys("RO access", 2), since="7.0.0",
+                group=GROUP, effective_flags=_effective_flags)  # fmt: skip
 def fcall_ro(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FCALL_RO function numkeys [key [key ...]] [arg [arg ...]] -> what the function returns
 
@@ -60,12 +61,12 @@ def _protect_import_marker(client: Client, changed_names: Container[bytes]) -> N
         return
     dispatcher = client.dispatcher
     args = [b"CLUSTER", b"IMPORTBATCH", IMPORT_LIBRARY, b"", b"", b""]
-    if dispatcher.check_permissions(client, dispatcher.table.original[b"cluster|importbatch"], args) is not None:
+    if dispatcher.check_permissions(client, client.context.table.original[b"cluster|importbatch"], args) is not None:
         message = f"Only a user who may run CLUSTER IMPORTBATCH can change the library '{IMPORT_LIBRARY.decode()}'"
         raise CommandError(message, "NOPERM")
 
 
-@command("function|load", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
+@script_command("function|load", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
 def function_load(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION LOAD [REPLACE] function-code -> the library's name
 
@@ -122,7 +123,7 @@ class _ListOptions(Options):
         return CommandError(f"Unknown argument {as_text(word)}")
 
 
-@command(
+@script_command(
     "function|list", arity=-2, flags="noscript", since="7.0.0", group=GROUP, tips=("nondeterministic_output_order",)
 )
 def function_list(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
@@ -141,7 +142,7 @@ def function_list(scripting: Scripting, client: Client, args: list[bytes]) -> by
     )
 
 
-@command("function|dump", arity=2, flags="noscript", since="7.0.0", group=GROUP)
+@script_command("function|dump", arity=2, flags="noscript", since="7.0.0", group=GROUP)
 def function_dump(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION DUMP -> bulk
 
@@ -151,7 +152,9 @@ def function_dump(scripting: Scripting, client: Client, args: list[bytes]) -> by
     return bulk(scripting.functions.dump())
 
 
-@command("function|restore", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
+@script_command(
+    "function|restore", arity=-3, flags="noscript write denyoom", since="7.0.0", group=GROUP, tips=ALL_SHARDS
+)
 def function_restore(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE] -> OK
 
@@ -172,7 +175,7 @@ def function_restore(scripting: Scripting, client: Client, args: list[bytes]) ->
     return OK
 
 
-@command("function|delete", arity=3, flags="noscript write", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
+@script_command("function|delete", arity=3, flags="noscript write", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
 def function_delete(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION DELETE library-name -> OK
 
@@ -185,7 +188,7 @@ def function_delete(scripting: Scripting, client: Client, args: list[bytes]) -> 
     return OK
 
 
-@command("function|flush", arity=-2, flags="noscript write", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
+@script_command("function|flush", arity=-2, flags="noscript write", since="7.0.0", group=GROUP, tips=ALL_SHARDS)
 def function_flush(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION FLUSH [ASYNC | SYNC] -> OK
 
@@ -203,7 +206,7 @@ def function_flush(scripting: Scripting, client: Client, args: list[bytes]) -> b
     return OK
 
 
-@command(
+@script_command(
     "function|kill",
     arity=2,
     flags="noscript allow_busy",
@@ -221,7 +224,9 @@ def function_kill(scripting: Scripting, client: Client, args: list[bytes]) -> by
     return OK
 
 
-@command("function|stats", arity=2, flags="noscript allow_busy", since="7.0.0", group=GROUP, tips=FROM_EACH_SHARD)
+@script_command(
+    "function|stats", arity=2, flags="noscript allow_busy", since="7.0.0", group=GROUP, tips=FROM_EACH_SHARD
+)
 def function_stats(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """FUNCTION STATS -> map
 

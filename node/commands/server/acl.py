@@ -6,13 +6,15 @@ import secrets
 
 from ...execution.acl.categories import acl_categories, all_categories
 from ...execution.acl.log import Entry
-from ...execution.acl.rules import Reason, Selector
+from ...execution.acl.rules import Selector
 from ...execution.acl.users import Users
 from ...execution.client import Client
 from ...execution.command import command
+from ...execution.interfaces import Reason
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.errors import CommandError, as_text, subcommand_error
 from ...protocol.reply import OK, array, bulk, bulk_array, integer
+from ..components import acl_command
 from ..docs import container_help
 
 ADMIN = "admin noscript loading stale"
@@ -34,8 +36,8 @@ def _require_acl_file(users: Users, client: Client) -> Users:
     return users
 
 
-@command("acl|setuser", arity=-3, flags=ADMIN, since="6.0.0", group=GROUP,
-         tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
+@acl_command("acl|setuser", arity=-3, flags=ADMIN, since="6.0.0", group=GROUP,
+             tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
 def acl_setuser(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL SETUSER username [rule [rule ...]] -> OK
 
@@ -46,8 +48,8 @@ def acl_setuser(users: Users, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("acl|deluser", arity=-3, flags=ADMIN, since="6.0.0", group=GROUP,
-         tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
+@acl_command("acl|deluser", arity=-3, flags=ADMIN, since="6.0.0", group=GROUP,
+             tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
 def acl_deluser(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL DELUSER username [username ...] -> number of users deleted
 
@@ -65,7 +67,7 @@ def _selector_fields(selector: Selector) -> list[bytes]:
     return [bulk(part) for field in fields.items() for part in field]
 
 
-@command("acl|getuser", arity=3, flags=ADMIN, since="6.0.0", group=GROUP)
+@acl_command("acl|getuser", arity=3, flags=ADMIN, since="6.0.0", group=GROUP)
 def acl_getuser(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL GETUSER username -> map or null
 
@@ -87,7 +89,7 @@ def acl_getuser(users: Users, client: Client, args: list[bytes]) -> bytes:
     )
 
 
-@command("acl|list", arity=2, flags=ADMIN, since="6.0.0", group=GROUP)
+@acl_command("acl|list", arity=2, flags=ADMIN, since="6.0.0", group=GROUP)
 def acl_list(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL LIST -> array of lines
 
@@ -97,7 +99,7 @@ def acl_list(users: Users, client: Client, args: list[bytes]) -> bytes:
     return bulk_array(users.lines())
 
 
-@command("acl|users", arity=2, flags=ADMIN, since="6.0.0", group=GROUP)
+@acl_command("acl|users", arity=2, flags=ADMIN, since="6.0.0", group=GROUP)
 def acl_users(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL USERS -> array of names
 
@@ -117,7 +119,7 @@ def acl_whoami(client: Client, args: list[bytes]) -> bytes:
     return bulk(client.user.name)
 
 
-@command("acl|load", arity=2, flags=ADMIN, since="6.0.0", group=GROUP)
+@acl_command("acl|load", arity=2, flags=ADMIN, since="6.0.0", group=GROUP)
 def acl_load(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL LOAD -> OK
 
@@ -128,8 +130,8 @@ def acl_load(users: Users, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("acl|save", arity=2, flags=ADMIN, since="6.0.0", group=GROUP,
-         tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
+@acl_command("acl|save", arity=2, flags=ADMIN, since="6.0.0", group=GROUP,
+             tips=("request_policy:all_nodes", "response_policy:all_succeeded"))  # fmt: skip
 def acl_save(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL SAVE -> OK
 
@@ -154,7 +156,7 @@ def acl_cat(client: Client, args: list[bytes]) -> bytes:
     category = args[2].lower().decode("utf-8", "replace")
     if category not in all_categories():
         raise CommandError(f"Unknown category '{as_text(args[2][:128])}'")
-    commands = client.dispatcher.table.original
+    commands = client.context.table.original
     return bulk_array([name for name, each in commands.items() if category in acl_categories(each)])
 
 
@@ -194,7 +196,7 @@ def _log_entry(client: Client, entry: Entry) -> bytes:
     return client.resp.map([part for name, value in fields.items() for part in (bulk(name), value)])
 
 
-@command("acl|log", arity=-2, flags=ADMIN, since="6.0.0", group=GROUP)
+@acl_command("acl|log", arity=-2, flags=ADMIN, since="6.0.0", group=GROUP)
 def acl_log(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL LOG [count | RESET] -> array of maps, or OK
 
@@ -211,7 +213,7 @@ def acl_log(users: Users, client: Client, args: list[bytes]) -> bytes:
     return array([_log_entry(client, entry) for entry in events.newest(count)])
 
 
-@command("acl|dryrun", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
+@acl_command("acl|dryrun", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
 def acl_dryrun(users: Users, client: Client, args: list[bytes]) -> bytes:
     """ACL DRYRUN username command [arg [arg ...]] -> OK, or the reason for denial
 
@@ -222,7 +224,7 @@ def acl_dryrun(users: Users, client: Client, args: list[bytes]) -> bytes:
     user = users.get(args[2])
     if user is None:
         raise CommandError(f"User '{as_text(args[2])}' not found")
-    found = client.dispatcher.table.find(called)
+    found = client.context.table.find(called)
     if found is None:
         raise CommandError(f"Command '{as_text(called[0])}' not found")
     if not found.takes(len(called)):

@@ -26,7 +26,7 @@ def _lookup(table: CommandTable, name: bytes) -> Command | None:
 
 
 def _all_commands(client: Client) -> list[Command]:
-    return [*client.dispatcher.table]
+    return [*client.context.table]
 
 
 @command("command", arity=-1, flags=FLAGS, since="2.8.13", group=GROUP, categories=CATEGORY, tips=UNORDERED_TIPS)
@@ -58,7 +58,7 @@ def command_info(client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) == 2:
         return command_(client, args)
-    found = [_lookup(client.dispatcher.table, name) for name in args[2:]]
+    found = [_lookup(client.context.table, name) for name in args[2:]]
     return array([client.resp.null_array if each is None else info_entry(client.resp, each) for each in found])
 
 
@@ -69,7 +69,7 @@ def command_docs(client: Client, args: list[bytes]) -> bytes:
     Returns the documentation of the given commands, or of all commands.
     Complexity: O(N) where N is the number of commands to look up
     """
-    table = client.dispatcher.table
+    table = client.context.table
     found = [_lookup(table, name) for name in args[2:]] if len(args) > 2 else _all_commands(client)
     entries = [(bulk(each.name.encode()), docs_entry(client.resp, each)) for each in found if each is not None]
     return client.resp.map([part for entry in entries for part in entry])
@@ -104,7 +104,7 @@ def command_list(client: Client, args: list[bytes]) -> bytes:
 def _resolve(client: Client, args: list[bytes]) -> Command:
     """Find the command that GETKEYS asks about. Raise CommandError if it has no keys or its arguments are invalid."""
     try:
-        found = client.dispatcher.table.resolve(args)
+        found = client.context.table.resolve(args)
     except CommandError:
         raise CommandError("Invalid command specified") from None
     if found.find_keys is None and all("not_key" in spec.flags.split() for spec in found.key_specs):

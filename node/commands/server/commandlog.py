@@ -9,6 +9,7 @@ from ...execution.observability.observation import Observation
 from ...protocol.arguments.numbers import INT64_MAX, parse_integer_between
 from ...protocol.errors import CommandError, subcommand_error
 from ...protocol.reply import OK, array, bulk, bulk_array, integer
+from ..components import observation_command
 from ..docs import container_help
 
 ADMIN = "admin loading stale"
@@ -29,7 +30,7 @@ def _newest(log: CommandLog, count: bytes) -> bytes:
     return array([_encode_entry(entry) for entry in log.newest(wanted)])
 
 
-@command("slowlog|get", arity=-2, flags=ADMIN, since="2.2.12", group=GROUP, tips=GET_TIPS)
+@observation_command("slowlog|get", arity=-2, flags=ADMIN, since="2.2.12", group=GROUP, tips=GET_TIPS)
 def slowlog_get(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """SLOWLOG GET [count] -> array
 
@@ -41,7 +42,7 @@ def slowlog_get(observation: Observation, client: Client, args: list[bytes]) -> 
     return _newest(observation.slow, args[2] if len(args) == 3 else b"%d" % DEFAULT_COUNT)
 
 
-@command("slowlog|len", arity=2, flags=ADMIN, since="2.2.12", group=GROUP, tips=LEN_TIPS)
+@observation_command("slowlog|len", arity=2, flags=ADMIN, since="2.2.12", group=GROUP, tips=LEN_TIPS)
 def slowlog_len(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """SLOWLOG LEN -> integer
 
@@ -51,7 +52,7 @@ def slowlog_len(observation: Observation, client: Client, args: list[bytes]) -> 
     return integer(len(observation.slow))
 
 
-@command("slowlog|reset", arity=2, flags=ADMIN, since="2.2.12", group=GROUP, tips=RESET_TIPS)
+@observation_command("slowlog|reset", arity=2, flags=ADMIN, since="2.2.12", group=GROUP, tips=RESET_TIPS)
 def slowlog_reset(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """SLOWLOG RESET -> OK
 
@@ -84,7 +85,7 @@ def _find_log(observation: Observation, client: Client, kind: bytes) -> CommandL
     return found
 
 
-@command("commandlog|get", arity=4, flags=ADMIN, since="8.1.0", group=GROUP, tips=GET_TIPS)
+@observation_command("commandlog|get", arity=4, flags=ADMIN, since="8.1.0", group=GROUP, tips=GET_TIPS)
 def commandlog_get(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """COMMANDLOG GET count <SLOW | LARGE-REQUEST | LARGE-REPLY> -> array
 
@@ -94,7 +95,7 @@ def commandlog_get(observation: Observation, client: Client, args: list[bytes]) 
     return _newest(_find_log(observation, client, args[3]), args[2])
 
 
-@command("commandlog|len", arity=3, flags=ADMIN, since="8.1.0", group=GROUP, tips=LEN_TIPS)
+@observation_command("commandlog|len", arity=3, flags=ADMIN, since="8.1.0", group=GROUP, tips=LEN_TIPS)
 def commandlog_len(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """COMMANDLOG LEN <SLOW | LARGE-REQUEST | LARGE-REPLY> -> integer
 
@@ -104,7 +105,7 @@ def commandlog_len(observation: Observation, client: Client, args: list[bytes]) 
     return integer(len(_find_log(observation, client, args[2])))
 
 
-@command("commandlog|reset", arity=3, flags=ADMIN, since="8.1.0", group=GROUP, tips=RESET_TIPS)
+@observation_command("commandlog|reset", arity=3, flags=ADMIN, since="8.1.0", group=GROUP, tips=RESET_TIPS)
 def commandlog_reset(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """COMMANDLOG RESET <SLOW | LARGE-REQUEST | LARGE-REPLY> -> OK
 

@@ -11,7 +11,8 @@ from ...execution.client import Client
 from ...execution.command import command
 from ...protocol.errors import CommandError, as_text
 from ...protocol.reply import OK
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 from ..docs import container_help
 
 log = logging.getLogger("pyredis")
@@ -36,8 +37,8 @@ def config_get(client: Client, args: list[bytes]) -> bytes:
     return client.resp.bulk_map([_encode(part) for pair in found.items() for part in pair])
 
 
-@command("config|set", arity=-4, flags=ADMIN, since="2.0.0", group=GROUP, tips=ALL_NODES)
-def config_set(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("config|set", arity=-4, flags=ADMIN, since="2.0.0", group=GROUP, tips=ALL_NODES)
+def config_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CONFIG SET parameter value [parameter value ...] -> OK
 
     Atomically sets configuration parameters at run time.
@@ -58,8 +59,8 @@ def config_set(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("config|rewrite", arity=2, flags=ADMIN, since="2.8.0", group=GROUP, tips=ALL_NODES)
-def config_rewrite(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("config|rewrite", arity=2, flags=ADMIN, since="2.8.0", group=GROUP, tips=ALL_NODES)
+def config_rewrite(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CONFIG REWRITE -> OK
 
     Saves the current configuration to the config file, preserving its comments and order.
@@ -77,8 +78,8 @@ def config_rewrite(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("config|resetstat", arity=2, flags=ADMIN, since="2.0.0", group=GROUP, tips=ALL_NODES)
-def config_resetstat(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("config|resetstat", arity=2, flags=ADMIN, since="2.0.0", group=GROUP, tips=ALL_NODES)
+def config_resetstat(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CONFIG RESETSTAT -> OK
 
     Resets the server's statistics.

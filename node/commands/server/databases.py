@@ -20,6 +20,7 @@ from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import OK, bulk_array, integer
 from ...storage.keyspace.database import Database
 from ...storage.types.base import type_of
+from ..components import rdb_command
 from .metadata import clear_metadata
 
 
@@ -144,7 +145,7 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command(
+@rdb_command(
     "flushall",
     arity=-1,
     flags="write",

@@ -10,6 +10,7 @@ import logging
 import signal
 import time
 from collections.abc import Callable
+from typing import Any, TypeVar
 
 from pyredis_cluster.gossip.model.messages import Kind
 
@@ -17,13 +18,13 @@ from ...config.kinds import parse_memory
 from ...config.rewrite import rewrite
 from ...execution.acl.protected import NOT_ALLOWED, is_allowed
 from ...execution.client import Client
-from ...execution.command import command
 from ...protocol.arguments.glob import matches
 from ...protocol.arguments.numbers import parse_integer, parse_non_negative
 from ...protocol.arguments.options import Options, flag
 from ...protocol.errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
 from ...protocol.reply import OK, array, bulk, help_lines, integer, simple
-from ...server.data_node import Server
+from ...server.base import Server
+from ...server.data_node import DataNode
 from ...server.info.sections import LRU_CLOCK_MASK
 from ...storage.keyspace.accesses import AccessMetric
 from ...storage.keyspace.digest import dataset_digest, hexadecimal, value_digest
@@ -32,12 +33,14 @@ from ...storage.types.elements import listpack_entries
 from ...storage.types.hash.operations import shift_expiry_times
 from ...storage.types.payload import dump_value
 from ...storage.types.string.format import encoding_under
+from ..components import server_command
 from .metadata import clear_metadata
 
 log = logging.getLogger("pyredis")
 
-Function = Callable[[Server, Client, list[bytes]], bytes]
-subcommands: dict[bytes, tuple[int, int, str, Function]] = {}
+S = TypeVar("S", bound=Server)
+Function = Callable[[S, Client, list[bytes]], bytes]
+subcommands: dict[bytes, tuple[int, int, str, Function[Any], type[Server]]] = {}
 
 ARGUMENTS_MAX = 1 << 31
 QUICKLIST_PACKED_THRESHOLD_MAX = (1 << 32) - (1 << 20)
@@ -60,12 +63,14 @@ _PROTOCOL_TYPES = "string|integer|double|bignum|null|array|set|map|attrib|push|v
 DEFAULT_ERROR_CODE = "ERR"
 
 
-def subcommand(syntax: str, min_args: int, max_args: int | None = None) -> Callable[[Function], Function]:
-    """Register a subcommand. The argument counts include DEBUG and the subcommand's name."""
+def subcommand(
+    kind: type[S], syntax: str, min_args: int, max_args: int | None = None
+) -> Callable[[Function[S]], Function[S]]:
+    """Register a subcommand for a kind of server. The argument counts include DEBUG and the subcommand's name."""
 
-    def register(function: Function) -> Function:
+    def register(function: Function[S]) -> Function[S]:
         name = syntax.split(" ", 1)[0].lower().encode()
-        subcommands[name] = (min_args, min_args if max_args is None else max_args, syntax, function)
+        subcommands[name] = (min_args, min_args if max_args is None else max_args, syntax, function, kind)
         return function
 
     return register
@@ -78,7 +83,7 @@ def _parse_flag(arg: bytes) -> bool:
     return arg == b"1"
 
 
-@command("debug", arity=-2, flags="admin noscript loading stale", since="1.0.0", group="server")
+@server_command("debug", arity=-2, flags="admin noscript loading stale", since="1.0.0", group="server")
 def debug(server: Server, client: Client, args: list[bytes]) -> bytes:
     """DEBUG subcommand [arg [arg ...]] -> depends on the subcommand
 
@@ -88,17 +93,17 @@ def debug(server: Server, client: Client, args: list[bytes]) -> bytes:
     if not is_allowed(client, client.config.enable_debug_command):
         raise CommandError(NOT_ALLOWED.format("DEBUG", "enable-debug-command"))
     found = subcommands.get(args[1].lower())
-    if found is None or not found[0] <= len(args) <= found[1]:
+    if found is None or not found[0] <= len(args) <= found[1] or not isinstance(server, found[4]):
         raise subcommand_error(args)
     return found[3](server, client, args)
 
 
-@subcommand("HELP", 2)
+@subcommand(Server, "HELP", 2)
 def _help(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Print this help."""
     lines = ["DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
-    for _, _, syntax, function in subcommands.values():
-        if function is not _help:
+    for _, _, syntax, function, kind in subcommands.values():
+        if function is not _help and isinstance(server, kind):
             lines += [syntax, f"    {function.__doc__}"]
     return help_lines([*lines, "HELP", f"    {_help.__doc__}"])
 
@@ -106,20 +111,20 @@ def _help(server: Server, client: Client, args: list[bytes]) -> bytes:
 # Dataset
 
 
-@subcommand("DIGEST", 2)
+@subcommand(Server, "DIGEST", 2)
 def _digest(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return a digest of the whole dataset."""
     return simple(hexadecimal(dataset_digest(client.db.keyspace)))
 
 
-@subcommand("DIGEST-VALUE key [key ...]", 2, ARGUMENTS_MAX)
+@subcommand(Server, "DIGEST-VALUE key [key ...]", 2, ARGUMENTS_MAX)
 def _digest_value(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return a digest of each key's value."""
     return array([simple(hexadecimal(value_digest(client.db, name))) for name in args[2:]])
 
 
-@subcommand("OBJECT key", 3)
-def _object(server: Server, client: Client, args: list[bytes]) -> bytes:
+@subcommand(DataNode, "OBJECT key", 3)
+def _object(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Show low-level information about a key and its value."""
     value = client.db.get_raw(args[2])
     if value is None:
@@ -135,7 +140,7 @@ def _object(server: Server, client: Client, args: list[bytes]) -> bytes:
     return simple(f"Value at:{id(value):#x} refcount:1 encoding:{name} serializedlength:{length} {used}".encode())
 
 
-@subcommand("LISTPACK key", 3)
+@subcommand(Server, "LISTPACK key", 3)
 def _listpack(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Write the elements of a listpack encoded value to the log."""
     value = client.db.lookup_read(args[2])
@@ -148,7 +153,7 @@ def _listpack(server: Server, client: Client, args: list[bytes]) -> bytes:
     return simple(b"Listpack structure printed on stdout")
 
 
-@subcommand("HTSTATS dbid [full]", 3, 4)
+@subcommand(Server, "HTSTATS dbid [full]", 3, 4)
 def _htstats(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return statistics of a database's slot tables and of its expiry index."""
     index = parse_integer(args[2])
@@ -163,8 +168,8 @@ def _htstats(server: Server, client: Client, args: list[bytes]) -> bytes:
     return client.resp.verbatim("\n".join([*lines, ""]).encode())
 
 
-@subcommand("POPULATE count [prefix] [size]", 3, 5)
-def _populate(server: Server, client: Client, args: list[bytes]) -> bytes:
+@subcommand(DataNode, "POPULATE count [prefix] [size]", 3, 5)
+def _populate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Create <count> string keys named <prefix>:<n>, skipping existing ones. They are not propagated."""
     count = parse_non_negative(args[2])
     prefix = args[3] if len(args) > 3 else b"key"
@@ -191,8 +196,8 @@ class _ReloadOptions(Options):
         return CommandError("DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")
 
 
-@subcommand("RELOAD [option ...]", 2, ARGUMENTS_MAX)
-def _reload(server: Server, client: Client, args: list[bytes]) -> bytes:
+@subcommand(DataNode, "RELOAD [option ...]", 2, ARGUMENTS_MAX)
+def _reload(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Save the dataset and reload it. Options: MERGE, NOFLUSH, NOSAVE."""
     options = _ReloadOptions.parse(args, 2)
     _require_no_import(client)
@@ -206,10 +211,10 @@ def _require_no_import(client: Client) -> None:
         raise CommandError("The dataset cannot be reloaded during an incoming slot migration")
 
 
-@subcommand("LOADAOF", 2)
-def _load_aof(server: Server, client: Client, args: list[bytes]) -> bytes:
+@subcommand(DataNode, "LOADAOF", 2)
+def _load_aof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Flush the AOF buffer, empty the dataset and reload it from the append-only file."""
-    if server.dispatcher.journal.held:
+    if server.journal.held:
         raise CommandError("DEBUG LOADAOF would lose the earlier writes of this transaction")
     _require_no_import(client)
     if not server.loader.reload_append_only():
@@ -217,35 +222,35 @@ def _load_aof(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@subcommand("AOF-FLUSH-SLEEP microseconds", 3)
-def _aof_flush_sleep(server: Server, client: Client, args: list[bytes]) -> bytes:
+@subcommand(DataNode, "AOF-FLUSH-SLEEP microseconds", 3)
+def _aof_flush_sleep(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Delay each write to the append-only file."""
     server.append_only.flush_sleep_us = parse_non_negative(args[2])
     return OK
 
 
-@subcommand("SET-ACTIVE-EXPIRE <0|1>", 3)
-def _set_active_expire(server: Server, client: Client, args: list[bytes]) -> bytes:
+@subcommand(DataNode, "SET-ACTIVE-EXPIRE <0|1>", 3)
+def _set_active_expire(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Disable or enable the background deletion of expired keys."""
     server.reclaimer.active_expiry = _parse_flag(args[2])
     return OK
 
 
-@subcommand("SET-DISABLE-DENY-SCRIPTS <0|1>", 3)
+@subcommand(Server, "SET-DISABLE-DENY-SCRIPTS <0|1>", 3)
 def _set_disable_deny_scripts(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Allow scripts to call noscript commands."""
     server.state.allows_noscript = _parse_flag(args[2])
     return OK
 
 
-@subcommand("SET-SKIP-CHECKSUM-VALIDATION <0|1>", 3)
+@subcommand(Server, "SET-SKIP-CHECKSUM-VALIDATION <0|1>", 3)
 def _set_skip_checksum_validation(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Skip checksum validation for RDB files and RESTORE payloads."""
     server.state.verifies_checksums = not _parse_flag(args[2])
     return OK
 
 
-@subcommand("QUICKLIST-PACKED-THRESHOLD size", 3)
+@subcommand(Server, "QUICKLIST-PACKED-THRESHOLD size", 3)
 def _quicklist_packed_threshold(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Accepted for compatibility. The size is validated but has no effect."""
     size = parse_memory(args[2].decode("utf-8", "surrogateescape"))
@@ -254,7 +259,7 @@ def _quicklist_packed_threshold(server: Server, client: Client, args: list[bytes
     return OK
 
 
-@subcommand("REPLYBUFFER <PEAK-RESET-TIME <NEVER|RESET|milliseconds>|RESIZING <0|1>>", 4)
+@subcommand(Server, "REPLYBUFFER <PEAK-RESET-TIME <NEVER|RESET|milliseconds>|RESIZING <0|1>>", 4)
 def _reply_buffer(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Accepted for compatibility. It has no effect."""
     if args[2].lower() not in (b"peak-reset-time", b"resizing"):
@@ -262,7 +267,7 @@ def _reply_buffer(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@subcommand("STRINGMATCH-LEN count pattern", 4)
+@subcommand(Server, "STRINGMATCH-LEN count pattern", 4)
 def _stringmatch_len(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Match a string of <count> "a" characters against a glob pattern."""
     return integer(int(matches(args[3], b"a" * parse_non_negative(args[2]))))
@@ -271,7 +276,7 @@ def _stringmatch_len(server: Server, client: Client, args: list[bytes]) -> bytes
 # Process
 
 
-@subcommand("SLEEP seconds", 3)
+@subcommand(Server, "SLEEP seconds", 3)
 def _sleep(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Block the server for <seconds>, which may be fractional."""
     try:
@@ -285,49 +290,49 @@ def _sleep(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@subcommand("SEGFAULT", 2)
+@subcommand(Server, "SEGFAULT", 2)
 def _segfault(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Crash the server with SIGSEGV."""
     signal.raise_signal(signal.SIGSEGV)
     return OK
 
 
-@subcommand("PAUSE-CRON <0|1>", 3)
+@subcommand(Server, "PAUSE-CRON <0|1>", 3)
 def _pause_cron(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Pause or resume the periodic jobs."""
     server.state.is_cron_paused = _parse_flag(args[2])
     return OK
 
 
-@subcommand("DROP-CLUSTER-PACKET-FILTER packet-type", 3)
-def _drop_cluster_packet_filter(server: Server, client: Client, args: list[bytes]) -> bytes:
+@subcommand(DataNode, "DROP-CLUSTER-PACKET-FILTER packet-type", 3)
+def _drop_cluster_packet_filter(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Drop incoming cluster bus messages of a Redis packet type (0 is PING). -1 drops none, and -2 drops all."""
     server.cluster.bus.filtered = _PACKET_TYPES.get(parse_integer(args[2]), frozenset())
     return OK
 
 
-@subcommand("REPLICATE command [arg ...]", 3, ARGUMENTS_MAX)
-def _replicate(server: Server, client: Client, args: list[bytes]) -> bytes:
+@subcommand(DataNode, "REPLICATE command [arg ...]", 3, ARGUMENTS_MAX)
+def _replicate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Append a command to the replication stream without executing it."""
     server.journal.append(client.db.index, args[2:])
     return OK
 
 
-@subcommand("COLLECT-GARBAGE", 2)
+@subcommand(Server, "COLLECT-GARBAGE", 2)
 def _collect_garbage(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Run the cycle collector, blocking the server, and return the number of unreachable objects."""
     return integer(server.garbage_collector.collect())
 
 
-@subcommand("CHANGE-REPL-ID", 2)
-def _change_repl_id(server: Server, client: Client, args: list[bytes]) -> bytes:
+@subcommand(DataNode, "CHANGE-REPL-ID", 2)
+def _change_repl_id(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Change the replication ID, which forces replicas to do a full synchronization."""
     log.info("Changing replication IDs after receiving DEBUG change-repl-id")
     server.replication.identity.renew()
     return OK
 
 
-@subcommand("JMAP", 2)
+@subcommand(Server, "JMAP", 2)
 def _jmap(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return the number of keys with each encoding."""
     counts: dict[bytes, int] = {}
@@ -339,7 +344,7 @@ def _jmap(server: Server, client: Client, args: list[bytes]) -> bytes:
     return client.resp.map([part for kind in sorted(counts) for part in (bulk(kind), integer(counts[kind]))])
 
 
-@subcommand("CONFIG-REWRITE-FORCE-ALL", 2)
+@subcommand(Server, "CONFIG-REWRITE-FORCE-ALL", 2)
 def _config_rewrite_force_all(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Like CONFIG REWRITE, but also write directives that have their default values."""
     config = client.config
@@ -352,7 +357,7 @@ def _config_rewrite_force_all(server: Server, client: Client, args: list[bytes])
     return OK
 
 
-@subcommand("LOG message", 3)
+@subcommand(Server, "LOG message", 3)
 def _log(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Write a message to the log."""
     log.warning("DEBUG LOG: %s", args[2].decode("utf-8", "replace"))
@@ -362,13 +367,13 @@ def _log(server: Server, client: Client, args: list[bytes]) -> bytes:
 # Replies
 
 
-@subcommand("ERROR text", 3)
+@subcommand(Server, "ERROR text", 3)
 def _error(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return an error reply with the given text."""
     return b"-%b\r\n" % args[2].replace(b"\r", b" ").replace(b"\n", b" ")
 
 
-@subcommand(f"PROTOCOL <{_PROTOCOL_TYPES}>", 3)
+@subcommand(Server, f"PROTOCOL <{_PROTOCOL_TYPES}>", 3)
 def _protocol(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return an example of the given reply type."""
     resp = client.resp
@@ -403,10 +408,10 @@ def _protocol(server: Server, client: Client, args: list[bytes]) -> bytes:
 # Fault injection and command capture
 
 
-@subcommand("FAIL-NEXT command error [count]", 4, 5)
+@subcommand(Server, "FAIL-NEXT command error [count]", 4, 5)
 def _fail_next(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Fail the next <count> calls of a command or `command|subcommand` with <error>, without running them."""
-    command = server.dispatcher.table.resolve(args[2].split(b"|"))
+    command = server.table.resolve(args[2].split(b"|"))
     code, _, message = as_text(args[3]).partition(" ")
     if not (code.isupper() and message):
         code, message = DEFAULT_ERROR_CODE, as_text(args[3])
@@ -415,48 +420,49 @@ def _fail_next(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@subcommand("FAILING", 2)
+@subcommand(Server, "FAILING", 2)
 def _failing(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return each command that FAIL-NEXT has yet to fail, and the number of calls left."""
     unused = server.faults.unused_failures()
     return array([array([bulk(name.encode()), integer(count)]) for name, count in unused.items()])
 
 
-@subcommand("FULL-MEMORY <0|1>", 3)
+@subcommand(Server, "FULL-MEMORY <0|1>", 3)
 def _full_memory(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Reject commands that may allocate memory, as if maxmemory were reached and nothing could be evicted."""
     server.faults.fill_memory(full=_parse_flag(args[2]))
     return OK
 
 
-@subcommand("DELAY milliseconds", 3)
+@subcommand(Server, "DELAY milliseconds", 3)
 def _delay(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Delay each data command without blocking other clients. 0 turns the delay off."""
     server.faults.delay(parse_non_negative(args[2]))
     return OK
 
 
-@subcommand("CUT-OFF [INBOUND|OUTBOUND] [port ...]", 2, ARGUMENTS_MAX)
+@subcommand(Server, "CUT-OFF [INBOUND|OUTBOUND] [port ...]", 2, ARGUMENTS_MAX)
 def _cut_off(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Drop all traffic with the nodes on these ports, or one direction of it. Without ports, drop nothing."""
     direction = args[2].upper() if len(args) > 2 else b""
     inbound, outbound = direction != b"OUTBOUND", direction != b"INBOUND"
     ports = args[2:] if inbound and outbound else args[3:]
-    server.faults.cut_off(map(parse_non_negative, ports), inbound=inbound, outbound=outbound)
+    server.cut_off(frozenset(map(parse_non_negative, ports)), inbound=inbound, outbound=outbound)
     return OK
 
 
-@subcommand("ELAPSE milliseconds", 3)
+@subcommand(Server, "ELAPSE milliseconds", 3)
 def _elapse(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Shorten all TTLs as if the time had passed. This is not propagated, so run it on replicas too."""
     elapsed_ms = parse_non_negative(args[2])
     for database in client.db.keyspace.databases:
         shift_expiry_times(database, -elapsed_ms)
-        server.module_services.observers.on_db_emptied(database)  # They have noted the old times.
+        if isinstance(server, DataNode):
+            server.observers.on_db_emptied(database)  # They have noted the old times.
     return OK
 
 
-@subcommand("EXPIRE key [key ...]", 3, ARGUMENTS_MAX)
+@subcommand(Server, "EXPIRE key [key ...]", 3, ARGUMENTS_MAX)
 def _expire(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Expire keys immediately and return the number that existed."""
     found = [key for key in args[2:] if client.db.get_raw(key) is not None]
@@ -465,24 +471,37 @@ def _expire(server: Server, client: Client, args: list[bytes]) -> bytes:
     return integer(len(found))
 
 
-@subcommand("RECORD count", 3)
+@subcommand(Server, "RECORD count", 3)
 def _record(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Start a new recording of other clients' last <count> commands for DEBUG RECORDED. 0 stops recording."""
     server.observation.recorder.record(parse_non_negative(args[2]), client)
     return OK
 
 
-@subcommand("RECORDED", 2)
+@subcommand(Server, "RECORDED", 2)
 def _recorded(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Return each recorded command's time in microseconds and its arguments."""
     return array([*server.observation.recorder.entries])
 
 
-@subcommand("EMPTY", 2)
+@subcommand(Server, "EMPTY", 2)
 def _empty(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Reset data, functions, scripts, faults and statistics. Return the names of the commands that had been run."""
+    commands_run = [command.name.encode() for command in server.table.original.values() if command.calls]
+    if isinstance(server, DataNode):
+        _delete_data(server, client)
+    for other in server.blocking:  # A delayed write would run in the emptied node.
+        if other.blocked is not None and other.blocked.kind == "pause" and other.connection is not None:
+            other.connection.close("DEBUG EMPTY")
+    server.faults.end()
+    server.cut_off(frozenset(), inbound=True, outbound=True)
+    server.reset_stats()
+    server.observation.recorder.clear()
+    return array([*map(bulk, commands_run)])
+
+
+def _delete_data(server: DataNode, client: Client) -> None:
     keyspace, scripting = server.keyspace, server.scripting
-    commands_run = [command.name.encode() for command in server.dispatcher.table.original.values() if command.calls]
     before = keyspace.dirty
     propagated = [[b"FLUSHALL"]]
     keyspace.flush(lazily=True)
@@ -501,10 +520,3 @@ def _empty(server: Server, client: Client, args: list[bytes]) -> bytes:
     else:
         keyspace.dirty += 1
         client.propagate_as(*propagated)
-    for other in server.blocking:  # A delayed write would run in the emptied node.
-        if other.blocked is not None and other.blocked.kind == "pause" and other.connection is not None:
-            other.connection.close("DEBUG EMPTY")
-    server.faults.end()
-    server.reset_stats()
-    server.observation.recorder.clear()
-    return array([*map(bulk, commands_run)])

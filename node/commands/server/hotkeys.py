@@ -15,7 +15,8 @@ from ...protocol.arguments.numbers import integer_or_none, parse_integer_between
 from ...protocol.arguments.options import Options, option, repeated
 from ...protocol.errors import CommandError
 from ...protocol.reply import OK, array, bulk, integer
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 from ..docs import container_help
 
 SPECIAL_REQUEST = "request_policy:special"
@@ -73,8 +74,8 @@ def _parse_metrics(args: list[bytes]) -> list[bytes]:
     return words
 
 
-@command("hotkeys|start", arity=-2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
-def hotkeys_start(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("hotkeys|start", arity=-2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
+def hotkeys_start(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]] -> OK
 
     Starts tracking the keys that use the most CPU time or network traffic.
@@ -105,8 +106,8 @@ def hotkeys_start(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("hotkeys|stop", arity=2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
-def hotkeys_stop(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("hotkeys|stop", arity=2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
+def hotkeys_stop(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS STOP -> OK | null
 
     Stops tracking and keeps the results.
@@ -115,8 +116,8 @@ def hotkeys_stop(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK if server.observation.stop_hot_keys() else client.resp.null
 
 
-@command("hotkeys|reset", arity=2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
-def hotkeys_reset(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("hotkeys|reset", arity=2, flags=FLAGS, since="8.6.0", group=GROUP, tips=(SPECIAL_REQUEST,))
+def hotkeys_reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS RESET -> OK
 
     Discards the results. Tracking must be stopped first.
@@ -129,7 +130,7 @@ def hotkeys_reset(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-def _selected_slots(server: Server, client: Client, session: HotKeys) -> bytes:
+def _selected_slots(server: DataNode, client: Client, session: HotKeys) -> bytes:
     """Encode the tracked slot ranges, each as [first, last] or [slot]."""
     mask = slot_set.ALL_SLOTS
     if session.plan.slots is not None:
@@ -145,7 +146,7 @@ def _top_keys(found: HeavyHitters, session: HotKeys, unit: int) -> bytes:
     return array([part for key, weight in top for part in (bulk(key), integer(weight))])
 
 
-@command(
+@node_command(
     "hotkeys|get",
     arity=2,
     flags=FLAGS,
@@ -153,7 +154,7 @@ def _top_keys(found: HeavyHitters, session: HotKeys, unit: int) -> bytes:
     group=GROUP,
     tips=("nondeterministic_output", SPECIAL_REQUEST, "response_policy:special"),
 )
-def hotkeys_get(server: Server, client: Client, args: list[bytes]) -> bytes:
+def hotkeys_get(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """HOTKEYS GET -> array with a map | null
 
     Returns the keys that used the most CPU time and network traffic, and the session's totals.

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from ...execution.client import CLIENT_SCRIPT, Client
-from ...execution.command import command
 from ...protocol.errors import CommandError, SyntaxError_
-from ...protocol.reply import OK, bulk_array
-from ...server.data_node import Server
+from ...protocol.reply import NO_REPLY, OK, bulk_array
+from ...scripting.scripting import Scripting
+from ...server.base import Server
+from ...server.data_node import DataNode
 from ...server.info.info import info_text
 from ...server.shutdown import FAILED, ShutdownOptions
+from ..components import script_command, server_command
 
 GROUP = "server"
 
 
-@command(
+@server_command(
     "info",
     arity=-1,
     flags="loading stale",
@@ -36,19 +38,23 @@ def info(server: Server, client: Client, args: list[bytes]) -> bytes:
     return client.resp.verbatim(text.encode("utf-8", "surrogateescape"))
 
 
-@command("time", arity=1, flags="loading stale fast", since="2.6.0", group=GROUP, tips=("nondeterministic_output",))
-def time(server: Server, client: Client, args: list[bytes]) -> bytes:
+@script_command(
+    "time", arity=1, flags="loading stale fast", since="2.6.0", group=GROUP, tips=("nondeterministic_output",)
+)
+def time(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     """TIME -> array
 
     Returns the server's Unix time as seconds and microseconds. A script gets its start time until it is busy.
     Complexity: O(1)
     """
-    running = server.scripting.running if client.flags & CLIENT_SCRIPT else None
-    microseconds = server.clock.uncached_unix_us() if running is None or running.is_busy else running.started_us
+    running = scripting.running if client.flags & CLIENT_SCRIPT else None
+    microseconds = client.clock.uncached_unix_us() if running is None or running.is_busy else running.started_us
     return bulk_array([b"%d" % (microseconds // 1_000_000), b"%d" % (microseconds % 1_000_000)])
 
 
-@command("shutdown", arity=-1, flags="admin noscript loading stale no_multi allow_busy", since="1.0.0", group=GROUP)
+@server_command(
+    "shutdown", arity=-1, flags="admin noscript loading stale no_multi allow_busy", since="1.0.0", group=GROUP
+)
 def shutdown(server: Server, client: Client, args: list[bytes]) -> bytes:
     """SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT] -> nothing, or an error
 
@@ -57,18 +63,17 @@ def shutdown(server: Server, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) when saving, where N is the number of keys, else O(1)
     """
     options = ShutdownOptions.parse(args, 1)
-    controller = server.shutdown
     if options.abort:
         if options.save or options.no_save or options.now or options.force or options.failover:
             raise SyntaxError_
-        if not controller.abort():
+        if not (isinstance(server, DataNode) and server.shutdown.abort()):
             raise CommandError("No shutdown in progress.")
         return OK
     if options.failover and not client.config.cluster_enabled:
         raise CommandError("SHUTDOWN FAILOVER is only supported in cluster mode.")
-    busy = server.scripting.running
+    busy = server.scripting.running if isinstance(server, DataNode) else None
     if busy is not None and not options.no_save:
         raise busy.busy_error
-    if not controller.request(options):
+    if not server.request_shutdown(options):
         raise FAILED
-    return controller.wait(client)
+    return server.shutdown.wait(client) if isinstance(server, DataNode) else NO_REPLY

@@ -9,6 +9,7 @@ from ...execution.observability.latency import LatencyMonitor
 from ...protocol.errors import CommandError, as_text
 from ...protocol.reply import array, bulk, integer
 from ...server.info.latency_report import doctor_report, graph
+from ..components import latency_command
 from ..docs import container_help
 
 ADMIN = "admin noscript loading stale"
@@ -21,7 +22,7 @@ def _now_s(client: Client) -> int:
     return client.clock.uncached_unix_us() // 1_000_000
 
 
-@command("latency|latest", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
+@latency_command("latency|latest", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
 def latency_latest(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY LATEST -> array
 
@@ -37,7 +38,7 @@ def latency_latest(latency: LatencyMonitor, client: Client, args: list[bytes]) -
     )
 
 
-@command("latency|history", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
+@latency_command("latency|history", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
 def latency_history(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY HISTORY event -> array
 
@@ -48,7 +49,7 @@ def latency_history(latency: LatencyMonitor, client: Client, args: list[bytes]) 
     return array([array([*map(integer, sample)]) for sample in event.samples] if event is not None else [])
 
 
-@command("latency|reset", arity=-2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SUM_TIPS)
+@latency_command("latency|reset", arity=-2, flags=ADMIN, since="2.8.13", group=GROUP, tips=SUM_TIPS)
 def latency_reset(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY RESET [event [event ...]] -> integer
 
@@ -58,7 +59,7 @@ def latency_reset(latency: LatencyMonitor, client: Client, args: list[bytes]) ->
     return integer(latency.reset([*map(as_text, args[2:])]))
 
 
-@command("latency|graph", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
+@latency_command("latency|graph", arity=3, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
 def latency_graph(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY GRAPH event -> text
 
@@ -72,7 +73,7 @@ def latency_graph(latency: LatencyMonitor, client: Client, args: list[bytes]) ->
     return client.resp.verbatim(graph(name, event, _now_s(client)).encode())
 
 
-@command("latency|doctor", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
+@latency_command("latency|doctor", arity=2, flags=ADMIN, since="2.8.13", group=GROUP, tips=PER_NODE_TIPS)
 def latency_doctor(latency: LatencyMonitor, client: Client, args: list[bytes]) -> bytes:
     """LATENCY DOCTOR -> text
 
@@ -96,7 +97,7 @@ def _find_commands(client: Client, name: bytes) -> list[Command]:
     """Return the command with this full name and its subcommands, or an empty list."""
     container, _, sub = name.partition(b"|")
     try:
-        found = client.dispatcher.table.resolve([container, sub] if sub else [container])
+        found = client.context.table.resolve([container, sub] if sub else [container])
     except CommandError:
         return []
     return [found, *subcommands_of(found)]
@@ -109,7 +110,7 @@ def latency_histogram(client: Client, args: list[bytes]) -> bytes:
     Returns the cumulative latency distribution of commands, in power-of-two microsecond buckets.
     Complexity: O(N) where N is the number of commands with latency information being retrieved.
     """
-    table = client.dispatcher.table
+    table = client.context.table
     chosen = [found for name in args[2:] for found in _find_commands(client, name)] if len(args) > 2 else table.each()
     return client.resp.map([part for found in chosen for part in _distribution(client, found)])
 

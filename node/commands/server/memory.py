@@ -12,10 +12,10 @@ from ...protocol.arguments.numbers import parse_integer
 from ...protocol.arguments.options import Options, option
 from ...protocol.errors import SyntaxError_
 from ...protocol.reply import OK, bulk, integer
-from ...server.data_node import Server
+from ...server.data_node import DataNode
 from ...server.info.memory_report import doctor_report
-from ...server.info.sections import memory_overhead
 from ...storage.keyspace.sizes import key_bytes
+from ..components import node_command
 from ..docs import container_help
 
 GROUP = "server"
@@ -50,8 +50,8 @@ def memory_usage(client: Client, args: list[bytes]) -> bytes:
     return integer(key_bytes(database, args[2], samples))
 
 
-@command("memory|stats", arity=2, flags="", since="4.0.0", group=GROUP, tips=FROM_EACH_SHARD)
-def memory_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("memory|stats", arity=2, flags="", since="4.0.0", group=GROUP, tips=FROM_EACH_SHARD)
+def memory_stats(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """MEMORY STATS -> map
 
     Returns details about memory usage.
@@ -62,7 +62,7 @@ def memory_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
     used = server.sampler.update_peak()
     peak = server.sampler.peak_bytes
     resident = resident_bytes()
-    overhead = memory_overhead(server)
+    overhead = server.measure_overhead()
     keys = sum(map(len, server.keyspace.databases))
     dataset = max(0, used - overhead["overhead.total"])
     fields: list[tuple[str, int | float]] = [
@@ -86,8 +86,8 @@ def memory_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
     return resp.map(parts)
 
 
-@command("memory|purge", arity=2, flags="", since="4.0.0", group=GROUP, tips=ALL_SHARDS)
-def memory_purge(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("memory|purge", arity=2, flags="", since="4.0.0", group=GROUP, tips=ALL_SHARDS)
+def memory_purge(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """MEMORY PURGE -> OK
 
     Returns free memory to the operating system immediately instead of gradually.
@@ -97,7 +97,7 @@ def memory_purge(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command(
+@node_command(
     "memory|malloc-stats",
     arity=2,
     flags="",
@@ -105,7 +105,7 @@ def memory_purge(server: Server, client: Client, args: list[bytes]) -> bytes:
     group=GROUP,
     tips=("nondeterministic_output", *ALL_SHARDS[:1], "response_policy:special"),
 )
-def memory_malloc_stats(server: Server, client: Client, args: list[bytes]) -> bytes:
+def memory_malloc_stats(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """MEMORY MALLOC-STATS -> text
 
     Returns the allocator's statistics.
@@ -120,8 +120,8 @@ def memory_malloc_stats(server: Server, client: Client, args: list[bytes]) -> by
     return client.resp.verbatim(b"Stats not supported for the current allocator")
 
 
-@command("memory|doctor", arity=2, flags="", since="4.0.0", group=GROUP, tips=FROM_EACH_SHARD)
-def memory_doctor(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("memory|doctor", arity=2, flags="", since="4.0.0", group=GROUP, tips=FROM_EACH_SHARD)
+def memory_doctor(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """MEMORY DOCTOR -> text
 
     Returns a report on memory problems, with advice.

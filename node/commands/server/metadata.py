@@ -12,10 +12,11 @@ from ...modules.fan_out import Coordinator, run_cluster_wide
 from ...protocol.arguments.numbers import INT64_MAX, parse_integer_between
 from ...protocol.errors import READONLY, CommandError, SyntaxError_, as_text
 from ...protocol.reply import OK, array, integer
-from ...server.data_node import Server
+from ...server.data_node import DataNode
 from ...storage.keyspace import metadata
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.metadata import Changes, Metadata
+from ..components import node_command
 from ..docs import container_help
 
 _WRITE = "write admin noscript no_multi"
@@ -24,13 +25,13 @@ _WRITE = "write admin noscript no_multi"
 def clear_metadata(client: Client, databases: Iterable[Database]) -> None:
     """Delete the metadata of flushed databases, if this node is the primary that owns their home slots."""
     dispatcher = client.dispatcher
-    if client.flags & CLIENT_PRIMARY or dispatcher.state.is_replica:
+    if client.flags & CLIENT_PRIMARY or client.context.state.is_replica:
         return
     for database in databases:
         if dispatcher.router is None or dispatcher.router.is_in_shard(database.home_slot):
             database.was_metadata_flushed = True
             if database.metadata.entries:
-                metadata.replace(database, Metadata(metadata.next_version(database)), dispatcher.journal)
+                metadata.replace(database, Metadata(metadata.next_version(database)), client.context.journal)
 
 
 def _has_replace(options: list[bytes]) -> bool:
@@ -56,15 +57,15 @@ def metadata_versions(client: Client, args: list[bytes]) -> bytes:
     return array([integer(database.metadata.version) for database in client.db.keyspace.databases])
 
 
-@command("metadata|offer", arity=-5, flags=_WRITE, since="9.0.0", group="server")
-def metadata_offer(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("metadata|offer", arity=-5, flags=_WRITE, since="9.0.0", group="server")
+def metadata_offer(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """METADATA OFFER index version entries [REPLACE] -> array of integers
 
     An internal command that offers another shard's copy of a database's metadata. Replies as METADATA VERSIONS does.
     Complexity: O(N) where N is the size of the metadata
     """
     require_node(client)
-    if client.dispatcher.state.is_replica:
+    if client.context.state.is_replica:
         raise CommandError(READONLY.message, READONLY.code)
     database, version, entries = _parse(client, args)
     is_home = server.cluster.owns_all([database.home_slot])
@@ -72,7 +73,7 @@ def metadata_offer(server: Server, client: Client, args: list[bytes]) -> bytes:
     if version != database.metadata.version and (may_replace or not database.metadata.version):
         if is_home and database.was_metadata_flushed:  # since it restarted without a copy
             version, entries = metadata.next_version(database), {}
-        metadata.replace(database, Metadata().apply(entries, version), client.dispatcher.journal)
+        metadata.replace(database, Metadata().apply(entries, version), client.context.journal)
         client.propagate_as()
     return metadata_versions(client, args)
 
@@ -91,8 +92,8 @@ def metadata_update(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("metadata|restore", arity=-3, flags=f"{_WRITE} denyoom", since="9.0.0", group="server")
-def metadata_restore(client: Client, args: list[bytes]) -> bytes:
+@node_command("metadata|restore", arity=-3, flags=f"{_WRITE} denyoom", since="9.0.0", group="server")
+def metadata_restore(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """METADATA RESTORE entries [REPLACE] -> OK
 
     An internal command that adds metadata from a backup to the selected database, on all shards.
@@ -109,7 +110,7 @@ def metadata_restore(client: Client, args: list[bytes]) -> bytes:
         await context.apply_changes(changes)
         return replies.OK
 
-    return run_cluster_wide(client, args, restore)
+    return run_cluster_wide(server, client, args, restore)
 
 
 @command("metadata|help", arity=2, flags="loading stale", since="9.0.0", group="server")

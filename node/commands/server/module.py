@@ -10,13 +10,14 @@ from ...modules.sources import ModuleError
 from ...protocol.arguments.options import Options, repeated
 from ...protocol.errors import CommandError, as_text
 from ...protocol.reply import OK
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 from ..docs import container_help
 
 LOADING = "admin noscript no_async_loading"
 
 
-@command(
+@node_command(
     "module|list",
     arity=2,
     flags="admin noscript",
@@ -24,7 +25,7 @@ LOADING = "admin noscript no_async_loading"
     group="server",
     tips=("nondeterministic_output_order",),
 )
-def module_list(server: Server, client: Client, args: list[bytes]) -> bytes:
+def module_list(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """MODULE LIST -> an array of maps
 
     Returns all loaded modules.
@@ -38,7 +39,7 @@ def _require_enabled(client: Client) -> None:
         raise CommandError(NOT_ALLOWED.format("MODULE", "enable-module-command"))
 
 
-def _load(server: Server, client: Client, source: bytes, settings: list[tuple[str, str]]) -> bytes:
+def _load(server: DataNode, client: Client, source: bytes, settings: list[tuple[str, str]]) -> bytes:
     try:
         server.modules.load(as_text(source), settings)
     except ModuleError as error:
@@ -46,8 +47,8 @@ def _load(server: Server, client: Client, source: bytes, settings: list[tuple[st
     return OK
 
 
-@command("module|load", arity=-3, flags=LOADING, since="4.0.0", group="server")
-def module_load(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("module|load", arity=-3, flags=LOADING, since="4.0.0", group="server")
+def module_load(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """MODULE LOAD path -> OK
 
     Loads a module from a Python file or an import path.
@@ -63,8 +64,8 @@ class _LoadOptions(Options):
     settings = repeated("CONFIG", lambda name, value: (as_text(name), as_text(value)), takes=2)
 
 
-@command("module|loadex", arity=-3, flags=LOADING, since="7.0.0", group="server")
-def module_loadex(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("module|loadex", arity=-3, flags=LOADING, since="7.0.0", group="server")
+def module_loadex(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """MODULE LOADEX path [CONFIG name value [CONFIG name value ...]] -> OK
 
     Loads a module and sets its directives.
@@ -74,8 +75,8 @@ def module_loadex(server: Server, client: Client, args: list[bytes]) -> bytes:
     return _load(server, client, args[2], [*_LoadOptions.parse(args, 3).settings])
 
 
-@command("module|unload", arity=3, flags=LOADING, since="4.0.0", group="server")
-def module_unload(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("module|unload", arity=3, flags=LOADING, since="4.0.0", group="server")
+def module_unload(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """MODULE UNLOAD name -> OK
 
     Unloads a module that has no value types.
@@ -92,8 +93,8 @@ def module_unload(server: Server, client: Client, args: list[bytes]) -> bytes:
         server.modules.unload(loaded)
     except ModuleError as error:
         raise CommandError(f"Error unloading module: {error}") from None
-    server.module_services.observers.close_module(loaded.module.name)
-    server.module_services.tasks.cancel(loaded.module.name)
+    server.observers.close_module(loaded.module.name)
+    server.module_tasks.cancel(loaded.module.name)
     for other in server.clients.values():
         if (queued := other.transaction) is not None:
             queued.aborted |= any(each.module == loaded.module.name for each, _ in queued.commands)

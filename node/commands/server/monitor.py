@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from ...execution.client import CLIENT_MONITOR, CLIENT_REPLICA, Client
-from ...execution.command import command
 from ...execution.observability.observation import Observation
 from ...protocol.errors import CommandError
 from ...protocol.reply import NO_REPLY, OK
+from ..components import observation_command
 
 
-@command("monitor", arity=1, flags="admin noscript loading stale", since="1.0.0", group="server")
+@observation_command("monitor", arity=1, flags="admin noscript loading stale", since="1.0.0", group="server")
 def monitor(observation: Observation, client: Client, args: list[bytes]) -> bytes:
     """MONITOR -> OK, and then every command that the server runs
 

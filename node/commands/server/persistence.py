@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from ...execution.client import Client
-from ...execution.command import command
 from ...persistence.snapshots import ChildActiveError
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import OK, integer, simple
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 
 _IN_PROGRESS = CommandError("Background save already in progress")
 _FAILED = CommandError("Failed to write the RDB file. Check the server log for details.")
 
 
-@command("save", arity=1, flags="admin noscript no_async_loading no_multi", since="1.0.0", group="server")
-def save(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("save", arity=1, flags="admin noscript no_async_loading no_multi", since="1.0.0", group="server")
+def save(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """SAVE -> OK
 
     Synchronously saves the dataset to the RDB file, blocking all clients.
@@ -29,8 +29,8 @@ def save(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("bgsave", arity=-1, flags="admin noscript no_async_loading", since="1.0.0", group="server")
-def bgsave(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("bgsave", arity=-1, flags="admin noscript no_async_loading", since="1.0.0", group="server")
+def bgsave(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """BGSAVE [SCHEDULE] -> simple string
 
     Saves the dataset to the RDB file in a forked process. Inside a transaction, the save is scheduled for later.
@@ -54,8 +54,8 @@ def bgsave(server: Server, client: Client, args: list[bytes]) -> bytes:
     return simple(b"Background saving started")
 
 
-@command("bgrewriteaof", arity=1, flags="admin noscript no_async_loading", since="1.0.0", group="server")
-def bgrewriteaof(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("bgrewriteaof", arity=1, flags="admin noscript no_async_loading", since="1.0.0", group="server")
+def bgrewriteaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """BGREWRITEAOF -> simple string
 
     Compacts the append-only file by rewriting it in a forked process.
@@ -77,7 +77,7 @@ def bgrewriteaof(server: Server, client: Client, args: list[bytes]) -> bytes:
     return simple(b"Background append only file rewriting started")
 
 
-@command(
+@node_command(
     "lastsave",
     arity=1,
     flags="loading stale fast",
@@ -86,7 +86,7 @@ def bgrewriteaof(server: Server, client: Client, args: list[bytes]) -> bytes:
     group="server",
     tips=("nondeterministic_output",),
 )
-def lastsave(server: Server, client: Client, args: list[bytes]) -> bytes:
+def lastsave(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """LASTSAVE -> integer
 
     Returns the Unix time of the last successful save, or of startup if there was none.

@@ -9,7 +9,6 @@ from functools import partial
 from pyredis_cluster.gossip.model.member import COUNTER_MAX
 
 from ...execution.client import CLIENT_PRIMARY, CLIENT_REPLICA, Client
-from ...execution.command import command
 from ...protocol.arguments.numbers import parse_integer, parse_integer_between
 from ...protocol.arguments.options import Options, as_given, everything, flag, option, repeated
 from ...protocol.errors import CommandError, SyntaxError_
@@ -19,7 +18,8 @@ from ...replication.failover import FailoverState
 from ...replication.primary_link import LACKS, SAVING, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
 from ...replication.restart_guard import ASSIGNED, SYNCED
-from ...server.data_node import Server
+from ...server.data_node import DataNode
+from ..components import node_command
 
 log = logging.getLogger("pyredis")
 
@@ -30,7 +30,7 @@ ACK_DIGITS_MAX = 19
 """The digits of a 64-bit offset. Longer offsets in REPLCONF ACK are truncated before parsing."""
 
 
-def _replicaof(server: Server, client: Client, args: list[bytes]) -> bytes:
+def _replicaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if server.config.cluster_enabled:
         raise CommandError("REPLICAOF not allowed in cluster mode.")
     replication = server.replication
@@ -52,9 +52,9 @@ def _replicaof(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("replicaof", arity=3, flags="admin noscript stale no_async_loading", since="5.0.0", group="server",
-         categories="dangerous")  # fmt: skip
-def replicaof(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("replicaof", arity=3, flags="admin noscript stale no_async_loading", since="5.0.0", group="server",
+              categories="dangerous")  # fmt: skip
+def replicaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """REPLICAOF <host port | NO ONE> -> OK
 
     Configures a server as replica of another, or promotes it to a master.
@@ -63,9 +63,9 @@ def replicaof(server: Server, client: Client, args: list[bytes]) -> bytes:
     return _replicaof(server, client, args)
 
 
-@command("slaveof", arity=3, flags="admin noscript stale no_async_loading", since="1.0.0", group="server",
-         categories="dangerous")  # fmt: skip
-def slaveof(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("slaveof", arity=3, flags="admin noscript stale no_async_loading", since="1.0.0", group="server",
+              categories="dangerous")  # fmt: skip
+def slaveof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """SLAVEOF <host port | NO ONE> -> OK
 
     Sets a Redis server as a replica of another, or promotes it to being a master.
@@ -91,9 +91,9 @@ class _FailoverOptions(Options):
     force: bool = flag("FORCE", once=True)
 
 
-@command("failover", arity=-1, flags="admin noscript stale", since="6.2.0", group="server",
-         categories="dangerous")  # fmt: skip
-def failover(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("failover", arity=-1, flags="admin noscript stale", since="6.2.0", group="server",
+              categories="dangerous")  # fmt: skip
+def failover(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds] -> OK
 
     Starts a coordinated failover from a server to one of its replicas.
@@ -112,7 +112,7 @@ def failover(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-def _check_can_sync(server: Server, client: Client) -> None:
+def _check_can_sync(server: DataNode, client: Client) -> None:
     replication = server.replication
     if replication.failover.state is not FailoverState.NONE:
         raise CommandError("Can't SYNC while failing over", "NOMASTERLINK")
@@ -122,7 +122,7 @@ def _check_can_sync(server: Server, client: Client) -> None:
         raise CommandError("Can't SYNC while not connected with my master", "NOMASTERLINK")
 
 
-def _take_over(server: Server, client: Client, replid: str) -> None:
+def _take_over(server: DataNode, client: Client, replid: str) -> None:
     """Handle PSYNC FAILOVER, with which this node's primary asks to swap roles."""
     log.info("Failover request received from %s for replid %s.", client.peer.decode(), replid)
     if not server.state.is_replica:
@@ -134,9 +134,9 @@ def _take_over(server: Server, client: Client, replid: str) -> None:
     server.replication.promote()
 
 
-@command("psync", arity=-3, flags="admin noscript no_async_loading no_multi", since="2.8.0", group="server",
-         categories="dangerous")  # fmt: skip
-def psync(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("psync", arity=-3, flags="admin noscript no_async_loading no_multi", since="2.8.0", group="server",
+              categories="dangerous")  # fmt: skip
+def psync(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """PSYNC replicationid offset -> the stream
 
     An internal command used in replication.
@@ -156,9 +156,9 @@ def psync(server: Server, client: Client, args: list[bytes]) -> bytes:
     return server.replication.primary.psync(client, args[1].decode("ascii", "replace"), offset)
 
 
-@command("sync", arity=1, flags="admin noscript no_async_loading no_multi", since="1.0.0", group="server",
-         categories="dangerous")  # fmt: skip
-def sync(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("sync", arity=1, flags="admin noscript no_async_loading no_multi", since="1.0.0", group="server",
+              categories="dangerous")  # fmt: skip
+def sync(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """SYNC -> the snapshot and the stream
 
     An internal command used in replication.
@@ -218,9 +218,9 @@ class _ReplconfOptions(Options):
         return CommandError(f"Unrecognized REPLCONF option: {word.decode(errors='replace')}")
 
 
-@command("replconf", arity=-1, flags="admin noscript loading stale allow_busy", since="3.0.0", group="server",
-         categories="dangerous")  # fmt: skip
-def replconf(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("replconf", arity=-1, flags="admin noscript loading stale allow_busy", since="3.0.0", group="server",
+              categories="dangerous")  # fmt: skip
+def replconf(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """REPLCONF [option value ...] -> OK, or nothing for ACK
 
     An internal configuration command for replication.
@@ -263,7 +263,7 @@ def replconf(server: Server, client: Client, args: list[bytes]) -> bytes:
     return durability.admit_replica(client, args, link.node_id, epoch)
 
 
-def _acknowledge(server: Server, client: Client, args: Sequence[bytes]) -> bytes:
+def _acknowledge(server: DataNode, client: Client, args: Sequence[bytes]) -> bytes:
     if args[0].isdigit():
         offset, *more = args
         synced = more[1] if len(more) == 2 and more[0].upper() == b"FACK" and more[1].isdigit() else b"0"
@@ -271,20 +271,20 @@ def _acknowledge(server: Server, client: Client, args: Sequence[bytes]) -> bytes
         is_saving = more == [SAVING, b"1"] if more else None
         server.replication.primary.acknowledge(client, *offsets, may_commit=VOLATILE not in more, is_saving=is_saving)
         server.blocking.check_conditions()
-        server.replication.on_ack()
+        server.on_replica_ack()
         server.replication.failover.check()
     return NO_REPLY
 
 
-def _require_node(server: Server, client: Client, node_id: bytes) -> None:
+def _require_node(server: DataNode, client: Client, node_id: bytes) -> None:
     my_id = server.cluster.my_id.encode() if server.config.cluster_enabled else b""
     if node_id != my_id:
         raise CommandError(f"Node ID mismatch: this node is '{my_id.decode()}'")
 
 
-@command("role", arity=1, flags="noscript loading stale fast", since="2.8.12", group="server",
-         categories="admin dangerous")  # fmt: skip
-def role(server: Server, client: Client, args: list[bytes]) -> bytes:
+@node_command("role", arity=1, flags="noscript loading stale fast", since="2.8.12", group="server",
+              categories="admin dangerous")  # fmt: skip
+def role(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """ROLE -> array
 
     Returns the replication role.

@@ -15,4 +15,4 @@ def mark_metadata_modified(client: Client, name: bytes, event: Event) -> None:
     database: Database = client.db
     database.keyspace.dirty += 1
     if database.listener is not None and event:
-        database.keyspace.publish_event(database, name, event)
+        database.keyspace.hooks.publish_event(database, name, event)

@@ -143,7 +143,7 @@ def xadd(client: Client, args: list[bytes]) -> bytes:
     formatted_id = format_id(entry_id)
     if idempotence is not None or trimming.references is not None:  # Redis 7 lacks these options.
         client.propagate_as([b"XADD", name, formatted_id, *entry], *effects)
-    elif client.dispatcher.journal.active:
+    elif client.context.journal.active:
         propagated = trimming.make_exact(args, stream)
         propagated[options.id_at] = formatted_id
         client.propagated = [propagated]

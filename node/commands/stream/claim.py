@@ -63,7 +63,7 @@ class _Claims:
         group = self._group
         if group.pending[entry_id][0] is group.released:
             self.effects.append([b"XACK", *self._names, format_id(entry_id)])
-        elif self._client.dispatcher.journal.active:
+        elif self._client.context.journal.active:
             self.effects.append(claim_command(*self._names, group, entry_id, group.last_id))
 
     def drop(self, entry_id: int) -> None:
@@ -279,7 +279,7 @@ def xnack(client: Client, args: list[bytes]) -> bytes:
         keyspace.dirty += len(released)
         if args[1] in client.db.blocked:  # in XREADGROUP with CLAIM
             keyspace.ready[client.db.index, args[1]] = None
-    if released and client.dispatcher.journal.active:
+    if released and client.context.journal.active:
         rest = [b"FORCE"] if options.force else []
         if options.deliveries is not None:
             rest += [b"RETRYCOUNT", b"%d" % options.deliveries]

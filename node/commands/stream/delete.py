@@ -246,7 +246,7 @@ def xdelex(client: Client, args: list[bytes]) -> bytes:
     deleted = streams.delete(client.db, args[1], stream, chosen)
     if effects and not deleted:
         client.db.keyspace.dirty += 1
-    if (effects or deleted) and client.dispatcher.journal.active:
+    if (effects or deleted) and client.context.journal.active:
         client.propagated = effects + batch_ids([b"XDEL", args[1]], deleted)
     unreported, unreferenced = {*deleted}, {*chosen}
     replies = []
@@ -283,7 +283,7 @@ def xackdel(client: Client, args: list[bytes]) -> bytes:
     deleted = streams.delete(client.db, args[1], stream, chosen)
     if acknowledged and not deleted:
         client.db.keyspace.dirty += 1
-    if acknowledged and client.dispatcher.journal.active:
+    if acknowledged and client.context.journal.active:
         effects += batch_ids([b"XDEL", args[1]], deleted)
         client.propagated = batch_ids([b"XACK", args[1], args[2]], acknowledged) + effects
     unreported, unreferenced = {*acknowledged}, {*chosen}

@@ -128,8 +128,7 @@ def xgroup_destroy(client: Client, args: list[bytes]) -> bytes:
     if group is None:
         return ZERO
     db = client.db
-    if db.keyspace.free_later is not None:
-        db.keyspace.free_later(group, 0)
+    db.keyspace.lazy_free.add(group, 0)
     mark_metadata_modified(client, args[2], b"xgroup-destroy")
     if args[2] in db.blocked:
         db.keyspace.ready[db.index, args[2]] = None

@@ -266,7 +266,7 @@ def _read_new(client: Client, request: _Request, source: _Source, consumer: Cons
         return array(claims) if claims else b""
     stream.advance(group, ids)
     client.db.keyspace.dirty += 1
-    is_journaled = client.dispatcher.journal.active
+    is_journaled = client.context.journal.active
     if request.needs_ack:
         consumer.active_ms = now_ms = client.clock.unix_ms
         for entry_id in ids:
@@ -293,7 +293,7 @@ def _read_history(client: Client, request: _Request, source: _Source, consumer: 
             replies.append(b"*2\r\n%b%b" % (bulk(format_id(entry_id)), client.resp.null_array))
         else:
             group.deliver(entry_id, consumer, now_ms, min(group.pending[entry_id][2] + 1, DELIVERIES_MAX))
-            if client.dispatcher.journal.active:
+            if client.context.journal.active:
                 effects.append(claim_command(name, request.group, group, entry_id, group.last_id))
             replies.append(format_entry(entry_id, entry))
         if len(replies) == request.count:
@@ -345,7 +345,7 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
         if entries := (_read_new if after == ID_MAX else _read_history)(client, request, source, consumer, effects):
             found.append(bulk(name) + entries)
         propagated += with_new_consumer(effects, name, request.group, consumer.name) if known is None else effects
-    if client.dispatcher.journal.active and client.db.keyspace.dirty != before:
+    if client.context.journal.active and client.db.keyspace.dirty != before:
         client.propagated = propagated
     if found:
         return _reply(client, found)

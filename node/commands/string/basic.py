@@ -112,7 +112,7 @@ def set_expiring(client: Client, name: bytes, value: bytes, when_ms: int) -> byt
     db.set_expiry(name, when_ms)
     if db.listener is not None:
         db.notify(name, b"expire")
-    if client.dispatcher.journal.active:
+    if client.context.journal.active:
         client.propagated = [[b"SET", name, value, b"PXAT", format_integer(when_ms)]]
     return OK
 

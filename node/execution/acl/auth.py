@@ -10,8 +10,8 @@ import logging
 from ...protocol.errors import CommandError
 from ..client import Client
 from ..client_info import host_of
+from ..interfaces import Reason
 from .failed_logins import FREE_FAILURES, LoginKey
-from .rules import Reason
 from .users import Users, set_authenticated
 
 log = logging.getLogger("pyredis")

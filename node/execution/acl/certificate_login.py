@@ -8,7 +8,7 @@ import ssl
 from ...host.logging import user_data
 from ...networking.certificates import names_in
 from ..client import Client
-from .rules import Reason
+from ..interfaces import Reason
 from .users import Users, set_authenticated
 
 log = logging.getLogger("pyredis")

@@ -11,7 +11,7 @@ from ...host.clock import Clock, Instant
 from ..client import CLIENT_SCRIPT, Client
 from ..client_info import info_line
 from ..command import Command
-from .rules import Reason
+from ..interfaces import Reason
 
 GROUPING_WINDOW_MS = 60_000
 """Identical denials share an entry if they are at most this far apart."""

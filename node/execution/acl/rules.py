@@ -7,12 +7,13 @@ plus pattern matching for each key. Parsing a selector's description gives an eq
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from enum import IntEnum, IntFlag
+from enum import IntFlag
 from functools import lru_cache
 
 from ...protocol.arguments.glob import matches, matches_all_with_prefix
 from ...protocol.quoting import split_args
 from ..command import WRITING_KEY_FLAGS, Command, CommandTable, KeyAccess
+from ..interfaces import Denial, Reason
 from .categories import acl_categories, all_categories
 from .database_rules import databases_used, parse_databases
 
@@ -51,20 +52,6 @@ def permission_for(flags: str) -> Permission:
 class RuleError(Exception):
     """A rule is invalid. The message matches Redis's."""
 
-
-class Reason(IntEnum):
-    """Why access was denied. If several selectors deny it, the highest value is reported."""
-
-    DATABASE = 0
-    COMMAND = 1
-    KEY = 2
-    AUTH = 3
-    CHANNEL = 4
-    TLS_CERT = 5
-
-
-Denial = tuple[Reason, int]
-"""The reason and the position of the offending argument, or 0 for the command itself."""
 
 CHANNEL_COMMANDS = {
     "subscribe": False,

@@ -5,20 +5,14 @@ from __future__ import annotations
 import hmac
 import re
 from hashlib import sha256
-from typing import TYPE_CHECKING
 
 from ..command import Command, CommandTable
+from ..interfaces import Denial, Patterns, Permit
 from .database_rules import names_databases
-from .rules import CHANNEL_COMMANDS, Denial, Permission, RuleError, Selector, parse_selector
-
-if TYPE_CHECKING:
-    from ..dispatch.permits import Permit
+from .rules import CHANNEL_COMMANDS, Permission, RuleError, Selector, parse_selector
 
 _HASH = re.compile(rb"[0-9a-f]{64}")
 _FULL = Permission.READ | Permission.WRITE
-
-Patterns = tuple[bytes, ...] | None
-"""Key patterns of which one must match, or None to allow any key. Only `*` and `?` are special."""
 
 
 def hash_password(password: bytes) -> bytes:
@@ -134,6 +128,10 @@ class User:
     def credentials_digest(self) -> bytes:
         """Return a hash of everything that decides whether a login as this user succeeds."""
         return sha256(b"%d%d%b" % (self.enabled, self.nopass, b"".join(sorted(self.passwords)))).digest()
+
+    def rules_digest(self) -> bytes:
+        """Return a hash of the user's permissions."""
+        return sha256(b"\n".join(selector.describe() for selector in self.selectors)).digest()
 
     def denial(self, command: Command, args: list[bytes], database: int) -> Denial | None:
         """Return why the command is denied in `database`, or None if it is allowed. O(keys * patterns)."""

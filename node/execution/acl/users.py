@@ -18,10 +18,11 @@ from ...host.logging import user_data
 from ...protocol.errors import CommandError, as_text
 from ..client import CLIENT_AUTH, CLIENT_CLOSING, CLIENT_MONITOR, CLIENT_REPLICA, CLIENT_TRACKING, Client
 from ..command import Command, CommandTable
+from ..interfaces import Reason
 from .categories import acl_categories
 from .failed_logins import FailedLogins
 from .log import AclLog
-from .rules import UNKNOWN_COMMAND, Reason, RuleError, has_blanks, merge_selector_args
+from .rules import UNKNOWN_COMMAND, RuleError, has_blanks, merge_selector_args
 from .user import User
 
 log = logging.getLogger("pyredis")

@@ -6,23 +6,16 @@ runs every command, whether it comes from a client, a transaction, a script or t
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Protocol
 
-from ...config.config import Config
 from ...host.internal_errors import report
 from ...native.binding import overridden_in_c
 from ...networking.reactor import Reactor
 from ...protocol.arguments.numbers import integer_or_none
 from ...protocol.errors import SLOT_UNRELEASED, CommandError, InternalError, RedirectError
 from ...protocol.reply import NO_REPLY, RESP2
-from ...state import NodeState
-from ...storage.journal.journal import Journal
-from ...storage.keyspace.database import Database
-from ...storage.keyspace.expiry_rule import ExpiryRule
-from ...storage.keyspace.keyspace import Keyspace
-from ..admission import Admission
+from ..acl.users import Users
 from ..blocking import Blocking
 from ..client import (
     CLIENT_ASKING,
@@ -42,41 +35,22 @@ from ..client import (
     BlockedState,
     Client,
 )
-from ..command import NO_MULTI, Command, CommandTable
+from ..command import NO_MULTI, Command
+from ..context import NodeContext
+from ..interfaces import Router
 from ..scope import SPANS_SHARDS, serves_database
 from .cross_protocol import HTTP_WORDS, HttpRequests
 from .partial_writes import journal_written_keys
 from .permits import find_permit, grant_permit
 
-AdmissionCheck = Callable[[Client, Command, list[bytes]], CommandError | None]
 
+class DispatchHooks(Protocol):
+    """What the dispatcher needs from the layers above."""
 
-class Router(Protocol):
-    """Decides whether a command may run on this node of a cluster."""
-
-    @property
-    def served_slots(self) -> int:
-        """The bitmap of the slots whose keys are all here and may be used now."""
-
-    def is_in_shard(self, slot: int) -> bool:
-        """Return whether this node or its primary owns `slot`."""
-
-    def update_replicated_slots(self) -> None:
-        """Handle a CLUSTER SETSLOT entry that has been replayed."""
-
-    def served_in(self, database: Database) -> bytearray:
-        """Return a live array with a 1 for each slot in which single-key commands may run without `redirect`."""
-
-    def redirect(self, client: Client, command: Command, args: list[bytes]) -> RedirectError | None:
-        """Return the MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN error, or None if the command may run.
-
-        For EXEC, this covers the keys of all queued commands.
-        """
-
-
-class ReadTracker(Protocol):
-    def remember(self, client: Client, command: Command, args: list[bytes]) -> None:
-        """Track the keys that a command has read."""
+    def admit_growth(self, client: Client, size_bytes: int, more_bytes: int) -> None: ...
+    def track_read(self, client: Client, command: Command, args: list[bytes]) -> None: ...
+    def on_exec_rejected(self, client: Client, command: Command) -> None: ...
+    def on_slow_command(self, client: Client, command: Command, args: list[bytes], took_ns: int, size: int) -> None: ...
 
 
 class Observer(Protocol):
@@ -116,105 +90,52 @@ def not_while_subscribed(name: str) -> CommandError:
 
 
 class Dispatcher:
-    """Runs commands. `check_mask` combines the masks of all admission checks, and is normally 0."""
+    """Checks, runs and counts commands."""
 
     __slots__ = (
-        "_check_acl",
-        "_checks",
+        "_admission",
+        "_clock",
+        "_hooks",
         "_http_requests",
-        "admit_growth",
+        "_journal",
+        "_keyspace",
+        "_table",
+        "_users",
         "blocking",
         "caller",
-        "check_mask",
-        "clock",
-        "config",
         "errors",
-        "expiry_rule",
-        "journal",
-        "keyspace",
-        "module_services",
         "observers",
-        "on_exec_rejected",
-        "on_replica_reply",
         "on_slow_command",
         "reply_max_bytes",
         "router",
         "slow_ns",
-        "state",
-        "table",
-        "tracking",
     )
 
-    def __init__(
-        self,
-        config: Config,
-        state: NodeState,
-        keyspace: Keyspace,
-        journal: Journal,
-        reactor: Reactor,
-        table: CommandTable,
-        check_acl: Callable[[Client, Command, list[bytes], bool], CommandError | None],
-    ) -> None:
-        self.config = config
-        self.state = state
-        self.clock = keyspace.clock
-        self.keyspace = keyspace
-        self.journal = journal
-        self.expiry_rule = ExpiryRule(config, keyspace, state)
-        self.blocking = Blocking(self, reactor, self.expiry_rule)
-        self._check_acl = check_acl
-        self._http_requests = HttpRequests(self.clock)
-        self.table = table
-        self.check_mask = 0
+    def __init__(self, context: NodeContext, reactor: Reactor, users: Users, hooks: DispatchHooks) -> None:
+        self._clock = context.clock
+        self._keyspace = context.keyspace
+        self._journal = context.journal
+        self._table = context.table
+        self._admission = context.admission
+        self._users = users
+        self._hooks = hooks
+        self.on_slow_command = hooks.on_slow_command
+        self.blocking = Blocking(context, self, reactor)
+        self._http_requests = HttpRequests(self._clock)
         self.router: Router | None = None
         self.caller: Client | None = None
         """The client whose command is running."""
         self.errors: dict[str, int] = {}
         """The number of error replies by code, for INFO errorstats."""
-        self.tracking: ReadTracker | None = None
-        """Remembers the keys that clients with `CLIENT_TRACKING` read."""
-        self._checks: dict[Admission, tuple[int, AdmissionCheck]] = {}
         self.slow_ns = self.reply_max_bytes = UNLIMITED
         """Latency and reply-size thresholds for the command logs."""
         self.observers: tuple[Observer, ...] = ()
 
-        # The layers above provide these.
-        self.module_services: object = None
-        self.admit_growth: Callable[[Client, int, int], None] = lambda client, size_bytes, more_bytes: None
-        """Raises OOM unless a value may grow by `more_bytes` to `size_bytes`."""
-        self.on_slow_command: Callable[[Client, Command, list[bytes], int, int], None] = lambda *_: None
-        self.on_exec_rejected: Callable[[Client, Command, list[bytes]], None] = lambda *_: None
-        self.on_replica_reply: Callable[[Client, list[bytes], bytes], None] = lambda *_: None
-
     def route(self, router: Router) -> None:
         """Check all further commands with `router`."""
         self.router = router
-        for database in self.keyspace.databases:
+        for database in self._keyspace.databases:
             database.served = router.served_in(database)
-
-    # Admission checks
-
-    def add_admission_check(self, step: Admission, bits: int, check: AdmissionCheck) -> None:
-        """Call `check` before each command whose `check_mask` has one of `bits`, until the check is removed.
-
-        The check returns an error to reject the command, or None.
-        """
-        self._checks[step] = (bits, check)
-        self._update_check_mask()
-
-    def remove_admission_check(self, step: Admission) -> None:
-        """Remove an admission check, if it exists."""
-        if self._checks.pop(step, None) is not None:
-            self._update_check_mask()
-
-    def has_admission_check(self, step: Admission) -> bool:
-        return step in self._checks
-
-    def _update_check_mask(self) -> None:
-        self._checks = dict(sorted(self._checks.items()))
-        self.check_mask = 0
-        for bits, _ in self._checks.values():
-            self.check_mask |= bits
 
     # The loop. It makes no decisions of its own, so its C version can follow it line by line.
 
@@ -226,8 +147,8 @@ class Dispatcher:
         outer, self.caller = self.caller, client
         try:
             for args in commands:
-                if perf_counter_ns() >= self.clock.stale_at_ns:
-                    self.clock.update_if_stale()
+                if perf_counter_ns() >= self._clock.stale_at_ns:
+                    self._clock.update_if_stale()
                 client.command = None
                 if (permit := find_permit(client, args)) is None:
                     reply = self.process(client, args)
@@ -237,7 +158,7 @@ class Dispatcher:
                     client.command = permit.command
                     reply = self.call(client, permit.command, args)
                 done += 1
-                if self.keyspace.ready:
+                if self._keyspace.ready:
                     self.blocking.serve_after(client)
                 if client.pushed or client.flags & FINISH_FLAGS:
                     reply = self._finish(client, args, reply)
@@ -253,7 +174,7 @@ class Dispatcher:
     @overridden_in_c("dispatcher_call")
     def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """Run, journal and count an admitted command, and return its reply (Redis: call)."""
-        keyspace, journal = self.keyspace, self.journal
+        keyspace, journal = self._keyspace, self._journal
         dirty, began_ns = keyspace.dirty, perf_counter_ns()
         outer_command, outer_caller = client.command, self.caller
         client.command, self.caller = command, client
@@ -284,14 +205,14 @@ class Dispatcher:
         if client.flags & CLIENT_CLOSING:
             return NO_REPLY
         if client.flags & CLIENT_NO_TOUCH and args[0].lower() != b"touch":
-            with self.keyspace.without_touching():
+            with self._keyspace.without_touching():
                 return self._admit(client, args)
         return self._admit(client, args)
 
     def _admit(self, client: Client, args: list[bytes]) -> bytes:
         """Check, then reject, postpone, queue or call a command (Redis: processCommand)."""
         try:
-            client.last_command = command = self.table.resolve(args, for_replay=bool(client.flags & CLIENT_MIGRATION))
+            client.last_command = command = self._table.resolve(args, for_replay=bool(client.flags & CLIENT_MIGRATION))
         except CommandError as unknown:
             return self.reject_unknown(client, args, unknown)
         rejection = self.check_admission(client, command, args) if command.takes(len(args)) else command.arity_error()
@@ -311,8 +232,8 @@ class Dispatcher:
 
     def _queue_select(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         index, transaction = integer_or_none(args[1]), client.transaction
-        if transaction is not None and index is not None and 0 <= index < len(self.keyspace.databases):
-            client.db = transaction.selections[len(transaction.commands)] = self.keyspace.databases[index]
+        if transaction is not None and index is not None and 0 <= index < len(self._keyspace.databases):
+            client.db = transaction.selections[len(transaction.commands)] = self._keyspace.databases[index]
         return client.queue(command, args)
 
     def _queue_cluster_wide(self, client: Client, command: Command, args: list[bytes]) -> bytes:
@@ -348,15 +269,8 @@ class Dispatcher:
             redirect = self.router.redirect(client, command, args)
             if redirect is not None:
                 return redirect
-        if self.check_mask and runs_here:
-            wanted = [(command, args)]
-            if command.name == "exec" and client.transaction is not None and not client.transaction.aborted:
-                wanted += client.queued_commands()
-            for bits, check in self._checks.values():
-                for each, each_args in wanted:
-                    error = check(client, each, each_args) if each.check_mask & bits else None
-                    if error is not None:
-                        return error
+        if self._admission.mask and runs_here and (error := self._admission.find_error(client, command, args)):
+            return error
         if flags & CLIENT_PUBSUB and client.resp is RESP2 and command.name not in ALLOWED_WHILE_SUBSCRIBED:
             return not_while_subscribed(command.name)
         uses_keyspace = command.is_write or not _KEYSPACE_FLAGS.isdisjoint(command.flags)
@@ -370,7 +284,11 @@ class Dispatcher:
         """Return the NOPERM error if the client's user may not run the command. `queued` is true during EXEC."""
         if client.user.is_unrestricted:
             return None
-        return self._check_acl(client, command, args, queued)
+        return self._users.check_permissions(client, command, args, queued)
+
+    def admit_growth(self, client: Client, size_bytes: int, more_bytes: int) -> None:
+        """Raise OOM unless a value may grow by `more_bytes` to `size_bytes`."""
+        self._hooks.admit_growth(client, size_bytes, more_bytes)
 
     def reject_unknown(self, client: Client, args: list[bytes], error: CommandError) -> bytes:
         """Return the reply to an unknown command, or disconnect a client that speaks HTTP."""
@@ -389,7 +307,7 @@ class Dispatcher:
         if command is not None and command.name == "exec":
             if client.transaction is not None:
                 # Monitors have already seen the MULTI (Redis: execCommandAbort).
-                self.on_exec_rejected(client, command, [b"EXEC"])
+                self._hooks.on_exec_rejected(client, command)
             client.end_transaction()
             if not isinstance(error, RedirectError):
                 reason = error.message if error.code == CommandError.code else str(error)
@@ -410,8 +328,8 @@ class Dispatcher:
 
     def filter_reply(self, client: Client, args: list[bytes], reply: bytes) -> bytes:
         """Return what to send of a reply, given CLIENT REPLY. Replicas get no replies."""
-        if client.flags & CLIENT_REPLICA and reply:
-            self.on_replica_reply(client, args, reply)
+        if client.flags & CLIENT_REPLICA and reply and client.feed is not None:
+            client.feed.on_unexpected_reply(client, args, reply)
             return NO_REPLY
         if client.flags & CLIENT_REPLY and client.blocked is None and client.reply_mode != b"on":
             is_message = client.command is not None and client.command.name in SUBSCRIPTION_COMMANDS
@@ -426,7 +344,7 @@ class Dispatcher:
     @property
     def commands_processed(self) -> int:
         """The number of executed commands, excluding rejected and queued ones."""
-        return sum(command.calls for command in self.table.original.values())
+        return sum(command.calls for command in self._table.original.values())
 
     def execute(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """Run a handler, notify the observers and track the keys that it reads. Errors are encoded as replies."""
@@ -439,8 +357,8 @@ class Dispatcher:
             reply = command.function(client, args)
         except Exception as error:
             reply = self._reply_to_exception(client, command, args, error)
-        if client.flags & CLIENT_TRACKING and self.tracking is not None:
-            self.tracking.remember(client, command, args)
+        if client.flags & CLIENT_TRACKING:
+            self._hooks.track_read(client, command, args)
         if observers:
             took_ns = perf_counter_ns() - started_ns
             for observer in observers:

@@ -31,7 +31,7 @@ def journal_written_keys(client: Client, command: Command, args: list[bytes]) ->
     If that fails too, or the write changes whole databases, the process exits, as Redis does after any such error. The
     replicas and the AOF still have the data from before the command.
     """
-    keyspace, journal = client.db.keyspace, client.dispatcher.journal
+    keyspace, journal = client.db.keyspace, client.context.journal
     if journal.active and command.name in _WHOLE_DATABASE_WRITES:
         panic(f"the command '{command.name}' may have been applied in part")
     accesses = command.key_accesses(args)
@@ -46,7 +46,7 @@ def journal_written_keys(client: Client, command: Command, args: list[bytes]) ->
 
 def journal_keys(client: Client, command_name: str, databases: list[Database], names: Collection[bytes]) -> None:
     """Like `journal_written_keys`, for keys that need not be arguments of the command."""
-    keyspace, journal = client.db.keyspace, client.dispatcher.journal
+    keyspace, journal = client.db.keyspace, client.context.journal
     journal.begin()
     try:
         for database in databases:

@@ -6,12 +6,8 @@ that does not match one gets the full checks. Permits are stored with the user, 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
-
 from ...native.binding import overridden_in_c
 from ...protocol.arguments.glob import matches
-from ..acl.user import Patterns
 from ..client import (
     CLIENT_MIGRATION,
     CLIENT_MULTI,
@@ -23,8 +19,7 @@ from ..client import (
     Client,
 )
 from ..command import CHECK_CHANNELS, CHECK_KEYS, Command
-
-Action = Callable[[Client, Command, list[bytes]], bytes]
+from ..interfaces import Action, Permit
 
 DATABASE_SHIFT = 22
 """A client's permits are filed under its flags, with the number of its database in the bits from here on."""
@@ -39,24 +34,6 @@ _CACHEABLE_FLAGS = (
     | CLIENT_TRACKING
 )
 """With any other flag, every command of a client gets the full checks."""
-
-
-@dataclass(frozen=True, slots=True)
-class Permit:
-    """Admits one command for a user, in one database and with one set of client flags.
-
-    Attributes:
-        action: What to do instead of calling the command.
-        check_mask: The permit is suspended while an admission check has one of these bits.
-        patterns: Each key must match one of them.
-        is_routed: Whether the keys must be in one slot that this node serves.
-    """
-
-    command: Command
-    action: Action | None
-    check_mask: int
-    patterns: Patterns
-    is_routed: bool
 
 
 def grant_permit(client: Client, command: Command, name: bytes, action: Action | None = None) -> None:
@@ -82,7 +59,7 @@ def find_permit(client: Client, args: list[bytes]) -> Permit | None:
     except KeyError:
         return None
     command = permit.command
-    if permit.check_mask & client.dispatcher.check_mask or not command.args_min <= len(args) <= command.args_max:
+    if permit.check_mask & client.context.admission.mask or not command.args_min <= len(args) <= command.args_max:
         return None
     if permit.is_routed and database.served is not None:
         slot = command.common_slot(args)

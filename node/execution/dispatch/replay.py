@@ -65,6 +65,8 @@ class Replayer:
 
     def __init__(self, client: Client, on_error: Callable[[bytes, str], None]) -> None:
         self._on_error = on_error
+        self._context = client.context
+        self._blocking = client.blocking
         self._dispatcher = client.dispatcher
         self._client = client
         client.silent = True
@@ -76,7 +78,7 @@ class Replayer:
         self.ack_wanted = False
         self.records: list[bytes] = []
         """The member records that have arrived, for the caller to take."""
-        table = self._dispatcher.table
+        table = self._context.table
         self._special = frozenset((*map(table.get, _SPECIAL + _CHECKED), *table.renamed))
 
     def discard_open_transaction(self) -> None:
@@ -92,12 +94,12 @@ class Replayer:
             self._apply_in_order(commands)
         finally:
             dispatcher.caller = outer
-        if self._dispatcher.keyspace.ready:
-            self._dispatcher.blocking.serve_ready()
+        if self._context.keyspace.ready:
+            self._blocking.serve_ready()
 
     def _apply_in_order(self, commands: list[list[bytes]]) -> None:
         client, dispatcher = self._client, self._dispatcher
-        with dispatcher.expiry_rule.applying():
+        with self._context.keyspace.expiry_rule.applying():
             for first in range(0, len(commands), PREFETCHED_KEYS):
                 batch = commands[first : first + PREFETCHED_KEYS]
                 _prefetch(client.db, batch)
@@ -113,7 +115,7 @@ class Replayer:
 
     def _resolve(self, requests: list[list[bytes]]) -> list[tuple[Command | None, list[bytes]]]:
         """Pair each request with its command, or with None if it is special or needs a full lookup."""
-        by_name, special = self._dispatcher.table.by_name, self._special
+        by_name, special = self._context.table.by_name, self._special
         resolved = []
         for args in requests:
             command = by_name.get(args[0])
@@ -160,9 +162,9 @@ class Replayer:
 
     def _check_requirements(self, commands: list[list[bytes]]) -> None:
         """Raise ReplayError if a command needs a module or a database that this node lacks."""
-        may_skip = self._dispatcher.state.is_loading and self._dispatcher.config.aof_skip_failed_commands
+        may_skip = self._context.state.is_loading and self._context.config.aof_skip_failed_commands
         for args in commands:
-            command = self._dispatcher.table.find_for_replay(args)
+            command = self._context.table.find_for_replay(args)
             if b"." in args[0] and (command is None or (command.module and not (may_skip or command.takes(len(args))))):
                 name = user_data(args[0][:64].decode(errors="replace"))
                 raise ReplayError(f"no loaded module has the command '{name}': load the version that wrote it")
@@ -170,10 +172,10 @@ class Replayer:
                 continue
             if command.name in ("restore", "restore-asking") and args[3].startswith(_MODULE_PAYLOAD):
                 try:
-                    load_value(args[3], self._dispatcher.config, verify_checksum=False)
+                    load_value(args[3], self._context.config, verify_checksum=False)
                 except RdbFormatError as error:
                     raise ReplayError(error.reason) from None
-            if any(index >= len(self._dispatcher.keyspace.databases) for index, _ in command.named_databases(args)):
+            if any(index >= len(self._context.keyspace.databases) for index, _ in command.named_databases(args)):
                 raise ReplayError(
                     "a replicated command selects a database that this node lacks: configure more databases"
                 )
@@ -184,11 +186,11 @@ class Replayer:
                 self._on_getack(args[2:])
             return
         if is_setslot(args):
-            self._dispatcher.journal.open_slots.apply(args)
+            self._context.journal.open_slots.apply(args)
             if self._dispatcher.router is not None:
                 self._dispatcher.router.update_replicated_slots()
             return
-        table, unwrapped = self._dispatcher.table, unwrap_optional(args)
+        table, unwrapped = self._context.table, unwrap_optional(args)
         if unwrapped is not args and table.find_for_replay(unwrapped) is None:
             return  # An optional command of a later version.
         args = unwrapped
@@ -213,8 +215,8 @@ class Replayer:
             case [_, kind] if kind == SAVE:
                 self.save_wanted = True
             case [_, kind, value] if kind == EPOCH:
-                self._dispatcher.journal.epoch.apply(value)
-            case [_, kind, value] if kind == RECORD and not self._dispatcher.state.is_loading:
+                self._context.journal.epoch.apply(value)
+            case [_, kind, value] if kind == RECORD and not self._context.state.is_loading:
                 self.records.append(value)
 
     def _on_error_reply(self, reply: bytes, name: str) -> None:

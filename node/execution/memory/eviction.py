@@ -24,8 +24,10 @@ from ...storage.keyspace.accesses import Accesses, AccessMetric
 from ...storage.keyspace.sizes import key_bytes
 from ...storage.lazy_free import LazyFree
 from ..admission import Admission
+from ..blocking import Blocking
 from ..client import CLIENT_TRUSTED, Client
 from ..command import CHECK_DENYOOM, Command
+from ..context import NodeContext
 from ..dispatch.dispatcher import Dispatcher
 from ..observability.latency import LatencyMonitor
 from .client_eviction import ClientEviction
@@ -66,6 +68,8 @@ SAMPLES = 5
 class Eviction:
     """Evicts keys. `evict_if_needed` runs after each event-loop iteration, and `step` in a background task."""
 
+    context: NodeContext
+    blocking: Blocking
     dispatcher: Dispatcher
     reactor: Reactor
     clients: dict[int, Client]
@@ -81,10 +85,10 @@ class Eviction:
     """Called when memory is over the limit and no key can be evicted."""
 
     def __post_init__(self) -> None:
-        self._config = self.dispatcher.config
-        self._keyspace = self.dispatcher.keyspace
-        self._state = self.dispatcher.state
-        self._started_ms = self.dispatcher.clock.unix_ms
+        self._config = self.context.config
+        self._keyspace = self.context.keyspace
+        self._state = self.context.state
+        self._started_ms = self.context.clock.unix_ms
         self._policy = POLICIES["noeviction"]
         self._candidates: Candidates | None = None
         self.accesses: Accesses | None = None
@@ -135,7 +139,7 @@ class Eviction:
 
     def _set_metric(self, metric: AccessMetric | None) -> None:
         self.accesses = (
-            None if metric is None else Accesses(metric, self.dispatcher.clock, self._keyspace.rng, self._started_ms)
+            None if metric is None else Accesses(metric, self.context.clock, self._keyspace.rng, self._started_ms)
         )
         self._keyspace.track_accesses(self.accesses)
 
@@ -158,7 +162,7 @@ class Eviction:
         for client in self.clients.values():
             if (connection := client.connection) is None:
                 continue
-            if client.out and not connection.writing and client.replica is None:
+            if client.out and not connection.writing and client.feed is None:
                 transient_bytes += buffer_bytes(client.out)
             if connection.parser.pending_bytes and connection.parser.expected_bytes >= limit_bytes:
                 transient_bytes += connection.parser.held_max_bytes
@@ -173,7 +177,7 @@ class Eviction:
         self._excluded_bytes = self.not_counted_bytes() + self._transient_bytes() if over_bytes > 0 else 0
         over_bytes -= self._excluded_bytes
         self._excess_bytes = over_bytes + limit_bytes // SLACK_SHARE if over_bytes > 0 else 0
-        now_ms = self.dispatcher.clock.monotonic_ms
+        now_ms = self.context.clock.monotonic_ms
         if over_bytes > 0:
             self._exceeded_since_ms = self._exceeded_since_ms or now_ms
         elif self._exceeded_since_ms:
@@ -196,13 +200,13 @@ class Eviction:
         return not (
             self._state.is_loading
             or is_follower
-            or self.dispatcher.blocking.pauses.active
-            or self.dispatcher.expiry_rule.is_halted
+            or self.blocking.pauses.active
+            or self.context.keyspace.expiry_rule.is_halted
         )
 
     def _may_evict(self) -> bool:
         """Return whether keys may be evicted now, which they may not during a script or transaction."""
-        return self._applies() and self.dispatcher.journal.held is None
+        return self._applies() and self.context.journal.held is None
 
     def on_large_request(self, commands: list[list[bytes]]) -> None:
         """Check the limit after receiving more of a large request, which is `commands[0]` if it is complete."""
@@ -246,7 +250,9 @@ class Eviction:
 
     def _has_candidates(self) -> bool:
         return (
-            self._candidates is not None and not self.dispatcher.expiry_rule.is_importing and self._candidates.has_any()
+            self._candidates is not None
+            and not self.context.keyspace.expiry_rule.is_importing
+            and self._candidates.has_any()
         )
 
     def evict_if_needed(self) -> None:
@@ -311,14 +317,14 @@ class Eviction:
             self.latency.add("eviction-cycle", perf_counter_ns() - ends_ns + duration_ns)
             # During admission, a listener's writes would count as the command's. The dispatcher serves the keys then.
             if self._keyspace.ready and self.dispatcher.caller is None:
-                self.dispatcher.blocking.serve_ready()
+                self.blocking.serve_ready()
         return self._excess_bytes <= 0
 
     def _evict(self, ends_ns: int) -> bool:
         """Evict until enough is freed, time is up or a value awaits lazy freeing. Return False if keys run out."""
-        if self._candidates is None or self.dispatcher.expiry_rule.is_importing:
+        if self._candidates is None or self.context.keyspace.expiry_rule.is_importing:
             return False
-        keyspace, journal, used_bytes = self._keyspace, self.dispatcher.journal, self.allocated.latest
+        keyspace, journal, used_bytes = self._keyspace, self.context.journal, self.allocated.latest
         name, counted = (b"UNLINK", 1) if self._config.lazyfree_lazy_eviction else (b"DEL", 0)
         # Allocations by observers, such as invalidation messages, would distort the measurement.
         is_measured = self.allocated.is_current and not keyspace.observers
@@ -341,9 +347,9 @@ class Eviction:
         if is_enabled is not self._is_checking:
             self._is_checking = is_enabled
             if is_enabled:
-                self.dispatcher.add_admission_check(Admission.MAXMEMORY, CHECK_DENYOOM, self._check_admission)
+                self.context.admission.add(Admission.MAXMEMORY, CHECK_DENYOOM, self._check_admission)
             else:
-                self.dispatcher.remove_admission_check(Admission.MAXMEMORY)
+                self.context.admission.remove(Admission.MAXMEMORY)
 
     def check_request_size(self, command: Command, args: list[bytes]) -> CommandError | None:
         """Return OOM for a write that is larger than the limit. Receiving one enables the admission check."""
@@ -384,7 +390,7 @@ class Eviction:
 
     def stats_fields(self) -> dict[str, object]:
         since_ms = self._exceeded_since_ms
-        exceeded_ms = self.dispatcher.clock.monotonic_ms - since_ms if since_ms else 0
+        exceeded_ms = self.context.clock.monotonic_ms - since_ms if since_ms else 0
         return {
             "evicted_keys": self.evicted_keys,
             "total_eviction_exceeded_time": self._exceeded_ms + exceeded_ms,

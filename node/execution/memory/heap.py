@@ -15,11 +15,9 @@ import mmap
 from collections.abc import Callable, Iterator
 from time import perf_counter_ns
 
-from ...config.config import Config
 from ...host.allocated import allocator_stats
-from ...host.clock import Clock
 from ...native.binding import native
-from ...storage.keyspace.keyspace import Keyspace
+from ..context import NodeContext
 from ..dispatch.dispatcher import Dispatcher
 
 PROBE_SIZES_BYTES = (1 << 20, 1 << 16, 1 << 14)
@@ -55,15 +53,14 @@ class Heap:
 
     def __init__(
         self,
-        config: Config,
-        clock: Clock,
-        keyspace: Keyspace,
+        context: NodeContext,
         dispatcher: Dispatcher,
         counter_ns: Callable[[], int] = perf_counter_ns,
     ) -> None:
-        self._config = config
-        self._clock = clock
-        self._keyspace = keyspace
+        self._config = context.config
+        self._clock = context.clock
+        self._keyspace = context.keyspace
+        self._context = context
         self._dispatcher = dispatcher
         self._counter_ns = counter_ns
         self._library: ctypes.PyDLL | None = None
@@ -144,7 +141,7 @@ class Heap:
         """Start a scan if one is due and the node has been active since the last. Return whether it started."""
         if self._library is None or self._clock.monotonic_ms < self._next_scan_ms:
             return False
-        polls = sum(self._dispatcher.table.original[name].calls for name in _POLLS)
+        polls = sum(self._context.table.original[name].calls for name in _POLLS)
         activity = (self._dispatcher.commands_processed - polls, self._keyspace.dirty)
         if activity == self._last_activity:
             self._next_scan_ms = self._clock.monotonic_ms + INTERVAL_MS

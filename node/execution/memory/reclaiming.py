@@ -18,7 +18,8 @@ from ...storage.keyspace.expiry_rule import ExpiryPolicy
 from ...storage.lazy_free import LazyFree
 from ...storage.types.hash.operations import expire_due
 from ...storage.types.stream.idempotency import expire_idempotent_ids
-from ..dispatch.dispatcher import Dispatcher
+from ..blocking import Blocking
+from ..context import NodeContext
 from ..observability.latency import LatencyMonitor
 from .defrag import Defragmenter
 from .eviction import Eviction
@@ -61,7 +62,8 @@ async def _throttle(took_ns: int, percent: int) -> None:
 class Reclaimer:
     """Runs reclamation `hz` times a second, and continuously while work remains."""
 
-    dispatcher: Dispatcher
+    context: NodeContext
+    blocking: Blocking
     reactor: Reactor
     stats: Stats
     latency: LatencyMonitor
@@ -72,9 +74,9 @@ class Reclaimer:
     counter_ns: Callable[[], int] = perf_counter_ns
 
     def __post_init__(self) -> None:
-        self._clock = self.dispatcher.clock
-        self._keyspace = self.dispatcher.keyspace
-        self._state = self.dispatcher.state
+        self._clock = self.context.clock
+        self._keyspace = self.context.keyspace
+        self._state = self.context.state
         self._next_database = 0
         self._reads = 0
         self._is_idle = False
@@ -111,7 +113,7 @@ class Reclaimer:
         """Delete expired keys and fields in each database. Return whether more remain."""
         has_more = self._delete_due(has_time)
         if self._keyspace.ready:
-            self.dispatcher.blocking.serve_ready()
+            self.blocking.serve_ready()
         return has_more
 
     def _delete_due(self, has_time: Callable[[], bool]) -> bool:
@@ -150,7 +152,7 @@ class Reclaimer:
     async def run(self) -> None:
         """Reclaim memory until cancelled."""
         while True:
-            await trio.sleep(seconds_to_tick(self._state.cron_slowdown / max(1, self.dispatcher.config.hz)))
+            await trio.sleep(seconds_to_tick(self._state.cron_slowdown / max(1, self.context.config.hz)))
             with self.reactor.without_lingering():
                 while took_ns := self._timed("expire-cycle", self.slice):
                     await _throttle(took_ns, self._percent())
@@ -180,5 +182,5 @@ class Reclaimer:
             or any(each.unpacked.is_behind(len(each)) for each in databases)
         ):
             return URGENT_CPU_PERCENT
-        effort: int = self.dispatcher.config.active_expire_effort
+        effort: int = self.context.config.active_expire_effort
         return CPU_PERCENT + CPU_PERCENT_PER_EFFORT * (effort - 1)

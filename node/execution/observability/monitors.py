@@ -54,7 +54,7 @@ class Monitors:
             self.show(client, command, args)
 
     def show(self, client: Client, command: Command, args: list[bytes]) -> None:
-        if client.dispatcher.state.is_loading or not self._clients:
+        if client.context.state.is_loading or not self._clients:
             return
         seconds, microseconds = divmod(client.clock.uncached_unix_us(), 1_000_000)
         words = b" ".join(map(quote, redacted(command, args)))

@@ -12,6 +12,7 @@ from ...networking.traffic import request_bytes
 from ...protocol.errors import CommandError
 from ..client import CLIENT_SCRIPT, Client
 from ..command import Command
+from ..context import NodeContext
 from ..dispatch.dispatcher import UNLIMITED, Dispatcher, Observer
 from ..histogram import UNTRACKED
 from .command_log import CommandLog, SlowTotals
@@ -45,9 +46,10 @@ class _RequestSizes:
 class Observation:
     """Owns the command logs and the command observers."""
 
-    def __init__(self, dispatcher: Dispatcher, latency: LatencyMonitor) -> None:
-        self._config = config = dispatcher.config
-        self._clock = dispatcher.clock
+    def __init__(self, context: NodeContext, dispatcher: Dispatcher, latency: LatencyMonitor) -> None:
+        self._config = config = context.config
+        self._clock = context.clock
+        self._context = context
         self._dispatcher = dispatcher
         self.slow = CommandLog()
         self.slow_totals: defaultdict[Command, SlowTotals] = defaultdict(SlowTotals)
@@ -121,7 +123,7 @@ class Observation:
     def reset_latencies(self) -> None:
         """Reset the per-command latency histograms, or disable them if latency-tracking is off."""
         latencies = None if self._config.latency_tracking else UNTRACKED
-        for command in self._dispatcher.table.original.values():
+        for command in self._context.table.original.values():
             command.latencies = latencies
 
     def log_slow_command(
@@ -141,7 +143,7 @@ class Observation:
         """Log a complete request that took several reads, if it exceeds the threshold. O(arguments)."""
         if self._config.commandlog_request_larger_than >= MULTI_READ_REQUEST_BYTES:
             try:
-                command = self._dispatcher.table.resolve(args)
+                command = self._context.table.resolve(args)
             except CommandError:
                 return
             self.log_request(client, command, args)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from ...host.allocated import Allocated
 from ...networking.reactor import Reactor
 from ...networking.traffic import Stats
+from ..context import NodeContext
 from ..dispatch.dispatcher import Dispatcher
 
 SAMPLES = 16
@@ -41,6 +42,7 @@ class Rate:
 class Sampler:
     """Samples the rates and the peak memory use that INFO reports."""
 
+    context: NodeContext
     dispatcher: Dispatcher
     reactor: Reactor
     stats: Stats
@@ -57,7 +59,7 @@ class Sampler:
         self.peak_bytes = self.peak_unix_ms = 0
 
     def cron(self) -> None:
-        now_ms = self.dispatcher.clock.monotonic_ms
+        now_ms = self.context.clock.monotonic_ms
         # Adding up the counters of all commands would take a tenth of an idle node's time.
         received_bytes = self.stats.net_input_bytes + self.stats.net_repl_input_bytes
         if received_bytes != self._received_bytes:
@@ -73,5 +75,5 @@ class Sampler:
         """Measure the used memory, update the peak and return the measurement."""
         used = self.allocated.measure()
         if used > self.peak_bytes:
-            self.peak_bytes, self.peak_unix_ms = used, self.dispatcher.clock.unix_ms
+            self.peak_bytes, self.peak_unix_ms = used, self.context.clock.unix_ms
         return used

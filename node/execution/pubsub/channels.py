@@ -73,7 +73,7 @@ class Topic:
 class PubSub:
     """This node's subscriptions. `publish` delivers to local subscribers only."""
 
-    __slots__ = ("_matchers", "channels", "on_change", "patterns", "peers", "shard_channels")
+    __slots__ = ("_matchers", "channels", "patterns", "peers", "shard_channels")
 
     def __init__(self) -> None:
         self.channels = Topic(b"")
@@ -81,8 +81,6 @@ class PubSub:
         self.shard_channels = Topic(b"s")
         self._matchers: dict[bytes, Matcher] = {}
         """The compiled form of each subscribed pattern."""
-        self.on_change: Callable[[Topic, bytes, bool], None] = lambda topic, name, present: None
-        """Called with True when a name gains its first subscriber, and with False when it loses its last."""
         self.peers: Peers | None = None
         """The links to other nodes, or None outside cluster mode."""
 
@@ -142,7 +140,8 @@ class PubSub:
             if topic.add(client, name):
                 if matches is not None:
                     self._matchers[name] = matches
-                self.on_change(topic, name, True)
+                if self.peers is not None:
+                    self.peers.on_subscription_change(topic, name, True)
             confirmations.append(self._confirmation(client, topic, b"subscribe", name))
         client.flags |= CLIENT_PUBSUB
         if client.connection is not None:
@@ -165,7 +164,8 @@ class PubSub:
         if topic.discard(client, name):
             if topic is self.patterns:
                 del self._matchers[name]
-            self.on_change(topic, name, False)
+            if self.peers is not None:
+                self.peers.on_subscription_change(topic, name, False)
 
     @staticmethod
     def _leave(client: Client) -> None:

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ...config.config import Config
 from ...config.special import NOTIFY_ALL
 from ...storage.keyspace.database import Database
-from ...storage.keyspace.keyspace import Keyspace
 from ...storage.keyspace.observer import Event, SubkeyEvent
 from ...storage.types.base import VALUE_TYPES
+from ..context import NodeContext
 from ..dispatch.dispatcher import Dispatcher
 
 if TYPE_CHECKING:
@@ -44,9 +43,10 @@ CLASS_OF_EVENT = {
 class KeyspaceEvents:
     """Observes the keyspace while notify-keyspace-events is set, and publishes the events on this node."""
 
-    def __init__(self, config: Config, keyspace: Keyspace, dispatcher: Dispatcher, pubsub: PubSub) -> None:
-        self._config = config
-        self._keyspace = keyspace
+    def __init__(self, context: NodeContext, dispatcher: Dispatcher, pubsub: PubSub) -> None:
+        self._config = context.config
+        self._keyspace = context.keyspace
+        self._context = context
         self._dispatcher = dispatcher
         self._pubsub = pubsub
         self._wanted: frozenset[bytes] = frozenset()
@@ -60,7 +60,7 @@ class KeyspaceEvents:
         """Apply notify-keyspace-events to the current commands."""
         letters = self._config.notify_keyspace_events
         letters += NOTIFY_ALL if "A" in letters else ""
-        commands = self._dispatcher.table.each() if letters else ()
+        commands = self._context.table.each() if letters else ()
         by_group = CLASS_OF_GROUP | {each.group: each.event_class for each in VALUE_TYPES}
         classes = {
             event: by_group.get(each.group, GENERIC) for each in commands for event in (each.event, *each.other_events)

@@ -170,11 +170,11 @@ class Peers:
         """The number of messages lost because the receiving node or its connection failed."""
         self.is_delivering = False
         """True while a message that was published on another node is passed to local subscribers."""
-        pubsub.on_change = self._on_subscription_change
+        pubsub.peers = self
 
     # -- Receiving from other nodes
 
-    def _on_subscription_change(self, topic: Topic, name: bytes, present: bool) -> None:
+    def on_subscription_change(self, topic: Topic, name: bytes, present: bool) -> None:
         if topic is not self._pubsub.patterns:
             self._channels[key_slot(name)] += 1 if present else -1
         if not present or topic is self._pubsub.shard_channels:

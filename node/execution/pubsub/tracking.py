@@ -18,6 +18,7 @@ from ...storage.keyspace.database import Database
 from ...storage.keyspace.observer import Event
 from ..client import CLIENT_CACHING, CLIENT_PUBSUB, CLIENT_TRACKING, Client, TrackingState
 from ..command import Command
+from ..context import NodeContext
 from ..dispatch.dispatcher import Dispatcher
 
 CHANNEL = b"__redis__:invalidate"
@@ -46,10 +47,13 @@ _NO_KEYS: Holders = {}
 class Tracking:
     """The tracking table. It observes the keyspace while any client has tracking enabled."""
 
-    def __init__(self, dispatcher: Dispatcher, reactor: Reactor, clients: dict[int, Client]) -> None:
-        self._config = dispatcher.config
+    def __init__(
+        self, context: NodeContext, dispatcher: Dispatcher, reactor: Reactor, clients: dict[int, Client]
+    ) -> None:
+        self._config = context.config
+        self._context = context
         self._dispatcher = dispatcher
-        self._keyspace = dispatcher.keyspace
+        self._keyspace = context.keyspace
         self._reactor = reactor
         self._clients_by_id = clients
         self._clients: dict[TrackingState, None] = {}
@@ -212,7 +216,7 @@ class Tracking:
 
     def _recipients(self, clients: Iterable[TrackingState]) -> list[TrackingState]:
         """On a replica, leave out gateways: the primary reports the same changes to them."""
-        return [each for each in clients if each.client.backend is None or not self._dispatcher.state.is_replica]
+        return [each for each in clients if each.client.backend is None or not self._context.state.is_replica]
 
     def on_fault(self) -> None:
         return None

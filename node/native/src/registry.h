@@ -8,6 +8,8 @@
 #define EACH_CLASS(X) \
     X("storage.keyspace.accesses", Accesses, accesses, ACCESSES_SLOTS) \
     X("storage.journal.backlog", Backlog, backlog, BACKLOG_SLOTS) \
+    X("execution.admission", AdmissionChecks, admission, ADMISSION_SLOTS) \
+    X("execution.context", NodeContext, context, CONTEXT_SLOTS) \
     X("execution.client", Client, client, CLIENT_SLOTS) \
     X("host.clock", Clock, clock, CLOCK_SLOTS) \
     X("execution.command", Command, command, COMMAND_SLOTS) \
@@ -40,13 +42,15 @@
     X("execution.acl.user", User, user, USER_SLOTS) \
     X("execution.client", Transaction, transaction, TRANSACTION_SLOTS) \
     X("execution.blocking", Blocking, blocking, NO_SLOTS) \
-    X("execution.dispatch.permits", Permit, permit, PERMIT_SLOTS)
+    X("execution.interfaces", Permit, permit, PERMIT_SLOTS)
 
 #define ACCESSES_SLOTS(X) X(_since_ms) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
+#define ADMISSION_SLOTS(X) X(mask)
+#define CONTEXT_SLOTS(X) X(admission)
 #define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
 #define CLIENT_SLOTS(X) \
     X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) \
-    X(pushed) X(backend) X(replica) X(resp) X(running) X(silent) X(tracking) X(dispatcher) X(only_slot) \
+    X(pushed) X(backend) X(feed) X(context) X(resp) X(running) X(silent) X(tracking) X(dispatcher) X(only_slot) \
     X(transaction) X(user) X(waiting_offset) X(commands_processed) X(net_input_bytes) X(net_output_bytes) \
     X(pipelined_commands) X(pipelines) X(reads_processed)
 #define CLOCK_SLOTS(X) X(monotonic_ms) X(stale_at_ns) X(unix_ms)
@@ -60,7 +64,7 @@
     X(accesses) X(expires) X(pinned_slot) X(index) X(keyspace) X(listener) X(served) X(size) X(slots) \
     X(subexpires)
 #define DISPATCHER_SLOTS(X) \
-    X(blocking) X(caller) X(check_mask) X(clock) X(journal) X(keyspace) X(observers) X(on_slow_command) \
+    X(blocking) X(caller) X(_clock) X(_journal) X(_keyspace) X(observers) X(on_slow_command) \
     X(reply_max_bytes) X(slow_ns)
 #define ENGINE_SLOTS(X) X(_host) X(_interpreter) X(_memory_max_bytes)
 #define ENTRY_WRITER_SLOTS(X) X(expires) X(mappings) X(progress)

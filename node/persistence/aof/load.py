@@ -15,7 +15,7 @@ from time import perf_counter
 from typing import BinaryIO, Final
 
 from ...execution.client import Client
-from ...execution.dispatch.dispatcher import Dispatcher
+from ...execution.context import NodeContext
 from ...execution.dispatch.replay import UNKNOWN, Replayer, ReplayError
 from ...host.logging import user_data
 from ...protocol.errors import is_internal_error, is_missing_dependency
@@ -38,18 +38,18 @@ class AofLoad:
 
     def __init__(
         self,
-        dispatcher: Dispatcher,
+        context: NodeContext,
         files: AofFiles,
         create_client: Callable[[], Client],
         load_functions: Callable[[list[bytes]], None],
     ) -> None:
         self._create_client = create_client
         self._load_functions = load_functions
-        self._dispatcher = dispatcher
+        self._context = context
         self.keys_loaded = 0
         self.bytes_total = 0
         self.bytes_loaded = 0
-        self.started = self._dispatcher.clock.instant()
+        self.started = self._context.clock.instant()
         self.aux: dict[bytes, bytes] = {}
         """RDB AUX fields. Includes `repl-id` and the final `repl-offset` if the files record them."""
         self.expired: list[tuple[int, bytes]] = []
@@ -119,15 +119,15 @@ class AofLoad:
     def _create_snapshot_load(self, path: Path) -> FileLoad:
         return FileLoad(
             path,
-            self._dispatcher.keyspace,
-            self._dispatcher.config,
+            self._context.keyspace,
+            self._context.config,
             # Expired keys are deleted by a command in an incremental file, or by normal expiry.
             expired_before_ms=None,
-            verify_checksum=self._dispatcher.config.rdbchecksum and self._dispatcher.state.verifies_checksums,
+            verify_checksum=self._context.config.rdbchecksum and self._context.state.verifies_checksums,
         )
 
     def _read_snapshot(self, load: FileLoad, file: BinaryIO, name: str) -> Iterator[int]:
-        is_base = name != self._dispatcher.config.appendfilename
+        is_base = name != self._context.config.appendfilename
         log.info("Reading RDB base file on AOF loading..." if is_base else "Reading RDB preamble from AOF file...")
         before = self.bytes_loaded
         try:
@@ -138,10 +138,10 @@ class AofLoad:
             log.warning("Error reading the RDB base file %s, AOF loading aborted: %s", name, error)
             raise LoadError("Fatal error loading the append-only file's base, check server logs.") from error
         self.aux = load.reader.aux
-        self._dispatcher.journal.load_aux(load.aux)
+        self._context.journal.load_aux(load.aux)
         self.keys_loaded += load.keys_loaded
         self._load_functions(load.reader.functions)
-        log_metadata(load.reader, self._dispatcher.clock.unix_ms)
+        log_metadata(load.reader, self._context.clock.unix_ms)
 
     def _handle_truncation(self, path: Path, commands: _CommandReader, is_last: bool) -> None:
         """Truncate an incomplete tail if that is allowed, and raise LoadError otherwise."""
@@ -152,7 +152,7 @@ class AofLoad:
             log.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", name)
             commands.applied = _transaction_start(path, commands.applied)
         valid_size = commands.applied
-        if self._dispatcher.config.aof_load_truncated:
+        if self._context.config.aof_load_truncated:
             log.warning("!!! Warning: short read while loading the AOF file %s!!!", name)
             log.warning("!!! Truncating the AOF %s at offset %d !!!", name, valid_size)
             if not is_last:
@@ -257,7 +257,7 @@ class _CommandReader:
             raise ReplayError(f"Unknown command '{command}' reading the append only file {self._name}")
         reason = user_data(reply[1:-2].decode(errors="replace"))
         loads_functions = name in ("function|load", "function|restore")
-        may_be_local = loads_functions or is_internal_error(reply) or self._client.dispatcher.table.is_custom(name)
+        may_be_local = loads_functions or is_internal_error(reply) or self._client.context.table.is_custom(name)
         if (may_be_local or is_missing_dependency(reply)) and not self._client.config.aof_skip_failed_commands:
             raise ReplayError(
                 f"The command '{name}' in the append only file {self._name} failed: {reason}. Fix that error, "

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import enum
 import logging
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,10 +18,11 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...config.kinds import ConfigError
 from ...execution.admission import Admission
+from ...execution.blocking import Blocking
 from ...execution.client import CLIENT_PRIMARY, Client
 from ...execution.command import CHECK_ANY, CHECK_WRITE, Command
 from ...execution.connection import close_unanswered
-from ...execution.dispatch.dispatcher import Dispatcher
+from ...execution.context import NodeContext
 from ...execution.observability.latency import LatencyMonitor
 from ...host.files import write_snapshot_file
 from ...host.internal_errors import panic
@@ -32,7 +32,7 @@ from ...storage.codecs.errors import LoadError
 from ...storage.journal.backlog import Backlog
 from ..fsync_thread import Disk
 from ..latest import position_aux
-from ..snapshots import Persistence
+from ..snapshots import Persistence, ReplicationHistory
 from .directory import AofFiles
 from .rewrite import AofRewriter
 from .writer import AofWriter
@@ -57,6 +57,22 @@ class BacklogOwner(Protocol):
     def open_backlog(self) -> None: ...
 
 
+class AofSource(ReplicationHistory, Protocol):
+    """The replication stream that the AOF records."""
+
+    @property
+    def primary(self) -> BacklogOwner: ...
+    def on_unsynced_writes(self) -> None:
+        """Handle a failure of `appendfsync always`, after which the latest writes must not be acknowledged."""
+
+
+class AofHooks(Protocol):
+    """What the AOF needs from the layers above."""
+
+    @property
+    def replication(self) -> AofSource: ...
+
+
 class State(enum.Enum):
     """The state of the append-only file."""
 
@@ -70,20 +86,19 @@ class State(enum.Enum):
 class AppendOnlyFile:
     """Writes the journal to the AOF. Call `open` at startup; `flush` then runs before replies are sent."""
 
-    dispatcher: Dispatcher
+    context: NodeContext
+    blocking: Blocking
     reactor: Reactor
     clients: dict[int, Client]
     latency: LatencyMonitor
     persistence: Persistence
+    hooks: AofHooks
 
     def __post_init__(self) -> None:
-        self._config = self.dispatcher.config
-        self._clock = self.dispatcher.clock
-        self._journal = self.dispatcher.journal
+        self._config = self.context.config
+        self._clock = self.context.clock
+        self._journal = self.context.journal
         self.state = State.OFF
-        self.source: BacklogOwner
-        self.on_unsynced_writes: Callable[[], None]
-        """Called when `appendfsync always` has failed, so that the latest writes must not be acknowledged."""
         self.flush_sleep_us = 0
         """An artificial delay before each write (DEBUG AOF-FLUSH-SLEEP)."""
         self.error: OSError | None = None
@@ -135,7 +150,7 @@ class AppendOnlyFile:
 
     def _select_header(self) -> bytes:
         """Return the SELECT that starts a new file on a replica. On a primary, make the journal emit one."""
-        database = self.persistence.replication.link_database
+        database = self.hooks.replication.link_database
         if database is None:
             self._journal.database = -1
             return b""
@@ -189,8 +204,8 @@ class AppendOnlyFile:
         """Record that a rewrite has finished, so the files now contain the dataset."""
         if self.is_waiting:
             self.state = State.ON
-            self.dispatcher.remove_admission_check(Admission.AOF_REBUILD)
-            self.dispatcher.blocking.check_conditions()
+            self.context.admission.remove(Admission.AOF_REBUILD)
+            self.blocking.check_conditions()
 
     @property
     def size(self) -> int:
@@ -246,7 +261,7 @@ class AppendOnlyFile:
         config = self._config
         policy = config.appendfsync
         if writer.sync_job and writer.poll_sync():
-            self.dispatcher.blocking.check_conditions()
+            self.blocking.check_conditions()
         if writer.offset != self._journal.offset:
             if policy == "everysec" and writer.sync_job and not force and self._may_postpone():
                 return
@@ -269,7 +284,7 @@ class AppendOnlyFile:
 
     def _sync(self, writer: AofWriter) -> None:
         writer.sync()
-        self.dispatcher.blocking.check_conditions()
+        self.blocking.check_conditions()
 
     def _may_postpone(self) -> bool:
         """Return whether to postpone a write that the running fsync would block."""
@@ -293,20 +308,20 @@ class AppendOnlyFile:
         if is_first and self._config.appendfsync == "always":
             # Disconnect instead of replying: an OK would promise durability for a write that may be lost.
             close_unanswered(self.clients, "AOF write failed")
-            self.on_unsynced_writes()
+            self.hooks.replication.on_unsynced_writes()
 
     def _update_admission_check(self) -> None:
         """Reject writes on a primary while there is a write error; otherwise accept them."""
         if self.error is not None:
-            self.dispatcher.add_admission_check(Admission.AOF_ERROR, CHECK_ANY, self._reject_write)
+            self.context.admission.add(Admission.AOF_ERROR, CHECK_ANY, self._reject_write)
         else:
-            self.dispatcher.remove_admission_check(Admission.AOF_ERROR)
+            self.context.admission.remove(Admission.AOF_ERROR)
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         # In sync mode, a read must not show an unacknowledged write that a restart would undo.
-        rejects_reads = self.is_failing_to_sync and self.dispatcher.state.is_synchronous
+        rejects_reads = self.is_failing_to_sync and self.context.state.is_synchronous
         is_rejected = command.is_write or command.name == "ping" or (rejects_reads and command.is_data_command)
-        if not is_rejected or client.flags & CLIENT_PRIMARY or self.dispatcher.state.is_replica:
+        if not is_rejected or client.flags & CLIENT_PRIMARY or self.context.state.is_replica:
             return None
         return self.rejection
 
@@ -346,7 +361,7 @@ class AppendOnlyFile:
         self.rewriting.abandon()
         self.discard()
         self.state = State.OFF
-        self.dispatcher.remove_admission_check(Admission.AOF_REBUILD)
+        self.context.admission.remove(Admission.AOF_REBUILD)
 
     def discard(self) -> None:
         """Close the file without writing pending data, and clear any write error."""
@@ -356,7 +371,7 @@ class AppendOnlyFile:
             self.error = None
             self._update_admission_check()
             self.reactor.commit_barrier.remove(self.flush)
-            self.dispatcher.blocking.check_conditions()
+            self.blocking.check_conditions()
 
     def data_replaced(self) -> None:
         """Rebuild the AOF after a full sync. The files contain the old dataset until the rewrite finishes."""
@@ -364,12 +379,12 @@ class AppendOnlyFile:
             self.rewriting.abandon()
             self.discard()
             self.state = State.FIRST_REWRITE
-            self.dispatcher.add_admission_check(Admission.AOF_REBUILD, CHECK_WRITE, self._reject_until_rebuilt)
+            self.context.admission.add(Admission.AOF_REBUILD, CHECK_WRITE, self._reject_until_rebuilt)
             self.rewriting.begin_or_schedule()
 
     def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Keep a replica that is promoted before its rewrite ends from acknowledging what a restart would not load."""
-        must_be_durable = self._config.appendfsync == "always" and not self.dispatcher.state.is_replica
+        must_be_durable = self._config.appendfsync == "always" and not self.context.state.is_replica
         return _REBUILDING if must_be_durable and command.is_write else None
 
     def cron(self) -> None:

@@ -40,9 +40,9 @@ class AofRewriter:
     """Runs AOF rewrites: on request, when scheduled, or according to auto-aof-rewrite-percentage."""
 
     def __init__(self, file: AppendOnlyFile) -> None:
-        self._dispatcher = file.dispatcher
-        self._config = file.dispatcher.config
-        self._clock = file.dispatcher.clock
+        self._context = file.context
+        self._config = file.context.config
+        self._clock = file.context.clock
         self.scheduled = False
         self.active = False
         self.cow_bytes = 0
@@ -64,10 +64,10 @@ class AofRewriter:
 
     def base(self, progress: Progress | None = None) -> Iterator[bytes]:
         """Return the chunks of a base file: an RDB snapshot, or commands with `aof-use-rdb-preamble no`."""
-        journal = self._dispatcher.journal
+        journal = self._context.journal
         # Only a snapshot records these. Loading goes by a file's content, not by its name.
         has_marks = journal.has_partial_transaction or journal.has_local_writes
-        has_metadata = any(database.metadata.version for database in self._dispatcher.keyspace.databases)
+        has_metadata = any(database.metadata.version for database in self._context.keyspace.databases)
         if self._config.aof_use_rdb_preamble or has_marks or has_metadata:
             aux = {b"aof-base": b"1", RDB_NAME_AUX: bytes(self._file.persistence.rdb_path)}
             return self._file.persistence.snapshot(progress, more_aux=aux)
@@ -79,8 +79,8 @@ class AofRewriter:
             chunk += b"#TS:%d\r\n" % (self._clock.unix_ms // 1000)
         for code in self._file.persistence.functions.codes:
             chunk += encode_command([b"FUNCTION", b"LOAD", code])
-        chunk += b"".join(map(encode_command, self._dispatcher.journal.state_entries()))
-        for database in self._dispatcher.keyspace.databases:
+        chunk += b"".join(map(encode_command, self._context.journal.state_entries()))
+        for database in self._context.keyspace.databases:
             if len(database):
                 chunk += encode_command([b"SELECT", b"%d" % database.index])
             for key in database.keys():  # noqa: SIM118 - not a dict
@@ -120,7 +120,7 @@ class AofRewriter:
 
     def begin_or_schedule(self) -> bool:
         """Start a rewrite, or schedule it if a child or a transaction is running. Return False on failure."""
-        if self._file.persistence.child_active or self._dispatcher.journal.held is not None:
+        if self._file.persistence.child_active or self._context.journal.held is not None:
             log.info("AOF was enabled but there is already another background operation. An AOF background was "
                      "scheduled to start when possible.")  # fmt: skip
             self.schedule()

@@ -33,13 +33,13 @@ class AofWriter:
     """
 
     def __init__(self, file: AppendOnlyFile, disk: Disk, path: Path, *, header: bytes, is_new: bool) -> None:
-        self._source = file.source
+        self._source = file.hooks.replication.primary
         self._source.open_backlog()
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | (os.O_TRUNC if is_new else 0)
         self._fd = os.open(path, flags, 0o644)
-        self._dispatcher = file.dispatcher
-        self._journal = file.dispatcher.journal
-        self._replication = file.persistence.replication
+        self._context = file.context
+        self._journal = file.context.journal
+        self._replication = file.hooks.replication
         self._disk = disk
         self._header = header
         self.sync_job: DiskJob | None = None
@@ -86,8 +86,8 @@ class AofWriter:
         if history != self._history:
             self._history = history
             lines = HISTORY_MARK + b"%d %b\r\n" % (self.offset, history)
-        if self._dispatcher.config.aof_timestamp_enabled:
-            before, self._timestamp = self._timestamp, self._dispatcher.clock.unix_ms // 1000
+        if self._context.config.aof_timestamp_enabled:
+            before, self._timestamp = self._timestamp, self._context.clock.unix_ms // 1000
             if self._timestamp > before:
                 lines += b"#TS:%d\r\n" % self._timestamp
         return lines

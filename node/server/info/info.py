@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from ...cluster.bus_report import health_fields, peer_fields
 from ...execution.histogram import percentiles_us
-from ..data_node import Server
+from ..base import Server
+from ..data_node import DataNode
+from ..dataless import SentinelServer
 from .key_sizes import key_sizes_fields
 from .replication import replication_fields, replication_loading
 from .sections import clients_fields, cpu_fields, memory_fields, server_fields, stats_fields, threads_fields
@@ -19,7 +22,6 @@ Fields = dict[str, object]
 
 _NOT_BY_DEFAULT = frozenset({"commandstats", "latencystats", "keysizes"})
 """Redis includes keysizes. Here it is computed on demand, which would slow down every plain INFO."""
-SENTINEL_SECTIONS = frozenset({"server", "clients", "stats", "cpu", "sentinel"})
 _ALIASES = {"module_list": "modules"}
 _UNSAFE = re.compile("[#:]|[^ -~]")
 """A script chooses its error codes. They must not make INFO undecodable, or look like a line break to any parser."""
@@ -35,9 +37,22 @@ def format_sections(sections: dict[str, Fields]) -> str:
     return "\r\n".join(parts)
 
 
+def list_sections(server: Server) -> dict[str, Callable[[], Fields]]:
+    """Return the server's sections in INFO's order, each with the function that collects its fields."""
+    if isinstance(server, DataNode):
+        return {name: partial(collect, server) for name, collect in _DATA_NODE_SECTIONS.items()}
+    return {
+        "server": lambda: server_fields(server),
+        "clients": lambda: clients_fields(server),
+        "stats": lambda: stats_fields(server),
+        "cpu": cpu_fields,
+        **({"sentinel": server.sentinel.info_fields} if isinstance(server, SentinelServer) else {}),
+    }
+
+
 def section_fields(server: Server, section: str) -> Fields:
-    """Return a section's fields in order."""
-    return _SECTIONS[section](server)
+    """Return a section's fields in order, or none if the server lacks that section."""
+    return list_sections(server).get(section, dict)()
 
 
 def info_text(server: Server, names: Iterable[str] = ()) -> str:
@@ -47,19 +62,19 @@ def info_text(server: Server, names: Iterable[str] = ()) -> str:
     keysizes examines all keys only if it is named.
     """
     wanted = {_ALIASES.get(name.lower(), name.lower()) for name in names} or {"default"}
-    available = SENTINEL_SECTIONS if server.config.is_sentinel else _SECTIONS.keys() - {"sentinel"}
-    exact = {"keysizes": key_sizes_fields(server.keyspace, is_exact=True)} if "keysizes" in wanted & available else {}
+    sections = list_sections(server)
+    if "keysizes" in wanted & sections.keys():
+        sections["keysizes"] = lambda: key_sizes_fields(server.keyspace, is_exact=True)
     if wanted & {"all", "everything"}:
-        wanted |= set(_SECTIONS)
+        wanted |= sections.keys()
     if "default" in wanted:
-        wanted |= _SECTIONS.keys() - _NOT_BY_DEFAULT
-    wanted = (wanted & available) - exact.keys()
-    return format_sections({name: section_fields(server, name) for name in _SECTIONS if name in wanted} | exact)
+        wanted |= sections.keys() - _NOT_BY_DEFAULT
+    return format_sections({name: collect() for name, collect in sections.items() if name in wanted})
 
 
-def _commandstats(server: Server) -> Fields:
+def _commandstats(server: DataNode) -> Fields:
     fields: Fields = {}
-    for command in server.dispatcher.table.each():
+    for command in server.table.each():
         if command.calls or command.rejected or command.failed:
             microseconds = command.nanoseconds // 1000
             mean = command.nanoseconds / 1000 / command.calls if command.calls else 0.0
@@ -76,11 +91,11 @@ def _commandstats(server: Server) -> Fields:
     return fields
 
 
-def _latencystats(server: Server) -> Fields:
+def _latencystats(server: DataNode) -> Fields:
     config = server.config
     labels = [f"p{percentile:f}".rstrip("0").rstrip(".") for percentile in config.latency_tracking_info_percentiles]
     fields: Fields = {}
-    for command in server.dispatcher.table.each():
+    for command in server.table.each():
         if command.latency_histogram is None:
             continue
         latencies_us = percentiles_us(command.latency_histogram, config.latency_tracking_info_percentiles)
@@ -89,12 +104,12 @@ def _latencystats(server: Server) -> Fields:
     return fields
 
 
-def _errorstats(server: Server) -> Fields:
+def _errorstats(server: DataNode) -> Fields:
     errors = server.dispatcher.errors
     return {f"errorstat_{_UNSAFE.sub('_', code)}": f"count={errors[code]}" for code in sorted(errors)}
 
 
-def _keyspace(server: Server) -> Fields:
+def _keyspace(server: DataNode) -> Fields:
     keyspace = server.keyspace
     return {
         f"db{database.index}": f"keys={len(database)},expires={len(database.expires)},"
@@ -104,7 +119,7 @@ def _keyspace(server: Server) -> Fields:
     }
 
 
-def _persistence(server: Server) -> Fields:
+def _persistence(server: DataNode) -> Fields:
     loader, rewriter = server.loader, server.append_only.rewriting
     return {
         **loader.info(),
@@ -116,17 +131,17 @@ def _persistence(server: Server) -> Fields:
     }
 
 
-def _cluster(server: Server) -> Fields:
+def _cluster(server: DataNode) -> Fields:
     fields = {"cluster_enabled": int(server.config.cluster_enabled), **server.observation.cluster_fields()}
     if server.config.cluster_enabled:
         bus = server.cluster.bus
         fields |= bus.durability.info_fields() | health_fields(bus) | peer_fields(bus)
         fields["cluster_moved_keys_files"] = ",".join(map(str, server.migrations.moved_keys.kept_paths()))
-        fields["cluster_import_in_progress"] = int(server.expiry_rule.is_importing)
+        fields["cluster_import_in_progress"] = int(server.keyspace.expiry_rule.is_importing)
     return fields
 
 
-_SECTIONS: dict[str, Callable[[Server], Fields]] = {
+_DATA_NODE_SECTIONS: dict[str, Callable[[DataNode], Fields]] = {
     "server": server_fields,
     "clients": clients_fields,
     "memory": memory_fields,
@@ -136,12 +151,11 @@ _SECTIONS: dict[str, Callable[[Server], Fields]] = {
     "replication": replication_fields,
     "cpu": lambda server: cpu_fields(),
     "hotkeys": lambda server: server.observation.hot_keys_fields(),
-    "modules": lambda server: server.modules.info_fields() | server.module_services.observers.info_fields(),
+    "modules": lambda server: server.modules.info_fields() | server.observers.info_fields(),
     "commandstats": _commandstats,
     "errorstats": _errorstats,
     "latencystats": _latencystats,
     "cluster": _cluster,
     "keyspace": _keyspace,
     "keysizes": lambda server: key_sizes_fields(server.keyspace),
-    "sentinel": lambda server: server.sentinel.info_fields() if server.sentinel else {},
 }

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from ...host.memory import container_limit_bytes, human_bytes, resident_bytes
-from ..data_node import Server
-from .sections import memory_overhead
+from ..data_node import DataNode
 
 MIN_REPORTED_BYTES = 5 << 20
 """Below this usage, no problems are reported."""
@@ -21,7 +20,7 @@ NEAR_LIMIT_SHARE = 0.9
 CACHED_SCRIPTS_MANY = 1000
 
 
-def doctor_report(server: Server) -> str:
+def doctor_report(server: DataNode) -> str:
     """Return the human-readable report. O(clients)."""
     used = server.sampler.update_peak()
     if used < MIN_REPORTED_BYTES:
@@ -32,9 +31,9 @@ def doctor_report(server: Server) -> str:
     return "Possible memory problems:\n\n" + "".join(f" * {finding}\n" for finding in findings)
 
 
-def _findings(server: Server, used: int) -> list[str]:
+def _findings(server: DataNode, used: int) -> list[str]:
     resident, limit, container = resident_bytes(), server.config.maxmemory, container_limit_bytes()
-    overhead = memory_overhead(server)
+    overhead = server.measure_overhead()
     clients = max(1, len(server.clients))
     findings = []
     if server.sampler.peak_bytes > PEAK_FACTOR * used:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from ...replication.primary_link import LinkState, PrimaryLink
 from ...replication.restart_guard import AHEAD
-from ..data_node import Server
+from ..data_node import DataNode
 
 Fields = dict[str, object]
 
 
-def replication_fields(server: Server) -> Fields:
+def replication_fields(server: DataNode) -> Fields:
     """Return INFO replication."""
     replication, config = server.replication, server.config
     primary, identity = replication.primary, replication.identity
@@ -47,7 +47,7 @@ def replication_fields(server: Server) -> Fields:
     }
 
 
-def _link_fields(server: Server, link: PrimaryLink) -> Fields:
+def _link_fields(server: DataNode, link: PrimaryLink) -> Fields:
     """Return a replica's fields about its primary."""
     config, now_ms = server.config, server.clock.monotonic_ms
     up = link.state is LinkState.CONNECTED
@@ -78,7 +78,7 @@ def _link_fields(server: Server, link: PrimaryLink) -> Fields:
     }
 
 
-def replication_stats(server: Server) -> Fields:
+def replication_stats(server: DataNode) -> Fields:
     """Return the replication counters of INFO stats."""
     primary = server.replication.primary
     return {
@@ -89,7 +89,7 @@ def replication_stats(server: Server) -> Fields:
     }
 
 
-def replication_memory(server: Server) -> Fields:
+def replication_memory(server: DataNode) -> Fields:
     """Return the replication buffer sizes of INFO memory."""
     backlog = server.replication.primary.backlog
     size = len(backlog) if backlog is not None else 0
@@ -98,7 +98,7 @@ def replication_memory(server: Server) -> Fields:
     return {"mem_replication_backlog": size, "mem_total_replication_buffers": size + output_bytes}
 
 
-def replication_loading(server: Server) -> Fields:
+def replication_loading(server: DataNode) -> Fields:
     """Return the fields of INFO persistence for a full sync that is loaded as it arrives."""
     replication = server.replication
     link = replication.link

@@ -11,15 +11,15 @@ import resource
 import sys
 
 from ...execution.admission import WRITE_ERRORS
-from ...execution.client_info import client_type, memory_bytes, query_bytes
+from ...execution.client_info import client_type, query_bytes
 from ...host import internal_errors
 from ...host.allocated import LibraryMemory, allocator_stats
 from ...host.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
 from ...host.platform import POLLER_NAME, read_thread_usage
 from ...native.binding import disabled_reason, extension_status
-from ...persistence.rdb.writer import DATASET_BYTES_AUX, LIBRARY_BYTES_AUX
 from ...version import REDIS_VERSION, VERSION
-from ..data_node import Server
+from ..base import Server
+from ..data_node import DataNode
 from .replication import replication_memory, replication_stats
 
 Fields = dict[str, object]
@@ -64,7 +64,7 @@ def server_fields(server: Server) -> Fields:
         "availability_zone": config.availability_zone,
         "python_version": platform.python_version(),
     }
-    if server.shutdown.in_progress:
+    if isinstance(server, DataNode) and server.state.is_shutting_down:
         fields["shutdown_in_milliseconds"] = max(0, server.shutdown.deadline_ms - server.clock.monotonic_ms)
     ports = (("tcp", config.port), ("tls", config.tls_port))
     listeners = []
@@ -105,41 +105,11 @@ def clients_fields(server: Server) -> Fields:
 
 def _find_write_error(server: Server) -> str:
     """Return the error code with which the node's state rejects writes, or "none"."""
-    codes = (code for step, code in WRITE_ERRORS.items() if server.dispatcher.has_admission_check(step))
-    return "OOM" if server.eviction.is_exhausted else next(codes, "none")
+    codes = (code for step, code in WRITE_ERRORS.items() if server.context.admission.has(step))
+    return "OOM" if isinstance(server, DataNode) and server.eviction.is_exhausted else next(codes, "none")
 
 
-def memory_overhead(server: Server) -> dict[str, int]:
-    """Return the bytes used for things other than data, by purpose, and their total.
-
-    Backlog data beyond the configured size is charged to lagging replicas. Of the remainder, data not yet written to
-    the AOF is charged to the AOF buffer.
-    """
-    clients = [*server.clients.values()]
-    primary = server.replication.primary
-    backlog_bytes = 0 if primary.backlog is None else primary.backlog.allocated_bytes
-    excess_bytes = 0 if primary.backlog is None or not primary.links else primary.backlog.excess_bytes
-    aof_bytes = min(server.append_only.unwritten_bytes, backlog_bytes - excess_bytes)
-    sizes = {
-        "replication.backlog": backlog_bytes - excess_bytes - aof_bytes,
-        "clients.slaves": sum(memory_bytes(each) for each in clients if client_type(each) == "replica") + excess_bytes,
-        "clients.normal": sum(memory_bytes(each) for each in clients if client_type(each) in ("normal", "pubsub")),
-        "aof.buffer": aof_bytes,
-        "lua.caches": server.scripting.scripts.memory_bytes,
-        "functions.caches": sum(map(len, server.scripting.functions.codes)),
-    }
-    return {**sizes, "overhead.total": sum(sizes.values()) + LibraryMemory.size_bytes}
-
-
-def memory_aux(server: Server) -> dict[bytes, bytes]:
-    """Return the AUX fields that tell `restore` how much memory the keys need together with their indexes."""
-    if not server.module_services.observers.info_fields():
-        return {}
-    dataset_bytes = max(0, server.allocated.measure() - memory_overhead(server)["overhead.total"])
-    return {DATASET_BYTES_AUX: b"%d" % dataset_bytes, LIBRARY_BYTES_AUX: b"%d" % LibraryMemory.size_bytes}
-
-
-def _script_fields(server: Server) -> Fields:
+def _script_fields(server: DataNode) -> Fields:
     """Return the script and function fields of INFO memory."""
     scripting = server.scripting
     eval_vm, function_vm = scripting.evals.memory_bytes, scripting.calls.memory_bytes
@@ -161,14 +131,14 @@ def _script_fields(server: Server) -> Fields:
     }
 
 
-def memory_fields(server: Server) -> Fields:
+def memory_fields(server: DataNode) -> Fields:
     """Return INFO memory."""
     config = server.config
     server.lazy_free.free_now()
     used = server.sampler.update_peak()
     peak = server.sampler.peak_bytes
     resident = resident_bytes()
-    overhead = memory_overhead(server)
+    overhead = server.measure_overhead()
     dataset = max(0, used - overhead["overhead.total"])
     stats = allocator_stats()
     active = used + stats.fragmented_bytes
@@ -243,16 +213,12 @@ def stats_fields(server: Server) -> Fields:
         "instantaneous_input_kbps": f"{sampler.input_rate.per_second() / 1024:.2f}",
         "instantaneous_output_kbps": f"{sampler.output_rate.per_second() / 1024:.2f}",
         "rejected_connections": stats.connections_rejected,
-        **replication_stats(server),
+        **(_data_stats(server) if isinstance(server, DataNode) else {}),
         "expired_subkeys": keyspace.expired_subkeys,
         "expired_keys": keyspace.expired_keys,
-        "evicted_scripts": server.scripting.scripts.evicted,
         "keyspace_hits": keyspace.hits,
         "keyspace_misses": keyspace.misses,
-        "latest_fork_usec": server.persistence.last_fork_us,
-        "total_forks": server.persistence.forks,
         **dict.fromkeys(_ALWAYS_ZERO_STATS, 0),
-        "migrate_cached_sockets": len(server.migrate_links),
         "total_error_replies": sum(server.dispatcher.errors.values()),
         "internal_errors": internal_errors.get_total(),
         "dump_payload_sanitizations": 0,
@@ -264,10 +230,20 @@ def stats_fields(server: Server) -> Fields:
         **server.users.log.counts,
         **server.pubsub.info_fields(),
         **server.tracking.stats_fields(),
-        **server.defragmenter.stats_fields(),
-        **server.eviction.stats_fields(),
         "evicted_clients": server.client_eviction.evicted,
         **({} if server.pubsub.peers is None else {"pubsub_messages_lost": server.pubsub.peers.lost_messages}),
+    }
+
+
+def _data_stats(server: DataNode) -> Fields:
+    return {
+        **replication_stats(server),
+        "evicted_scripts": server.scripting.scripts.evicted,
+        "latest_fork_usec": server.persistence.last_fork_us,
+        "total_forks": server.persistence.forks,
+        "migrate_cached_sockets": len(server.migrate_links),
+        **server.defragmenter.stats_fields(),
+        **server.eviction.stats_fields(),
     }
 
 
@@ -275,7 +251,7 @@ def _event_loop_fields(server: Server) -> Fields:
     """Return the number of event-loop iterations with ready sockets, and the time spent in them and in commands."""
     cycles_per_second = server.sampler.cycles_rate.per_second()
     busy_us_per_second = server.sampler.busy_rate.per_second() / 1000
-    command_ns = sum([command.nanoseconds for command in server.dispatcher.table.original.values()])
+    command_ns = sum([command.nanoseconds for command in server.table.original.values()])
     return {
         "eventloop_cycles": server.reactor.cycles,
         "eventloop_duration_sum": server.reactor.busy_ns // 1000,
@@ -287,7 +263,7 @@ def _event_loop_fields(server: Server) -> Fields:
     }
 
 
-def threads_fields(server: Server) -> Fields:
+def threads_fields(server: DataNode) -> Fields:
     """Return INFO threads. One thread serves all clients."""
     return {"io_thread_0": f"clients={len(server.clients)},reads={server.stats.reads_processed}"}
 

@@ -13,7 +13,8 @@ from prometheus_client.openmetrics.exposition import CONTENT_TYPE_LATEST, genera
 from ...cluster.bus_report import info_fields
 from ...execution.command import Command
 from ...execution.histogram import cumulative_us, percentiles_us
-from ..data_node import Server
+from ..base import Server
+from ..data_node import DataNode
 from ..info.info import section_fields
 from .names import COUNTERS, GAUGES, SYNC_GAUGES, SYNC_STATES, WORDS
 
@@ -89,7 +90,8 @@ def _info(server: Server) -> Iterator[Metric]:
     labels = {name: str(fields.get(name, "")) for name in _INSTANCE}
     yield _family("instance_info", "Server identity and version", [(labels, 1)])
     yield _family("start_time_seconds", "Server start time as a Unix timestamp", [({}, server.started.unix_ms // 1000)])
-    yield _family("latest_fork_seconds", "Duration of the last fork", [({}, server.persistence.last_fork_us / 1e6)])
+    fork_seconds = (_number(fields.get("latest_fork_usec", 0)) or 0) / 1e6
+    yield _family("latest_fork_seconds", "Duration of the last fork", [({}, fork_seconds)])
     yield from _replication(fields)
 
 
@@ -122,7 +124,7 @@ def _databases(server: Server) -> Iterator[Metric]:
 
 def _commands(server: Server) -> Iterator[Metric]:
     """Yield the data of INFO commandstats, INFO latencystats and LATENCY HISTOGRAM."""
-    used = [each for each in server.dispatcher.table.each() if each.calls or each.rejected or each.failed]
+    used = [each for each in server.table.each() if each.calls or each.rejected or each.failed]
     measures: dict[str, Callable[[Command], float]] = {
         "commands_total": lambda each: each.calls,
         "commands_duration_seconds_total": lambda each: each.nanoseconds / 1e9,
@@ -188,7 +190,7 @@ def _events(server: Server) -> Iterator[Metric]:
     yield _family("latency_spike_duration_seconds", "Duration of the event's last latency spike", took)
 
 
-def _cluster(server: Server) -> Iterator[Metric]:
+def _cluster(server: DataNode) -> Iterator[Metric]:
     """Yield CLUSTER INFO, this node's elections and failovers, and its slot migrations by state."""
     for field, value in info_fields(server.cluster).items():
         number = _number(value)
@@ -201,7 +203,7 @@ def _cluster(server: Server) -> Iterator[Metric]:
     yield _family("cluster_slot_migrations", "Number of slot migrations by state", samples)
 
 
-def _durability(server: Server) -> Iterator[Metric]:
+def _durability(server: DataNode) -> Iterator[Metric]:
     """Yield the durability mode and, in sync mode, this node's state, the in-sync set and the commit lag."""
     fields = section_fields(server, "cluster")
     is_sync = fields["cluster_durability"] == "sync"
@@ -227,7 +229,7 @@ def families(server: Server) -> Iterator[Metric]:
     yield from _databases(server)
     yield from _commands(server)
     yield from _events(server)
-    if server.config.cluster_enabled:
+    if isinstance(server, DataNode) and server.config.cluster_enabled:
         yield from _cluster(server)
         yield from _durability(server)
 

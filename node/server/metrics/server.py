@@ -17,7 +17,7 @@ import trio
 
 from ...networking.fairness import serve_fairly
 from ...networking.listeners import listen
-from ..data_node import Server
+from ..base import Server
 
 if TYPE_CHECKING:
     import h11

@@ -197,9 +197,9 @@ class Database:
     def notify_overwritten(self, key: bytes, old: Value | None, new: Value) -> None:
         """Emit `overwritten` and `type_changed` for a value that replaces another as a whole, if there was one."""
         if old is not None and self.keyspace.reports_overwrites:
-            self.keyspace.publish_event(self, key, b"overwritten")
+            self.keyspace.hooks.publish_event(self, key, b"overwritten")
             if type_of(old) is not type_of(new):
-                self.keyspace.publish_event(self, key, b"type_changed")
+                self.keyspace.hooks.publish_event(self, key, b"type_changed")
 
     # Listeners
 
@@ -263,8 +263,8 @@ class Database:
         elif type(before) is not bytes and before is not value:
             if not has_field_ttls(value):
                 self.subexpires.discard(key)
-            if (type(before) in COLLECTIONS or type(before) is Array) and self.keyspace.free_later is not None:
-                self.keyspace.free_later(before, 0)
+            if type(before) in COLLECTIONS or type(before) is Array:
+                self.keyspace.lazy_free.add(before, 0)
         self.keyspace.dirty += 1
         if self.accesses is not None:
             self.accesses.record_write(self, key)
@@ -305,8 +305,8 @@ class Database:
     def drop(self, key: bytes, counted: int = 0, event: Event = b"del") -> None:
         """Remove a key, even an expired one. A large value is freed lazily, adding `counted` to `lazyfreed_objects`."""
         value = self.remove(key, event)
-        if type(value) is not bytes and self.keyspace.free_later is not None:
-            self.keyspace.free_later(value, counted)
+        if type(value) is not bytes:
+            self.keyspace.lazy_free.add(value, counted)
 
     @overridden_in_c("database_remove")
     def remove(self, key: bytes, event: Event = b"del") -> Value | None:
@@ -349,7 +349,7 @@ class Database:
         A key that is left over in a slot of another shard emits no event, because it may still exist there.
         """
         keyspace = self.keyspace
-        is_silent = keyspace.observers and keyspace.is_leftover(self.slot_of(key))
+        is_silent = keyspace.observers and keyspace.hooks.is_leftover(self.slot_of(key))
         keyspace.is_reclaiming = True
         try:
             if shrunk is None or (is_silent and not len(shrunk)):
@@ -365,7 +365,7 @@ class Database:
         self.reclaim(key, 1, b"expired")
         keyspace.dirty -= 1  # the deletion is propagated separately from the current command
         keyspace.expired_keys += 1
-        keyspace.on_expired(self, key, [])
+        keyspace.propagate_expiry(self, key, [])
 
     def flush(self, lazily: bool = False, counted: bool = True) -> int:
         """Delete all keys and return how many there were.
@@ -381,9 +381,9 @@ class Database:
         for key, watches in self.watched.items():
             for watch in watches:
                 watch.on_db_replaced(self, key, None)
-        if lazily and removed and self.keyspace.free_later is not None:
-            self.keyspace.free_later([*filter(None, self.slots)], removed if counted else 0)
-            self.keyspace.free_later([self.expires, self.subexpires, self.access_metadata], 0)
+        if lazily and removed:
+            self.keyspace.lazy_free.add([*filter(None, self.slots)], removed if counted else 0)
+            self.keyspace.lazy_free.add([self.expires, self.subexpires, self.access_metadata], 0)
         if removed:
             self.slots = [_NO_KEYS] * SLOT_COUNT
             self.large_slots, self.access_metadata = {}, Table()
@@ -421,7 +421,8 @@ class Database:
         for database in (self, other):
             for observer in database.keyspace.observers:
                 observer.on_db_emptied(database)
-            database.keyspace.on_metadata_changed(database)
+            for hook in database.keyspace.on_metadata_changed:
+                hook(database)
             for key in database.blocked:
                 self.keyspace.ready[database.index, key] = None
 

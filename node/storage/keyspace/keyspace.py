@@ -2,46 +2,64 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from random import Random
+from typing import Protocol
 
 from pyredis_cluster.gossip.model.slots import pinned_slot_of
 
 from ...config.config import Config
 from ...host.clock import Clock
+from ...state import NodeState
+from ..journal.journal import Journal
+from ..lazy_free import LazyFree
 from .accesses import Accesses
 from .database import Database
-from .expiry_rule import ExpiryPolicy
+from .expiry_rule import ExpiryPolicy, ExpiryRule
 from .metadata import Changes, Entries
 from .observer import Observer
+
+
+class KeyspaceHooks(Protocol):
+    """What the keyspace needs from the layers above."""
+
+    def publish_event(self, database: Database, key: bytes, event: bytes) -> None:
+        """Publish a keyspace event without notifying the observers."""
+
+    def check_metadata(self, changes: Changes, entries: Entries) -> None:
+        """Raise CommandError unless the modules accept changes of metadata, and their result."""
+
+    def is_leftover(self, slot: int) -> bool:
+        """Return whether a slot's keys are stale copies that await a purge after a migration."""
+
+    def hidden_slots(self) -> int:
+        """Return the bitmap of slots that KEYS, SCAN and related commands skip during a migration."""
 
 
 class Keyspace:
     """All databases, with their shared clock, statistics, expiry policy and hooks."""
 
     __slots__ = (
-        "check_metadata",
+        "_journal",
         "clock",
         "databases",
         "dirty",
         "expired_keys",
         "expired_subkeys",
         "expiry_policy",
-        "free_later",
-        "hidden_slots",
+        "expiry_rule",
         "hits",
+        "hooks",
         "importing_slots",
-        "is_leftover",
         "is_reclaiming",
+        "lazy_free",
         "locally_expiring",
         "misses",
         "observers",
-        "on_expired",
         "on_flush",
         "on_metadata_changed",
         "on_miss",
-        "publish_event",
         "ready",
         "reports_overwrites",
         "reports_subkeys",
@@ -49,10 +67,21 @@ class Keyspace:
     )
 
     def __init__(
-        self, config: Config, database_count: int, clock: Clock, rng: Random, unsharded: Iterable[int] = ()
+        self,
+        config: Config,
+        clock: Clock,
+        rng: Random,
+        state: NodeState,
+        journal: Journal,
+        lazy_free: LazyFree,
+        hooks: KeyspaceHooks,
     ) -> None:
         self.clock = clock
         self.rng = rng
+        self._journal = journal
+        self.lazy_free = lazy_free
+        self.hooks = hooks
+        self.expiry_rule = ExpiryRule(config, self, state)
         self.dirty = 0
         """The number of changes since start-up. A command that does not increase it is not propagated."""
         self.hits = 0
@@ -62,34 +91,24 @@ class Keyspace:
         self.expiry_policy = ExpiryPolicy.DELETE
         self.importing_slots: set[int] = set()
         """Slots that an atomic migration is filling. Their keys are incomplete and must not expire or be evicted."""
-        self.is_leftover: Callable[[int], bool] = lambda slot: False
-        """Return whether a slot's keys are stale copies that await a purge after a migration."""
-        self.hidden_slots: Callable[[], int] = lambda: 0
-        """Return the bitmap of slots that KEYS, SCAN and related commands skip during a migration."""
         self.is_reclaiming = False
         """Whether the current change is an expiry or an eviction, and so not the running command's own."""
         self.ready: dict[tuple[int, bytes], None] = {}
         """The changed keys that clients are blocked on, as (database index, key), in order."""
         self.locally_expiring: dict[tuple[int, bytes], None] = {}
         """The keys whose TTL was set on this writable replica, as (database index, key)."""
-        self.on_expired: Callable[[Database, bytes, list[bytes]], None] = lambda database, key, fields: None
-        """Called to propagate the deletion of an expired key, or of some fields of its hash."""
         self.on_flush: list[Callable[[], None]] = []
         """Called after a non-empty database was flushed."""
         self.on_miss: Callable[[Database, bytes], None] | None = None
         """If set, called with each key that a read command did not find."""
-        self.publish_event: Callable[[Database, bytes, bytes], None] = lambda database, key, event: None
-        """Publish a keyspace event without notifying the observers."""
         self.reports_overwrites = False
         """Whether `overwritten` or `type_changed` events are enabled."""
         self.reports_subkeys = False
         """Whether the events of hashes must be `SubkeyEvent`s."""
-        self.free_later: Callable[[object, int], None] | None = None
-        """If set, called to free a removed value in the background, with the number of objects it counts as."""
-        self.check_metadata: Callable[[Changes, Entries], None] = lambda changes, entries: None
-        """Raises CommandError unless the modules accept changes of metadata, and their result."""
-        self.on_metadata_changed: Callable[[Database], None] = lambda database: None
+        self.on_metadata_changed: list[Callable[[Database], None]] = []
         self.observers: tuple[Observer, ...] = ()
+        database_count = config.cluster_databases if config.cluster_enabled else config.databases
+        unsharded = config.cluster_unsharded_databases if config.cluster_enabled else ()
         self.databases = [Database(self, config, index) for index in range(database_count)]
         self.set_unsharded(frozenset(unsharded))
 
@@ -103,6 +122,10 @@ class Keyspace:
         for database in changed:
             database.pinned_slot = pinned_slot_of(database.index) if database.index in unsharded else None
         return changed
+
+    def propagate_expiry(self, database: Database, key: bytes, fields: list[bytes]) -> None:
+        """Journal the deletion of an expired key, or of some fields of its hash."""
+        self._journal.append(database.index, [b"HDEL", key, *fields] if fields else [b"DEL", key])
 
     def observe(self, observer: Observer, *, wanted: bool) -> None:
         """Add or remove an observer of all key changes."""

@@ -74,12 +74,13 @@ def replace(database: Database, metadata: Metadata, journal: Journal | None) -> 
     if metadata.size_bytes > SIZE_MAX_BYTES:
         raise CommandError(f"The metadata of a database is limited to {SIZE_MAX_BYTES} bytes")
     keyspace, changes = database.keyspace, metadata.changes_since(database.metadata)
-    keyspace.check_metadata(changes, metadata.entries)
+    keyspace.hooks.check_metadata(changes, metadata.entries)
     database.metadata = metadata
     keyspace.dirty += 1
     if journal is not None:
         journal.append(database.index, _command(b"UPDATE", database, changes))
-    keyspace.on_metadata_changed(database)
+    for hook in keyspace.on_metadata_changed:
+        hook(database)
 
 
 def offer_command(database: Database, *, is_home: bool) -> list[bytes]:

@@ -32,7 +32,7 @@ class OfflineOperations(Operations):
         super().__init__(Router(SERVERS, ClientOptions(), Random(0)), lambda: 0)
         self.router.adopt([(0, 8191, Shard(SERVERS[0])), (8192, 16383, Shard(SERVERS[1]))], 0, topology)
         self.node = Node()
-        table = self.node.server.dispatcher.table.original.values()
+        table = self.node.server.table.original.values()
         self.keyless = [each for each in table if not each.has_keys and not each.subcommands]
 
     def ask(self, payload: bytes) -> Any:

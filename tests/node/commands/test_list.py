@@ -441,7 +441,7 @@ def test_key_named_twice_is_waited_for_once(node: Node) -> None:
 
 
 def test_blocked_command_counts_as_one_call(node: Node) -> None:
-    command = node.server.dispatcher.table.by_name[b"blpop"]
+    command = node.server.table.by_name[b"blpop"]
     before = command.calls
     clients = [wait(node, "BLPOP", "l", "0") for _ in range(2)]
     assert command.calls == before

@@ -54,7 +54,7 @@ def prepared(node: Node, *, pack: bool, keys: Iterable[bytes] = WRITERS) -> Node
 
 
 def commands_with_keys(node: Node) -> list[Command]:
-    table = node.server.dispatcher.table
+    table = node.server.table
     every = [each for parent in table for each in (parent, *subcommands_of(parent))]
     # Skip commands whose keys are channels.
     return [each for each in every if each.key_specs and each.name not in NOT_COMPARED and "pubsub" not in each.flags]

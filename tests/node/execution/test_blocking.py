@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
+import trio
 from pyredis_cluster.node.execution.blocking import SERVED_KEYS_MAX
 from pyredis_cluster.node.execution.client import CLIENT_BLOCKED, Client
 from pyredis_cluster.node.protocol.errors import CommandError
@@ -67,13 +68,10 @@ def test_zero_timeout_blocks_forever(node: Node) -> None:
 
 
 def test_only_an_earlier_deadline_moves_the_timer(node: Node) -> None:
-    moves: list[int] = []
-    node.server.blocking.on_deadline = lambda: moves.append(1)
-    block(node, b"BLPOP", b"q", b"10")
-    block(node, b"BLPOP", b"q", b"20")
-    assert len(moves) == 1
-    block(node, b"BLPOP", b"q", b"5")
-    assert len(moves) == 2
+    for timeout, is_moved in ((b"10", True), (b"20", False), (b"5", True)):
+        node.server.blocking._timer_moved = moved = trio.Event()
+        block(node, b"BLPOP", b"q", timeout)
+        assert moved.is_set() == is_moved
 
 
 def test_deadlines_of_served_clients_do_not_pile_up(node: Node) -> None:
@@ -278,7 +276,7 @@ def test_no_key_expires_on_a_node_that_is_promoted_during_a_pause(node: Node) ->
 
 
 def test_pause_started_by_replicated_stream_persists_after_it(node: Node) -> None:
-    with node.server.expiry_rule.applying():
+    with node.server.keyspace.expiry_rule.applying():
         node.run(b"CLIENT", b"PAUSE", b"1000", b"WRITE")
         assert node.server.keyspace.expiry_policy is ExpiryPolicy.IGNORE
     assert node.server.keyspace.expiry_policy is ExpiryPolicy.HIDE

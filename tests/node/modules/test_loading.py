@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.main import create_server
-from pyredis_cluster.node.server.data_node import Server
+from pyredis_cluster.node.server.data_node import DataNode
 
 from tests.node.modules.conftest import SAMPLE
 from tests.support.node import Node
@@ -29,7 +29,7 @@ def write_module(path: Path, word: str = "one", command: str = "echo.say") -> st
     return str(path)
 
 
-def start(tmp_path: Path, text: str) -> Server:
+def start(tmp_path: Path, text: str) -> DataNode:
     (tmp_path / "redis.conf").write_text(text)
     config = Config()
     config.load_file(tmp_path / "redis.conf")
@@ -145,7 +145,7 @@ def test_config_file_may_use_a_module_before_it_is_loaded(tmp_path: Path) -> Non
     ]
     server = start(tmp_path, "\n".join(lines))
     assert server.config.get("sample.limit") == {"sample.limit": "7"}
-    assert server.dispatcher.table.get(b"forget") is not None
+    assert server.table.get(b"forget") is not None
 
 
 @pytest.mark.parametrize(

@@ -152,7 +152,7 @@ def test_arguments_are_parsed(node: Node, request_: str, expected: str) -> None:
 def test_keys_arity_and_syntax_are_derived(node: Node, request_: str, keys: str, arity: int, syntax: str) -> None:
     args = f"t.{request_}".encode().split()
     assert node.ask("COMMAND", "GETKEYS", *args) == keys.encode().split()
-    command = node.server.dispatcher.table.resolve(args)
+    command = node.server.table.resolve(args)
     assert command.arity == arity
     assert command.syntax.startswith(f"T.{syntax}")
 

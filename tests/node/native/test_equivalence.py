@@ -19,14 +19,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.client.protocol.resp import encode_command, encode_commands
 from pyredis_cluster.gossip.model.slots import key_slot
-from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.native.binding import native, originals
 from pyredis_cluster.node.protocol import doubles, reply
 from pyredis_cluster.node.storage.expiry_index import ExpiryIndex
 from pyredis_cluster.node.storage.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database, ExpiryPolicy
 from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
-from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.storage.table import Table, random_key, table_if_large
 from pyredis_cluster.node.storage.types.hash.value import Hash
 from pyredis_cluster.node.storage.types.list.value import List
@@ -35,6 +33,7 @@ from pyredis_cluster.node.storage.types.sorted_set.value import LISTPACK, SKIPLI
 
 from tests.bench.inprocess import InProcessNode, in_process_node
 from tests.support.doubles import generate_doubles
+from tests.support.node import create_keyspace
 
 from .pure_python import in_python, python_method, python_methods
 
@@ -152,7 +151,7 @@ def test_database_operations_match(steps: list[tuple[str, bytes]], extra: int) -
     for mode in ("c", "python"):
         clock = Clock()
         clock.unix_ms = 1000
-        keyspace = Keyspace(Config(), 1, clock, Random(1))
+        keyspace = create_keyspace(1, clock)
         database = keyspace.databases[0]
         fill_slot(database, extra)
         seen: list[Any] = []
@@ -212,7 +211,7 @@ def assert_same_in_both_modes(work: Callable[[], list[Any]]) -> None:
 
 def test_handling_of_shrunk_and_empty_collections_matches() -> None:
     def work() -> list[Any]:
-        database = Keyspace(Config(), 1, Clock(), Random(1)).databases[0]
+        database = create_keyspace(1).databases[0]
         created = [Hash.of([], 9, 9), Set(), SortedSet(), List([])]
         created += [Hash.of([(b"f", b"v")], 9, 9), Set([b"m"]), SortedSet({b"m": 1.0}), Set(map(str.encode, "abc"))]
         for number, value in enumerate(created):
@@ -252,7 +251,7 @@ def test_expiry_index_operations_match(size: int, steps: list[tuple[int, int | N
 @pytest.mark.parametrize("policy", ExpiryPolicy)
 def test_access_to_keys_with_ttl_matches(policy: ExpiryPolicy) -> None:
     def work() -> list[Any]:
-        keyspace = Keyspace(Config(), 1, Clock(), Random(1))
+        keyspace = create_keyspace(1)
         database = keyspace.databases[0]
         keyspace.expiry_policy = policy
         keyspace.clock.unix_ms = 1000
@@ -483,7 +482,7 @@ def play(node: InProcessNode) -> tuple[bytes, list[Any]]:
             break
         replies += extra
     stats = server.stats
-    counts = [(each.name, each.calls, each.failed, each.rejected) for each in server.dispatcher.table if each.calls]
+    counts = [(each.name, each.calls, each.failed, each.rejected) for each in server.table if each.calls]
     return replies, [
         counts,
         server.dispatcher.commands_processed,
@@ -641,7 +640,7 @@ def test_applying_a_replication_stream_matches(caplog: pytest.LogCaptureFixture)
             found.append([
                 stream.ack_wanted,
                 dataset_digest(server.keyspace),
-                [(each.name, each.calls, each.failed) for each in server.dispatcher.table if each.calls],
+                [(each.name, each.calls, each.failed) for each in server.table if each.calls],
                 [record.getMessage() for record in caplog.records],
             ])  # fmt: skip
     assert found[0] == found[1]
@@ -655,7 +654,7 @@ def test_handler_exception_becomes_an_error_reply(monkeypatch: pytest.MonkeyPatc
 
     for with_c in (True, False):
         with in_process_node() as node:
-            monkeypatch.setattr(node.server.dispatcher.table.by_name[b"PING"], "function", broken)
+            monkeypatch.setattr(node.server.table.by_name[b"PING"], "function", broken)
             if with_c:
                 reply = node.exchange(encode_commands([[b"PING"], [b"ECHO", b"a"]]))
             else:
@@ -668,7 +667,7 @@ def test_handler_exception_becomes_an_error_reply(monkeypatch: pytest.MonkeyPatc
 @pytest.mark.allow_internal_errors("TypeError")
 def test_non_bytes_reply_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     with in_process_node() as node:
-        monkeypatch.setattr(node.server.dispatcher.table.by_name[b"PING"], "function", lambda client, args: 5)
+        monkeypatch.setattr(node.server.table.by_name[b"PING"], "function", lambda client, args: 5)
         node.socket.sendall(encode_command([b"PING"]))
         node.run_once()
         monkeypatch.undo()

@@ -8,13 +8,12 @@ from contextlib import nullcontext
 from random import Random
 
 import pytest
-from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.storage.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database
-from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace
 from pyredis_cluster.node.storage.keyspace.sizes import key_bytes, slot_bytes
 from pyredis_cluster.node.storage.types.set.value import Set
+
+from tests.support.node import create_keyspace
 
 from .pure_python import python_methods
 
@@ -26,7 +25,7 @@ KEYS = [*TAGGED, *(b"%d:" % number * (1 + number % 3 * 40) for number in range(1
 
 @pytest.fixture
 def database() -> Database:
-    return Keyspace(Config(), 1, Clock(), Random(1)).databases[0]
+    return create_keyspace(1).databases[0]
 
 
 def change_key(database: Database, model: dict[bytes, int], rng: Random, key: bytes, when_ms: int) -> None:

@@ -11,8 +11,6 @@ from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.host.platform import private_dirty_bytes
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
@@ -29,6 +27,7 @@ from pyredis_cluster.node.storage.types.set.format import build_set
 from pyredis_cluster.node.storage.types.sorted_set.format import build_sorted_set
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
+from tests.support.node import create_keyspace
 from tests.support.requirements import report_missing
 
 from .pure_python import python_methods
@@ -44,7 +43,7 @@ COPIED_MAX_BYTES = 3 << 20
 
 
 def keyspace() -> Keyspace:
-    return Keyspace(Config(), 2, Clock(), Random(1))
+    return create_keyspace(2)
 
 
 def text(rng: Random) -> bytes:

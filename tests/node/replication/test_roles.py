@@ -101,7 +101,7 @@ def test_writable_replica_expires_only_its_own_keys(node: Any) -> None:
 
 
 def test_demotion_unblocks_clients_and_counts_as_a_failed_call(node: Any) -> None:
-    blpop = node.server.dispatcher.table.get(b"blpop")
+    blpop = node.server.table.get(b"blpop")
     calls, failed = blpop.calls, blpop.failed  # The counters are shared by all servers in this process.
     assert node.run(b"BLPOP", b"l", b"0") == b""
     node.server.replication.follow("127.0.0.1", 1, connect=False)

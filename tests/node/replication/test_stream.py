@@ -225,7 +225,7 @@ def test_internal_error_forces_a_full_sync(
         node.ask("CLIENT", "UNPAUSE")
     with monkeypatch.context() as patch:
         if source == "command":
-            patch.setattr(dispatcher.table.get(b"RPUSH"), "function", Mock(side_effect=MemoryError))
+            patch.setattr(node.server.table.get(b"RPUSH"), "function", Mock(side_effect=MemoryError))
         else:
             observer = Mock(before_command=Mock(side_effect=[None] * 4 + [MemoryError]))
             patch.setattr(dispatcher, "observers", (observer,))

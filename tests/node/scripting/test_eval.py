@@ -20,7 +20,7 @@ def test_rejected_call_retains_no_traceback(node: Any) -> None:
     node.server.replication.follow("127.0.0.1", 1, connect=False)
     assert node.ask("EVAL", "for i = 1, 3 do redis.pcall('set', 'k', i) end return redis.pcall('set', 'k', 4).err", 0)
     dispatcher = node.server.dispatcher
-    rejection = dispatcher.check_admission(node.client, dispatcher.table.get(b"set"), [b"SET", b"k", b"v"])
+    rejection = dispatcher.check_admission(node.client, node.server.table.get(b"set"), [b"SET", b"k", b"v"])
     assert rejection.__traceback__ is None
 
 

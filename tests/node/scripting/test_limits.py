@@ -89,7 +89,7 @@ def test_slow_library_calls_can_be_killed(
 def test_kill_is_checked_after_each_slow_command(killing_node: Any) -> None:
     killing_node.ask("SADD", "s", *range(200_000))
     assert KILLED in killing_node.error("EVAL", "while true do redis.call('sintercard', 2, 's', 's') end", 0)
-    assert killing_node.server.dispatcher.table.get(b"sintercard").calls == 1
+    assert killing_node.server.table.get(b"sintercard").calls == 1
 
 
 @pytest.mark.parametrize("depth", [150, *range(190, 200)])

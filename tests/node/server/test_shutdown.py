@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.server.shutdown import Shutdown
+from pyredis_cluster.node.server.shutdown import Shutdown, ShutdownOptions
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def test_signal_shuts_down_with_the_configured_options(
 ) -> None:
     saves: list[bool | None] = []
     monkeypatch.setattr(node.server.persistence, "prepare_shutdown", lambda save: saves.append(save) or True)
-    assert node.server.shutdown.on_signal(words)
+    assert node.server.request_shutdown(ShutdownOptions.parse([*map(str.encode, words)], 0))
     assert saves == [{(): None}.get(words, saved)]
 
 

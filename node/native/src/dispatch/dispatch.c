@@ -47,7 +47,7 @@ static int append_entries(PyObject *journal, PyObject *client, PyObject *command
 
 PyObject *native_call_command(PyObject *client, PyObject *command, PyObject *args, long long *now_ns) {
     PyObject *self = FIELD(client, client, dispatcher);
-    PyObject *keyspace = FIELD(self, dispatcher, keyspace), *journal = FIELD(self, dispatcher, journal);
+    PyObject *keyspace = FIELD(self, dispatcher, _keyspace), *journal = FIELD(self, dispatcher, _journal);
     long long dirty = int_of(FIELD(keyspace, keyspace, dirty)), began_ns = *now_ns;
     PyObject *outer_command = FIELD(client, client, command), *outer_caller = FIELD(self, dispatcher, caller);
     FIELD(client, client, command) = Py_NewRef(command);
@@ -87,7 +87,7 @@ PyObject *dispatcher_call(PyObject *self, PyObject *const *args, Py_ssize_t coun
 
 /* Return the part of a request's reply that belongs in the output now, and advance `*now_ns`. */
 static PyObject *run_request(PyObject *self, PyObject *client, PyObject *args, long long *now_ns) {
-    PyObject *clock = FIELD(self, dispatcher, clock), *reply;
+    PyObject *clock = FIELD(self, dispatcher, _clock), *reply;
     if (!is_request(args)) {
         return PyErr_Format(PyExc_TypeError, "a request must be a non-empty list");
     }
@@ -109,7 +109,7 @@ static PyObject *run_request(PyObject *self, PyObject *client, PyObject *args, l
         reply = native_call_command(client, FIELD(permit, permit, command), args, now_ns);
     }
     Py_XDECREF(permit);
-    if (reply != NULL && PyDict_GET_SIZE(FIELD(FIELD(self, dispatcher, keyspace), keyspace, ready)) != 0) {
+    if (reply != NULL && PyDict_GET_SIZE(FIELD(FIELD(self, dispatcher, _keyspace), keyspace, ready)) != 0) {
         if (status_of(native_call(FIELD(self, dispatcher, blocking), name_serve_after, client, NULL)) < 0) {
             Py_CLEAR(reply);
         }

@@ -128,8 +128,9 @@ PyObject *native_find_permit(PyObject *client, PyObject *args) {
     PyObject *permit = by_name == NULL ? NULL : PyDict_GetItemWithError(by_name, PyList_GET_ITEM(args, 0));
     Py_XDECREF(state);
     if (permit != NULL) {
-        PyObject *command = FIELD(permit, permit, command), *dispatcher = FIELD(client, client, dispatcher);
-        if (!(int_of(FIELD(permit, permit, check_mask)) & int_of(FIELD(dispatcher, dispatcher, check_mask)))
+        PyObject *command = FIELD(permit, permit, command);
+        PyObject *admission = FIELD(FIELD(client, client, context), context, admission);
+        if (!(int_of(FIELD(permit, permit, check_mask)) & int_of(FIELD(admission, admission, mask)))
             && int_of(FIELD(command, command, args_min)) <= PyList_GET_SIZE(args)
             && int_of(FIELD(command, command, args_max)) >= PyList_GET_SIZE(args) && keys_match(permit, client, args)) {
             return Py_NewRef(permit);

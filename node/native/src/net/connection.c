@@ -359,7 +359,7 @@ static PyObject *finish_flush(PyObject *self, PyObject *out, Py_ssize_t sent) {
     }
     PyObject *client = FIELD(self, connection, client);
     bool is_done = PyByteArray_GET_SIZE(out) == sent && FIELD(self, connection, writing) == Py_False
-        && FIELD(self, connection, close_after_reply) == Py_False && FIELD(client, client, replica) == Py_None;
+        && FIELD(self, connection, close_after_reply) == Py_False && FIELD(client, client, feed) == Py_None;
     if (!is_done) {
         return call_stealing(self, name__on_sent, PyLong_FromSsize_t(sent));
     }

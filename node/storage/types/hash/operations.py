@@ -360,7 +360,7 @@ def _expire(db: Database, key: bytes, value: Hash, fields: list[bytes], reported
     dirty = keyspace.dirty
     db.reclaim(key, 0, event, shrunk=value)
     keyspace.dirty = dirty  # the deletion is propagated separately from the current command
-    keyspace.on_expired(db, key, fields)
+    keyspace.propagate_expiry(db, key, fields)
 
 
 def _unpack_stored(db: Database, key: bytes) -> Hash:

@@ -16,7 +16,7 @@ from pyredis_cluster.node.cluster.migration.outgoing import OutgoingMigration
 from pyredis_cluster.node.modules.services import OnReply
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.protocol.parser import RequestParser
-from pyredis_cluster.node.server.data_node import Server
+from pyredis_cluster.node.server.data_node import DataNode
 
 ME, OTHER, THIRD = "a" * 40, "b" * 40, "c" * 40
 CLAIM = b"$40\r\n" + OTHER.encode()
@@ -159,14 +159,14 @@ def with_cluster(node: Any) -> FakeCluster:
     node.server.config.save = ()
     cluster = FakeCluster()
     node.server._cluster = cluster
-    node.server._enable_migrations(cluster)
+    node.server._create_migrations(cluster)
     return cluster
 
 
 class ScriptedTarget:
-    """The peer of a `OutgoingMigration`, whose replies the test controls."""
+    """The peer of an `OutgoingMigration`, whose replies the test controls."""
 
-    def __init__(self, server: Server, slots: Sequence[int]) -> None:
+    def __init__(self, server: DataNode, slots: Sequence[int]) -> None:
         self._server: Any = server
         self.listener = socket.create_server(("127.0.0.1", 0))
         now_ms = server.clock.unix_ms
@@ -224,9 +224,9 @@ class ScriptedTarget:
 
 
 class ScriptedSource:
-    """The peer of a `IncomingMigration`, connected to a node as a client."""
+    """The peer of an `IncomingMigration`, connected to a node as a client."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: DataNode) -> None:
 
         self.sock, theirs = socket.socketpair()
         theirs.setblocking(False)

@@ -113,7 +113,7 @@ def make_node(renames: dict[str, str], skew_ms: int = 0, limits: dict[str, int] 
     for name, value in (limits or {}).items():
         assert node.ask("CONFIG", "SET", name, value) == b"OK"
     for name, new_name in renames.items():
-        node.server.dispatcher.table.rename(name.encode(), new_name.encode())
+        node.server.table.rename(name.encode(), new_name.encode())
     return node
 
 

@@ -72,8 +72,8 @@ def test_imported_commands_are_run_and_propagated(node: Node, source: ScriptedSo
 
 
 def test_imported_command_means_the_same_if_another_has_taken_its_name(node: Node, source: ScriptedSource) -> None:
-    node.server.dispatcher.table.rename(b"INCR", b"")
-    node.server.dispatcher.table.rename(b"DECR", b"INCR")
+    node.server.table.rename(b"INCR", b"")
+    node.server.table.rename(b"DECR", b"INCR")
     source.send([b"INCR", b"{a}k"])
     assert node.ask("GET", "{a}k") == b"1"
 
@@ -156,7 +156,7 @@ def test_target_claims_nothing_after_its_final_save(node: Node, cluster: FakeClu
 def test_target_claims_nothing_while_it_shuts_down(
     node: Node, cluster: FakeCluster, source: ScriptedSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(type(node.server.shutdown), "in_progress", True)
+    monkeypatch.setattr(node.server.state, "is_shutting_down", True)
     replies = source.finish(11) or source.replies()
     assert "The target is shutting down" in str(replies[-1])
     assert cluster.done == []

@@ -20,7 +20,7 @@ def test_fail_next_fails_count_calls_without_running_them(debug: Node) -> None:
     assert debug.ask("SET", "other", 1) == b"OK"
     assert debug.error("INCR", "n") == "LOADING please wait"
     assert debug.ask("INCR", "n") == 1
-    assert debug.server.dispatcher.check_mask == 0, "nothing is left that would cost time"
+    assert debug.server.context.admission.mask == 0, "nothing is left that would cost time"
 
 
 def test_failing_lists_the_failures_that_are_left(debug: Node) -> None:
@@ -88,7 +88,7 @@ def test_record_keeps_last_commands_of_other_clients(debug: Node) -> None:
     assert [words[1:] for words in debug.ask("DEBUG", "RECORDED")] == [[b"SET", b"b", b"1"], [b"SET", b"c", b"1"]]
     debug.ask("DEBUG", "RECORD", 0)
     assert debug.ask("DEBUG", "RECORDED") == []
-    assert debug.server.dispatcher.check_mask == 0
+    assert debug.server.context.admission.mask == 0
 
 
 def test_empty_resets_everything_and_returns_commands_run(debug: Node) -> None:

@@ -91,7 +91,7 @@ def test_info_reports_process_and_memory(node: Any) -> None:
 def test_rates_follow_the_counters(node: Any) -> None:
     server = node.server
     for _ in range(32):
-        server.dispatcher.table.by_name[b"ping"].calls += 50
+        server.table.by_name[b"ping"].calls += 50
         server.stats.net_input_bytes += 50 * len(b"PING\r\n")
         node.advance(100)
         server.sampler.cron()

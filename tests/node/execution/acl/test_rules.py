@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 from pyredis_cluster.node.commands.table import discover
-from pyredis_cluster.node.execution.acl.rules import Reason, RuleError, merge_selector_args
+from pyredis_cluster.node.execution.acl.rules import RuleError, merge_selector_args
 from pyredis_cluster.node.execution.acl.user import User
 from pyredis_cluster.node.execution.command import CommandTable
+from pyredis_cluster.node.execution.interfaces import Reason
 
 
 @pytest.fixture(scope="module")

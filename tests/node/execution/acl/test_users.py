@@ -53,7 +53,7 @@ def test_permit_matches_key_patterns_like_the_rules(node: Any) -> None:
         client = user(node, "+get", "+mget", f"~{pattern}")
         for _ in range(8):
             key = "".join(random.choices("ab", k=random.randint(0, 5))).encode()
-            allowed = client.user.denial(node.server.dispatcher.table.get(b"get"), [b"get", key], 0) is None
+            allowed = client.user.denial(node.server.table.get(b"get"), [b"get", key], 0) is None
             assert (node.run(b"GET", key, client=client) == b"$-1\r\n") == allowed, (pattern, key)
             assert (node.run(b"MGET", key, key, client=client)[:1] == b"*") == allowed, (pattern, key)
 

@@ -82,7 +82,7 @@ def has_variable_keys(command: Command) -> bool:
 
 def test_commands_read_and_change_only_what_they_declare() -> None:
     node, rng = Node(), Random(1)
-    for command in filter(has_variable_keys, node.server.dispatcher.table.each()):
+    for command in filter(has_variable_keys, node.server.table.each()):
         filler = FILLERS[command.name.partition(".")[0] if command.module else command.group]
         arguments = command.arguments or parse_syntax(command.syntax.replace('key|""', "key"), 1)
         names = ["a", "b", *find_keywords(arguments)]

@@ -63,7 +63,7 @@ def run(node: Node | ClusterNode, seed: int) -> tuple[list[object], int]:
         client.out.clear()
     if isinstance(node, ClusterNode):
         node.cluster.bus.close()
-    counts = [(each.name, each.calls, each.rejected, each.failed) for each in server.dispatcher.table.each()]
+    counts = [(each.name, each.calls, each.rejected, each.failed) for each in server.table.each()]
     return [*history, *recorder.commands, *counts], permitted
 
 
@@ -93,7 +93,7 @@ def test_permit_allows_nothing_that_the_rules_deny(rules: str) -> None:
     node.ask("ACL", "SETUSER", "app", "on", "nopass", "+@all", *rules.split())
     node.ask("AUTH", "app", "x")
     words = [b"a", b"b", b"1", b"2", b"GET", b"STORE", b"STREAMS", b"KEYS", b"DB", b""]
-    for name, command in node.server.dispatcher.table.by_name.items():
+    for name, command in node.server.table.by_name.items():
         grant_permit(node.client, command, name)
         for _ in range(20):
             count = min(command.args_min + random.randrange(4), command.args_max)

@@ -127,7 +127,7 @@ def test_rejected_command_counts_as_subcommand_error_not_as_processed(node: Node
     assert node.error("CONFIG", "GET").startswith("ERR wrong number of arguments for 'config|get'")
     assert node.error("NOSUCH") == "ERR unknown command 'NOSUCH'"
     assert node.server.dispatcher.commands_processed == before
-    config = node.server.dispatcher.table.get(b"config")
+    config = node.server.table.get(b"config")
     assert (config.rejected, config.subcommands[b"get"].rejected) == (0, 1)
 
 
@@ -136,7 +136,7 @@ def test_shared_error_does_not_accumulate_traceback_frames(node: Node) -> None:
     for _ in range(3):
         assert node.error("SET", "k", "v") == "READONLY You can't write against a read only replica."
     dispatcher = node.server.dispatcher
-    rejection = dispatcher.check_admission(node.client, dispatcher.table.get(b"set"), [b"SET", b"k", b"v"])
+    rejection = dispatcher.check_admission(node.client, node.server.table.get(b"set"), [b"SET", b"k", b"v"])
     assert rejection is not None
     assert rejection.__traceback__ is None
 
@@ -146,7 +146,7 @@ def test_blocked_write_is_rejected_when_writes_become_disallowed(node: Node) -> 
     node.server.replication.primary.open_backlog()
     assert node.run(b"BLPOP", b"list", b"0", client=waiting) == b""
     refused = CommandError("not you", "NOPERM")
-    node.server.dispatcher.add_admission_check(
+    node.server.context.admission.add(
         Admission.INJECTED_ERROR, 1, lambda who, _, args: refused if who is waiting else None
     )
     node.run(b"RPUSH", b"list", b"x")

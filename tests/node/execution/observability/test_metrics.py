@@ -74,7 +74,7 @@ def test_cluster_node_exports_cluster_metrics(connected: Any) -> None:
 
 
 def test_large_metric_families_are_generated_in_chunks(connected: Any) -> None:
-    commands = [*connected.server.dispatcher.table.each()]
+    commands = [*connected.server.table.each()]
     for each in commands:
         each.count(1000)
     parts = [*text(connected.server)]

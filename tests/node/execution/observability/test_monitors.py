@@ -107,14 +107,14 @@ def test_a_monitor_may_not_use_the_keyspace_until_reset(node: Any, watching: Wat
     assert node.run(b"RESET", client=watching.client) == b"+RESET\r\n"
     node.ask("GET", "k")
     assert watching.is_silent()
-    assert node.server.dispatcher.check_mask == 0
+    assert node.server.context.admission.mask == 0
 
 
 def test_observer_is_removed_with_the_last_monitor(node: Any, watching: Watching) -> None:
     assert node.server.dispatcher.observers
     node.ask("CLIENT", "KILL", "ID", watching.client.id)
     assert not node.server.dispatcher.observers
-    assert node.server.dispatcher.check_mask == 0
+    assert node.server.context.admission.mask == 0
 
 
 def test_monitor_is_rejected_in_a_transaction(node: Any) -> None:

@@ -82,7 +82,7 @@ def test_loading_does_not_depend_on_renamed_commands_users_or_defaults(
 ) -> None:
     node = start(aof_use_rdb_preamble=preamble or "yes")
     node.server.clock.update()
-    node.server.dispatcher.table.rename(b"INCR", b"SECRET")
+    node.server.table.rename(b"INCR", b"SECRET")
     write(node, "SECRET", "n")
     entry_id = write(node, "XADD", "t", "IDMP", "p", "i", "*", "a", "b")
     write(node, "XADD", "limited", "*", "a", "b")
@@ -97,7 +97,7 @@ def test_loading_does_not_depend_on_renamed_commands_users_or_defaults(
             again.ask("ACL", "SETUSER", "default", "off", "-@all")
         else:
             for name in (b"EVAL", b"SET", b"RESTORE", b"XIDMPRECORD"):
-                again.server.dispatcher.table.rename(name, b"")
+                again.server.table.rename(name, b"")
         again.client.user = again.server.users.superuser
 
     again = start(reconfigure)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import struct
-from random import Random
 from typing import Any
 
 import pytest
@@ -12,7 +11,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.persistence.rdb.batch import batch_command, decode_batch
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
@@ -27,6 +25,8 @@ from pyredis_cluster.node.storage.types.list.value import List
 from pyredis_cluster.node.storage.types.packed import unpacked
 from pyredis_cluster.node.storage.types.set.value import Set
 from pyredis_cluster.node.storage.types.sorted_set.value import LISTPACK, SKIPLIST, SortedSet
+
+from tests.support.node import create_keyspace
 
 LIMITS = DefaultLimits()
 TEXT = st.one_of(
@@ -83,7 +83,7 @@ def plain(value: Any) -> Any:
 
 
 def keyspace(database_count: int = 2) -> Keyspace:
-    return Keyspace(Config(), database_count, Clock(), Random(1))
+    return create_keyspace(database_count)
 
 
 def read(chunks: list[bytes], database_count: int = 2) -> tuple[list[Entry], SnapshotReader]:

@@ -108,7 +108,7 @@ def test_generic_commands_know_the_type(filled: Node, value_type: ValueType[Any]
 
 def test_acl_category_covers_its_commands(node: Node, value_type: ValueType[Any]) -> None:
     name = GROW[value_type.name].split()[0].lower().encode()
-    category = value_type.acl_category or node.server.dispatcher.table.original[name].categories[0]
+    category = value_type.acl_category or node.server.table.original[name].categories[0]
     assert name in node.ask("ACL", "CAT", category)
 
 

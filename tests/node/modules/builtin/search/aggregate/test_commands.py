@@ -165,7 +165,7 @@ def test_idle_cursors_make_room_for_others(node: Node, monkeypatch: pytest.Monke
         node.advance(600)
         assert node.ask("FT.CURSOR", "READ", "idx", used)[1] == used
     assert "not found" in node.error("FT.CURSOR", "READ", "idx", idle)
-    node.server.module_services.observers.cron()
+    node.server.observers.cron()
     assert run(node, OPEN)[1]
 
 
