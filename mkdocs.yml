@@ -53,7 +53,7 @@ nav:
       - guides/memory.md
       - guides/security.md
       - guides/verify.md
-  - guides/troubleshooting.md
+      - guides/troubleshooting.md
   - Reference:
       - reference/api.md
       - reference/cli.md
@@ -62,13 +62,13 @@ nav:
       - reference/commands.md
       - reference/compatibility.md
       - reference/platforms.md
-      - CHANGELOG.md
-  - Measurements:
       - reference/benchmarks.md
       - reference/failure-detection.md
       - reference/suites.md
-  - Development:
+      - CHANGELOG.md
+  - Internals:
       - ARCHITECTURE.md
+      - internals/glossary.md
       - internals/node.md
       - internals/protocol.md
       - CONTRIBUTING.md

@@ -1,1 +1,1 @@
-"""One server process: reactor, dispatch, keyspace, commands, journal, persistence, replication, bus driver."""
+"""One server process. ARCHITECTURE.md has a map of its packages."""

@@ -401,7 +401,7 @@ class Bus(LocalReplication):
 
     def _update_halt(self) -> None:
         """Freeze the data and the journal while this primary cannot commit writes, or may lack some."""
-        rule = self.context.keyspace.expiry_rule
+        rule = self.context.expiry_rule
         is_halted = bool(self.core.leadership.halt_reason) or self.core.leadership.is_recovering
         if is_halted != rule.is_halted:
             rule.is_halted = is_halted

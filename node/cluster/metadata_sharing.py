@@ -78,9 +78,7 @@ class MetadataSharing:
         core, state, now_ms = self._core, self._context.state, self._context.clock.monotonic_ms
         if not self._databases or state.is_replica or state.is_loading:
             return
-        if (
-            core.health.may_be_replaced or self._context.keyspace.expiry_rule.is_halted
-        ):  # A replica may have a later copy.
+        if core.health.may_be_replaced or self._context.expiry_rule.is_halted:  # A replica may have a later copy.
             return
         homes = {home.id for home in map(self._home_of, self._databases) if home is not None}
         wanted = [each.id for each in self._links.other_primaries() if core.myself.id in homes or each.id in homes]

@@ -1,6 +1,6 @@
 """HyperLogLog commands (Redis: hyperloglog.c).
 
-A HyperLogLog is a string in Redis's format, which `values.hyperloglog` implements.
+A HyperLogLog is a string in Redis's format, which `storage.types.hyperloglog` implements.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ class Blocking:
         self._keyspace = context.keyspace
         self._reactor = reactor
         self._clock = reactor.clock
-        self._expiry_rule = context.keyspace.expiry_rule
+        self._expiry_rule = context.expiry_rule
         self._timers: SortedList[tuple[int, int, Client]] = SortedList()
         self._sequence = count()
         self._serving = False

@@ -8,6 +8,7 @@ from ..config.config import Config
 from ..host.clock import Clock
 from ..state import NodeState
 from ..storage.journal.journal import Journal
+from ..storage.keyspace.expiry_rule import ExpiryRule
 from ..storage.keyspace.keyspace import Keyspace
 from .admission import AdmissionChecks
 from .command import CommandTable
@@ -21,6 +22,7 @@ class NodeContext:
     clock: Clock
     state: NodeState
     keyspace: Keyspace
+    expiry_rule: ExpiryRule
     journal: Journal
     table: CommandTable
     admission: AdmissionChecks

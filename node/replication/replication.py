@@ -321,7 +321,7 @@ class Replication:
 
     def update_admission_checks(self) -> None:
         config = self._config
-        self.context.keyspace.expiry_rule.update()
+        self.context.expiry_rule.update()
         if self.link is not None and (config.replica_read_only or self._state.is_synchronous):
             self.context.admission.add(Admission.READ_ONLY, CHECK_WRITE, self._reject_write)
         elif self.link is not None:

@@ -10,7 +10,6 @@ import logging
 from ..config.config import Config
 from ..persistence.rdb.load import load_entries
 from ..persistence.rdb.reader import SnapshotReader
-from ..state import NodeState
 from ..storage.codecs.errors import RdbFormatError
 from ..storage.journal.journal import Journal
 from ..storage.keyspace import metadata
@@ -41,9 +40,7 @@ class Transfer:
         self.started_unix_ms = keyspace.clock.unix_ms
         self.keys_loaded = 0
         self._database_count = len(keyspace.databases)
-        self.staging = Keyspace(
-            config, keyspace.clock, keyspace.rng, NodeState(), Journal(), keyspace.lazy_free, keyspace.hooks
-        )
+        self.staging = Keyspace(config, keyspace.clock, keyspace.rng, Journal(), keyspace.lazy_free, keyspace.hooks)
         self._reader = SnapshotReader(config, self._database_count)
         self._header = b""
         self._marker = b""

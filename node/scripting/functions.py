@@ -82,7 +82,7 @@ class Functions:
 
     def _update_import(self) -> None:
         """Suspend expiry and eviction while the marker library of `pyredis-cluster import` is loaded."""
-        rule = self._context.keyspace.expiry_rule
+        rule = self._context.expiry_rule
         rule.is_importing = IMPORT_LIBRARY in self.libraries and self._context.config.cluster_enabled
         rule.update()
 

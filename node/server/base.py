@@ -60,6 +60,7 @@ from ..networking.traffic import Stats
 from ..state import NodeState
 from ..storage.codecs.errors import LoadError
 from ..storage.journal.journal import Journal
+from ..storage.keyspace.expiry_rule import ExpiryRule
 from ..storage.keyspace.keyspace import Keyspace, KeyspaceHooks
 from ..storage.lazy_free import LazyFree
 from .process.garbage import GarbageCollector
@@ -101,9 +102,10 @@ class Server(KeyspaceHooks, ABC):
         self.state = NodeState()
         self.journal = Journal()
         self.lazy_free = LazyFree()
-        self.keyspace = Keyspace(config, clock, self.rng, self.state, self.journal, self.lazy_free, self)
+        self.keyspace = Keyspace(config, clock, self.rng, self.journal, self.lazy_free, self)
+        expiry_rule = ExpiryRule(config, self.keyspace, self.state)
         self.context = context = NodeContext(
-            config, clock, self.state, self.keyspace, self.journal, table, AdmissionChecks()
+            config, clock, self.state, self.keyspace, expiry_rule, self.journal, table, AdmissionChecks()
         )
         self._clients_checked_ms = clock.monotonic_ms
         self._serving = trio.CancelScope()

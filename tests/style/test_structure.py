@@ -112,3 +112,18 @@ def test_every_imported_library_is_declared() -> None:
     distributions = packages_distributions()
     imported = set().union(*map(imported_packages, MODULES)) - provided
     assert not {name for name in imported if declared.isdisjoint(map(normalize, distributions.get(name, ())))}
+
+
+def test_architecture_diagram_lists_exactly_the_packages() -> None:
+    drawn, top = set(), ""
+    for indent, name in re.findall(r"^( *)(\w+)/  ", (ROOT / "ARCHITECTURE.md").read_text(), re.MULTILINE):
+        top = top if indent else name
+        drawn.add(ROOT / top / name if indent else ROOT / top)
+    packages = {path.parent for path in MODULES if ROOT in path.parents[:3]}
+    assert drawn == {each for each in packages if not each.name.startswith("_")}
+
+
+def test_no_component_has_a_callback_that_defaults_to_doing_nothing() -> None:
+    """A forgotten assignment would go unnoticed. Take a protocol in the constructor instead."""
+    default = re.compile(r"self\.\w+: Callable.* = (lambda[^:]*: (None|True|False|0)|dict|set|bool)$", re.MULTILINE)
+    assert not [path for path in MODULES if path.is_relative_to(ROOT / "node") and default.search(path.read_text())]

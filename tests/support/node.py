@@ -17,7 +17,6 @@ from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.host.platform import Poller
 from pyredis_cluster.node.main import create_server
-from pyredis_cluster.node.state import NodeState
 from pyredis_cluster.node.storage.journal.journal import Journal
 from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace, KeyspaceHooks
 from pyredis_cluster.node.storage.lazy_free import LazyFree
@@ -107,7 +106,7 @@ class Node:
 def create_keyspace(databases: int, clock: Clock | None = None) -> Keyspace:
     """Return a keyspace that belongs to no node."""
     config = Config(databases=str(databases))
-    return Keyspace(config, clock or Clock(), Random(1), NodeState(), Journal(), LazyFree(), Mock(KeyspaceHooks))
+    return Keyspace(config, clock or Clock(), Random(1), Journal(), LazyFree(), Mock(KeyspaceHooks))
 
 
 def wait(node: Node, *args: str) -> Client:

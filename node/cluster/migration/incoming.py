@@ -148,7 +148,7 @@ class IncomingMigration:
         client.flags |= CLIENT_MIGRATION
         client.user = self._migrations.superuser
         try:
-            with self._context.keyspace.expiry_rule.applying():
+            with self._context.expiry_rule.applying():
                 self._dispatcher.run(client, commands)
         finally:
             client.user = user

@@ -60,7 +60,7 @@ class SlotPurge:
 
     def run_slice(self) -> bool:
         """Delete keys for up to TIME_SLICE_NS, and return whether there were any."""
-        if self.context.state.is_loading or self.context.keyspace.expiry_rule.is_halted:
+        if self.context.state.is_loading or self.context.expiry_rule.is_halted:
             # The load restores its file's replication offset, so a partial sync would never repair a deletion.
             return False
         if self.blocking.pauses.is_offset_final:

@@ -43,7 +43,7 @@ def import_batch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     require_cluster(server)
     _, _, checkpoint, expected, new, encoded = args
     dispatcher, original_db = client.dispatcher, client.db
-    if not client.context.keyspace.expiry_rule.is_importing:
+    if not client.context.expiry_rule.is_importing:
         raise _NO_IMPORT
     if (original_db.lookup_write(checkpoint) or b"") != expected:
         raise _CONFLICT

@@ -1,1 +1,1 @@
-"""Authentication, the registry of users and the ACL log."""
+"""Users, their ACL rules, authentication and the ACL log."""

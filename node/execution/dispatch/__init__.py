@@ -1,1 +1,1 @@
-"""Clients and command execution: connections, lookup, ACL rules, admission checks, blocking and pauses."""
+"""From a request or a journal entry to its handler and its reply."""

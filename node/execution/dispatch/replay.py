@@ -99,7 +99,7 @@ class Replayer:
 
     def _apply_in_order(self, commands: list[list[bytes]]) -> None:
         client, dispatcher = self._client, self._dispatcher
-        with self._context.keyspace.expiry_rule.applying():
+        with self._context.expiry_rule.applying():
             for first in range(0, len(commands), PREFETCHED_KEYS):
                 batch = commands[first : first + PREFETCHED_KEYS]
                 _prefetch(client.db, batch)

@@ -1,1 +1,1 @@
-"""Memory management: eviction, active expiry, lazy freeing and defragmentation."""
+"""Memory management: eviction, active expiry and defragmentation."""

@@ -1,6 +1,6 @@
 """Enforcement of `maxmemory`.
 
-The limit applies to allocated memory (see `process.allocated`), except for data that replicas have yet to read and
+The limit applies to allocated memory (see `host.allocated`), except for data that replicas have yet to read and
 requests that could never fit. Before replies are sent, the node checks whether it may be over the limit and evicts for
 a bounded time. Only if that is not enough does an admission check make each command that may allocate memory evict
 first, or fail with OOM.
@@ -198,10 +198,7 @@ class Eviction:
         """Return whether the limit applies, which it does not while loading, paused or halted, or on a replica."""
         is_follower = self._state.is_replica and self._config.replica_ignore_maxmemory
         return not (
-            self._state.is_loading
-            or is_follower
-            or self.blocking.pauses.active
-            or self.context.keyspace.expiry_rule.is_halted
+            self._state.is_loading or is_follower or self.blocking.pauses.active or self.context.expiry_rule.is_halted
         )
 
     def _may_evict(self) -> bool:
@@ -249,11 +246,7 @@ class Eviction:
     # Evicting
 
     def _has_candidates(self) -> bool:
-        return (
-            self._candidates is not None
-            and not self.context.keyspace.expiry_rule.is_importing
-            and self._candidates.has_any()
-        )
+        return self._candidates is not None and not self.context.expiry_rule.is_importing and self._candidates.has_any()
 
     def evict_if_needed(self) -> None:
         """If memory may be over the limit, evict for up to one step per write of this iteration."""
@@ -322,7 +315,7 @@ class Eviction:
 
     def _evict(self, ends_ns: int) -> bool:
         """Evict until enough is freed, time is up or a value awaits lazy freeing. Return False if keys run out."""
-        if self._candidates is None or self.context.keyspace.expiry_rule.is_importing:
+        if self._candidates is None or self.context.expiry_rule.is_importing:
             return False
         keyspace, journal, used_bytes = self._keyspace, self.context.journal, self.allocated.latest
         name, counted = (b"UNLINK", 1) if self._config.lazyfree_lazy_eviction else (b"DEL", 0)

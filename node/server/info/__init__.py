@@ -1,1 +1,1 @@
-"""Reports on the whole server: INFO, the Prometheus metrics and the DOCTOR commands."""
+"""Reports on the whole server: INFO and the DOCTOR commands."""

@@ -1,1 +1,1 @@
-"""The databases: keys, TTLs, packing of small values, and freeing of large ones."""
+"""The databases: keys, TTLs and the packing of small values."""

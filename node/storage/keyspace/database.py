@@ -2,7 +2,7 @@
 
 Only this module modifies the slots. Every change to a key goes through `mark_modified` or an equivalent, which counts
 it in `dirty`, fails WATCH and wakes blocked clients. Lookups never return an expired key. Small idle collections may be
-stored packed (see `values.packed`); packing and unpacking do not count as changes.
+stored packed (see `types.packed`); packing and unpacking do not count as changes.
 """
 
 from __future__ import annotations

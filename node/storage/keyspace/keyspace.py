@@ -11,12 +11,11 @@ from pyredis_cluster.gossip.model.slots import pinned_slot_of
 
 from ...config.config import Config
 from ...host.clock import Clock
-from ...state import NodeState
 from ..journal.journal import Journal
 from ..lazy_free import LazyFree
 from .accesses import Accesses
 from .database import Database
-from .expiry_rule import ExpiryPolicy, ExpiryRule
+from .expiry_rule import ExpiryPolicy
 from .metadata import Changes, Entries
 from .observer import Observer
 
@@ -48,7 +47,6 @@ class Keyspace:
         "expired_keys",
         "expired_subkeys",
         "expiry_policy",
-        "expiry_rule",
         "hits",
         "hooks",
         "importing_slots",
@@ -67,21 +65,13 @@ class Keyspace:
     )
 
     def __init__(
-        self,
-        config: Config,
-        clock: Clock,
-        rng: Random,
-        state: NodeState,
-        journal: Journal,
-        lazy_free: LazyFree,
-        hooks: KeyspaceHooks,
+        self, config: Config, clock: Clock, rng: Random, journal: Journal, lazy_free: LazyFree, hooks: KeyspaceHooks
     ) -> None:
         self.clock = clock
         self.rng = rng
         self._journal = journal
         self.lazy_free = lazy_free
         self.hooks = hooks
-        self.expiry_rule = ExpiryRule(config, self, state)
         self.dirty = 0
         """The number of changes since start-up. A command that does not increase it is not propagated."""
         self.hits = 0

@@ -276,7 +276,7 @@ def test_no_key_expires_on_a_node_that_is_promoted_during_a_pause(node: Node) ->
 
 
 def test_pause_started_by_replicated_stream_persists_after_it(node: Node) -> None:
-    with node.server.keyspace.expiry_rule.applying():
+    with node.server.context.expiry_rule.applying():
         node.run(b"CLIENT", b"PAUSE", b"1000", b"WRITE")
         assert node.server.keyspace.expiry_policy is ExpiryPolicy.IGNORE
     assert node.server.keyspace.expiry_policy is ExpiryPolicy.HIDE

@@ -1,4 +1,4 @@
-"""Operations on HyperLogLogs, which are strings in the format of `values.hyperloglog`."""
+"""Operations on HyperLogLogs, which are strings in the format of `value`."""
 
 from __future__ import annotations
 

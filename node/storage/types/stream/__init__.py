@@ -1,1 +1,1 @@
-"""The stream value type."""
+"""Streams."""

@@ -207,6 +207,6 @@ def test_late_persist_is_journaled_so_that_redis_keeps_the_field(node: Node, del
     node.ask("HSETEX", "h", "PX", 100, "FIELDS", 1, "f", "v")
     node.propagated()
     node.advance(delay_ms)
-    with node.server.keyspace.expiry_rule.applying():
+    with node.server.context.expiry_rule.applying():
         assert node.ask("HPERSIST", "h", "FIELDS", 1, "f") == [1]
     assert [args[0] for args in node.propagated()] == journaled.split()

@@ -90,7 +90,7 @@ def test_lazy_and_active_expiry_publish_expired(node: Any, heard: Events) -> Non
 
 def test_replica_publishes_events_for_replicated_commands(node: Any, heard: Events) -> None:
     link = node.connect()
-    with node.server.keyspace.expiry_rule.applying():
+    with node.server.context.expiry_rule.applying():
         Replayer(link, lambda reply, name: None).apply(
             [[b"SET", b"k", b"v", b"PXAT", b"1700000000100"], [b"INCR", b"n"]]
         )

@@ -80,7 +80,7 @@ ERRORS: list[list[bytes]] = [
 ]
 TRANSACTION: list[list[bytes]] = [[b"WATCH", b"s"], [b"MULTI"], [b"SET", b"s", b"2"], [b"GET", b"h"], [b"EXEC"]]
 REFUSED_TRANSACTION: list[list[bytes]] = [[b"MULTI"], [b"NOTHING"], [b"EXEC"]]
-LEFT_OPEN: list[list[bytes]] = [[b"WATCH", b"s"], [b"MULTI"], [b"SET", b"s", b"3"]]
+LEFT_OPEN: list[list[bytes]] = [[b"REPLCONF", b"capa", b"eof"], [b"WATCH", b"s"], [b"MULTI"], [b"SET", b"s", b"3"]]
 END = b"the end of it"
 CLEARING: list[list[bytes]] = [[b"DEL", b"bigset"], [b"UNLINK", b"big", b"bigz"], [b"FLUSHALL", b"ASYNC"]]
 

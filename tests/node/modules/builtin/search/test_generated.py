@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import gc
 import tracemalloc
+from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
 import redis
+from pyredis_cluster.node.modules import builtin
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.node import Node
@@ -156,12 +158,13 @@ def test_memory_is_bounded_under_endless_updates() -> None:
                 ask(node, "FT.SEARCH", "idx", "*")
         node.propagated()
         gc.collect()
-        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(False, "*/node/*")])
-        return sum(trace.size for trace in snapshot.traces if "/tests/" not in trace.traceback[0].filename)
+        indexes = tracemalloc.Filter(True, str(Path(builtin.__file__).with_name("*")))
+        return sum(trace.size for trace in tracemalloc.take_snapshot().filter_traces([indexes]).traces)
 
     tracemalloc.start()
     try:
-        before = churn(range(200))
-        assert churn(range(200, 1000)) - before < 8000
+        # Tables grow and are compacted in turn, by about 8 KB, so compare the low points.
+        sizes = [churn(range(start, start + 100)) for start in range(0, 1600, 100)]
+        assert 0 < min(sizes[-4:]) < min(sizes[2:6]) + 8000, sizes
     finally:
         tracemalloc.stop()
