@@ -34,17 +34,31 @@ AROP k i i USED | AROP k i i MATCH v | ARGREP k i + EXACT v NOCASE | ARGREP k + 
 ARGREP k - i MATCH 1 AND RE ^.$ LIMIT n | TYPE k | OBJECT ENCODING k | COPY k k REPLACE
 """
 ATOMS = r"""
-a a b b A 1 _ - . . ( ( ) ) (?: (?i) (?-i) (?i: [ab] [^a] [a-c] []a] [[:upper:]] [^[:lower:]1] [b-a] [[:no:]] [a-]
-[ ] \d \D \w \W \s \. \x31 \x{2e} \n \Qa.\E \1
+a a a b b A 1 _ - . . ] } [ab] [^a] [a-c] []a] [[:upper:]] [^[:lower:]1] [a-] [\d] \d \D \w \W \s \S \.
+\\ \x41 \xe9 \n é
 """
-OPERATORS = "| | * * + ? {2} {1,2} {,1} {2,} {3,1} {300} "
-ASSERTIONS = r"^ $ \b \B \< \> "
+REPEATS = "* * + ? *? {2} {1,2} {,1} {2,} {0}"
+ODD_TOKENS = r"""
+( ) [ [ [^ ] ] - { (?i) (?-i) (?i: (?s) [b-a] [[:word:]] [[.a.]] [é] [Z-a] \ \x{2e} \Qa.\E \1 \B \< \> \z \pL \v
+* + ? {3,1} {300} {01} {,} ^ $ |
+"""
 
 
-def generate_pattern(rng: Random) -> str:
-    """Avoid optional assertions such as `^?`, which Redis treats as required."""
-    tokens = ATOMS + 2 * rng.choice([OPERATORS, OPERATORS, ASSERTIONS])
-    return "".join(rng.choices(tokens.split(), k=rng.randrange(1, 6)))
+def generate_pattern(rng: Random, odd_share: float, depth: int = 2) -> str:
+    """Return a pattern in which `odd_share` of the parts may be invalid or unsupported."""
+
+    def generate_part() -> str:
+        if rng.random() < odd_share:
+            return rng.choice(ODD_TOKENS.split())
+        if rng.random() < 0.15:
+            return rng.choice(["^", "$", r"\b"])
+        atom = rng.choice(ATOMS.split())
+        if depth and rng.random() < 0.2:
+            atom = rng.choice(["(", "(?:"]) + generate_pattern(rng, odd_share, depth - 1) + ")"
+        return atom + rng.choice(["", "", rng.choice(REPEATS.split())])
+
+    lengths = rng.choices([0, 1, 1, 2, 2, 3, 3, 4], k=rng.choice([1, 1, 2]))
+    return "|".join("".join(generate_part() for _ in range(length)) for length in lengths)
 
 
 @pytest.fixture(scope="module")
@@ -104,14 +118,19 @@ def test_ranges_that_span_many_blocks_match(links: Links) -> None:
     assert_same(links, commands)
 
 
-def test_generated_regular_expressions_match_the_same_elements(links: Links) -> None:
+@pytest.mark.parametrize(("odd_share", "rejected_max"), [(0, 500), (0.4, 3000)])
+def test_generated_regular_expressions_match_the_same_elements_or_are_rejected(
+    links: Links, odd_share: float, rejected_max: int
+) -> None:
     rng = Random(2)
-    texts = ["".join(rng.choices("aaabbA1_-. \n", k=rng.randrange(6))) for _ in range(60)]
-    commands: list[Words] = [("ARSET", "a", 0, *texts)]
-    for _ in range(2000):
-        options = rng.choice([(), (), ("NOCASE",)])
-        commands.append(("ARGREP", "a", "-", "+", "RE", generate_pattern(rng), *options))
-    assert_same(links, commands)
+    texts = [bytes(rng.choices(b"aaaabbbA1_-.]\\ \n\v\xe9\xc9", k=rng.randrange(6))) for _ in range(100)]
+    assert_same(links, [("ARSET", "a", 0, *texts)])
+    patterns = [generate_pattern(rng, odd_share).encode("latin-1") for _ in range(4000)]
+    commands = [("ARGREP", "a", "-", "+", "RE", each, *rng.choice([(), (), ("NOCASE",)])) for each in patterns]
+    replies = zip(commands, links[0].pipeline(commands), strict=True)
+    accepted: list[Words] = [command for command, reply in replies if "invalid regular expression" not in str(reply)]
+    assert len(commands) - len(accepted) <= rejected_max
+    assert_same(links, accepted)
 
 
 def test_info_and_command_table_match(links: Links) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 from ...execution.client import Client
 from ...execution.command import command, key
 from ...protocol.arguments.glob import Matcher, matcher
-from ...protocol.arguments.regex import PATTERN_MAX_BYTES, Budget, Regex
+from ...protocol.arguments.regex import PATTERN_MAX_BYTES, compile_regex
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import array
 from ...storage.types.array import operations as arrays
@@ -53,9 +53,9 @@ def _parse_query(args: list[bytes]) -> _Query:
     return query
 
 
-def _compile(kind: bytes, operand: bytes, nocase: bool, budget: Budget) -> Matcher:
+def _compile(kind: bytes, operand: bytes, nocase: bool) -> Matcher:
     if kind == b"RE":
-        return Regex(operand, budget, nocase=nocase).search
+        return compile_regex(operand, nocase)
     if kind == b"GLOB":
         return matcher(operand, nocase)
     wanted = operand.lower() if nocase else operand
@@ -71,8 +71,8 @@ def argrep(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(M) for M bytes in the range, for each predicate
     """  # noqa: E501
     start, end = [0 if arg == b"-" else None if arg == b"+" else parse_index(arg) for arg in args[2:4]]
-    query, budget = _parse_query(args[4:]), Budget()
-    tests = [_compile(kind, operand, query.nocase, budget) for kind, operand in query.predicates]
+    query = _parse_query(args[4:])
+    tests = [_compile(kind, operand, query.nocase) for kind, operand in query.predicates]
     value = arrays.lookup_read(client.db, args[1])
     combine = all if query.needs_all else any
     matches = tests[0] if len(tests) == 1 else lambda element: combine(test(element) for test in tests)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from pyredis_cluster.node.protocol.arguments import regex
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
 from pyredis_cluster.node.storage.types.payload import seal, unseal
 from pyredis_cluster.node.storage.types.rewrite import ELEMENTS_MAX, rewrite_key
@@ -39,11 +38,14 @@ def test_patterns_that_would_backtrack_or_recurse_finish(node: Node, pattern: st
     assert node.ask("ARGREP", "a", "-", "+", "RE", pattern) == [1]
 
 
-@pytest.mark.parametrize("pattern", ["((a{255}){255}){255}", "a.{200}c"])
-def test_patterns_with_huge_automata_are_rejected(node: Node, pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(regex, "STEPS_MAX", 100_000)
+def test_pattern_with_exponentially_many_states_finishes(node: Node) -> None:
     node.ask("ARSET", "a", 0, bytes(Random(1).choices(b"ab", k=50_000)))
-    assert node.error("ARGREP", "a", "-", "+", "RE", pattern) == "ERR regular expression is too complex"
+    assert node.ask("ARGREP", "a", "-", "+", "RE", "a.{200}c") == []
+
+
+@pytest.mark.parametrize("pattern", ["((a{255}){255}){255}", ".{255}a" * 250, r"\<a", r"(a)\1", "(^)?a", "a(?i)b"])
+def test_huge_and_unsupported_patterns_are_rejected(node: Node, pattern: str) -> None:
+    assert node.error("ARGREP", "a", "-", "+", "RE", pattern).startswith("ERR invalid regular expression: ")
 
 
 @pytest.mark.parametrize("removal", [("UNLINK", "a"), ("SET", "a", "x")])
