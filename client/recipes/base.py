@@ -8,12 +8,15 @@ import logging
 import math
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import replace
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
 from .arguments import to_ms
 from .drivers import AsyncDriver, BlockingDriver
 from .effects import Command, Operation, Request
 from .errors import OverloadedError, UnavailableError
+from .probe import has_timeout
+from .sender import Sender
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -45,18 +48,19 @@ class Recipe(Generic[ClientT]):
     def __init__(self, client: ClientT, on_outage: OutagePolicy, timeout: float) -> None:
         if not hasattr(client, "execute_command"):
             raise TypeError(f"Invalid client type {type(client).__name__!r}: expected a bundled or redis-py client")
+        if not has_timeout(client):
+            raise ValueError("The client would wait forever for a frozen server: give it a socket_timeout")
         if on_outage not in ("open", "closed"):
             raise ValueError(f"Invalid on_outage {on_outage!r}: expected 'open' or 'closed'")
         self._is_async = hasattr(client, "__aenter__")
         self._on_outage = on_outage
         self._timeout_s = to_ms("timeout", timeout) / 1000
-        self._driver = (AsyncDriver if self._is_async else BlockingDriver)(client, self._timeout_s)
+        self._driver = (AsyncDriver if self._is_async else BlockingDriver)(Sender(client, self._timeout_s))
         self._warned_at_s = -math.inf
 
     def _request(self, request: Request) -> Operation[Any]:
         # The caller wants no error for a lost connection, but may not fail open if the node is healthy.
-        request.can_resend = self._on_outage == "open"
-        return (yield request)
+        return (yield replace(request, can_resend=self._on_outage == "open", created_s=time.monotonic()))
 
     def _send(self, name: str, key: bytes, *args: str | bytes | int, undo: Command | None = None) -> Operation[Any]:
         """Run a command on a key."""

@@ -79,7 +79,7 @@ class Cache(Recipe[ClientT]):
             may load the key.
         on_outage: If the server is unavailable, `"open"` bypasses the cache and `"closed"` raises `UnavailableError`.
             If the client is overloaded, both raise `OverloadedError`.
-        timeout: The seconds after which a server that does not answer is unavailable.
+        timeout: The seconds that a server has to answer a probe, once the client has given up on a request.
 
     Raises:
         TypeError: If an argument has the wrong type.

@@ -4,22 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import threading
+import time
 from collections.abc import Callable, Coroutine, Hashable
 from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any
+from weakref import WeakValueDictionary
 
-from .effects import Effect, Operation, Request, Sleep, T
+from .effects import CallBlocking, Effect, Operation, Request, Sleep, T
+from .errors import OverloadedError
 from .sender import Sender
-from .threads import Future, start_thread
+
+RUNNING_MAX = 64
+"""The most requests for one node that a recipe gives an async client at a time. A burst would use up its timeouts."""
+
+_tasks: set[asyncio.Task[None]] = set()
+"""The event loop keeps only weak references to its tasks."""
 
 
 class BlockingDriver:
     """Runs operations on the calling thread."""
 
-    def __init__(self, client: Any, timeout_s: float) -> None:
-        self._sender = Sender(client, timeout_s, self)
+    def __init__(self, sender: Sender) -> None:
+        self._sender = sender
 
     def run(self, operation: Operation[T]) -> T:
         """Run an operation and return its result."""
@@ -40,25 +48,20 @@ class BlockingDriver:
         if isinstance(effect, Request):
             return self.run(self._sender.send(effect))
         if isinstance(effect, Sleep):
-            return (effect.until or Future()).wait(effect.duration_s)
+            return time.sleep(effect.duration_s)
         result = effect.function()
         if inspect.iscoroutine(result):
             result.close()
             raise TypeError(f"Cannot await {result.__qualname__}() with a blocking client: use an async client")
         return result
 
-    def spawn(self, operation: Operation[None]) -> None:
-        start_thread(self.run, operation)
-
-    def current_loop(self) -> None:
-        return None
-
 
 class AsyncDriver:
     """Runs operations in the calling asyncio or Trio task."""
 
-    def __init__(self, client: Any, timeout_s: float) -> None:
-        self._sender = Sender(client, timeout_s, self)
+    def __init__(self, sender: Sender) -> None:
+        self._sender = sender
+        self._semaphores: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
 
     async def run(self, operation: Operation[T]) -> T:
         """Run an operation and return its result."""
@@ -77,82 +80,69 @@ class AsyncDriver:
 
     async def _perform(self, effect: Effect) -> Any:
         if isinstance(effect, Request):
-            return await self.run(self._sender.send(effect))
+            return await self._send(effect)
         if isinstance(effect, Sleep):
-            return await _current_library().wait(effect.until or Future(), effect.duration_s)
+            return await _current_library().sleep(effect.duration_s)
+        if isinstance(effect, CallBlocking):
+            library = _current_library()
+            return await (asyncio.to_thread if library is asyncio else library.to_thread.run_sync)(effect.function)
         result = effect.function()
         return await result if inspect.isawaitable(result) else result
 
-    def spawn(self, operation: Operation[None]) -> None:
-        _current_library().spawn(lambda: self.run(operation))
-
-    def current_loop(self) -> Hashable:
-        return _current_library().current_loop()
-
-
-class _Asyncio:
-    _tasks: set[asyncio.Task[None]] = set()
-    """The event loop keeps only weak references to its tasks."""
-
-    current_loop = staticmethod(asyncio.get_running_loop)
-
-    @classmethod
-    def spawn(cls, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        # Not `create_task`: under an eager task factory, a task that starts the next one would recurse.
-        task = asyncio.Task(function())
-        cls._tasks.add(task)
-        task.add_done_callback(cls._tasks.discard)
-
-    @staticmethod
-    async def wait(future: Future, timeout_s: float) -> None:
-        loop, done = asyncio.get_running_loop(), asyncio.Event()
-        _call_when_done(future, done.set, loop.call_soon_threadsafe)
-        timer = loop.call_later(timeout_s, done.set)
+    async def _send(self, request: Request) -> Any:
+        """Send a request even if the caller is cancelled, so that no invalidation or release of a lease is lost."""
+        task = _DetachedTask(partial(self._send_in_turn, request))
         try:
-            await done.wait()
-        finally:
-            timer.cancel()
+            await task.done.wait()
+        except GeneratorExit:  # The caller is being destroyed, and can start no task.
+            raise
+        except BaseException:
+            _DetachedTask(partial(self._undo, request, task))
+            raise
+        if isinstance(task.outcome, Exception):
+            raise task.outcome
+        return task.outcome
+
+    async def _send_in_turn(self, request: Request) -> Any:
+        library = _current_library()
+        loop = asyncio.get_running_loop() if library is asyncio else library.lowlevel.current_trio_token()
+        name = loop, self._sender.find_breaker(request.key)
+        async with self._semaphores.setdefault(name, library.Semaphore(RUNNING_MAX)):
+            return await self.run(self._sender.send(request))
+
+    async def _undo(self, request: Request, task: _DetachedTask) -> None:
+        await task.done.wait()
+        if request.undo and not isinstance(task.outcome, Exception):
+            await self._send_in_turn(Request(request.undo, request.key))
 
 
-class _Trio:
-    @staticmethod
-    def current_loop() -> Hashable:
-        import trio
+class _DetachedTask:
+    """A task that outlives its creator. Once it is `done`, `outcome` is its result or its exception."""
 
-        return trio.lowlevel.current_trio_token()
-
-    @staticmethod
-    def spawn(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        import trio
-
-        trio.lowlevel.spawn_system_task(function, context=copy_context())
-
-    @staticmethod
-    async def wait(future: Future, timeout_s: float) -> None:
-        import trio
-
-        done = trio.Event()
-        _call_when_done(future, done.set, trio.lowlevel.current_trio_token().run_sync_soon)
-        with trio.move_on_after(timeout_s):
-            await done.wait()
-
-
-def _call_when_done(future: Future, callback: Callable[[], None], schedule: Callable[..., object]) -> None:
-    """Call `callback` on this thread. If another thread completes the future, it passes the callback to `schedule`."""
-    thread = threading.get_ident()
-
-    def on_done() -> None:
-        if threading.get_ident() == thread:
-            callback()
+    def __init__(self, function: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        library = _current_library()
+        self.done = library.Event()
+        self.outcome: Any = OverloadedError("The request was cancelled")
+        if library is asyncio:
+            _tasks.add(task := asyncio.create_task(self._run(function)))
+            task.add_done_callback(_tasks.discard)
         else:
-            with suppress(RuntimeError):  # The event loop has ended.
-                schedule(callback)
+            library.lowlevel.spawn_system_task(self._run, function, context=copy_context())
 
-    future.add_done_callback(on_done)
+    async def _run(self, function: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        try:
+            self.outcome = await function()
+        except Exception as error:
+            self.outcome = error
+        finally:
+            self.done.set()
 
 
-def _current_library() -> type[_Asyncio | _Trio]:
+def _current_library() -> Any:
+    """Return the module `asyncio` or `trio`. Both have `sleep`, `Event` and `Semaphore`."""
     with suppress(RuntimeError):  # no asyncio event loop is running
         if asyncio.current_task():
-            return _Asyncio
-    return _Trio
+            return asyncio
+    import trio
+
+    return trio

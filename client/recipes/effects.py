@@ -6,11 +6,10 @@ or raises the exception in it.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
-
-from .threads import Future
 
 T = TypeVar("T")
 Command = tuple[str | bytes | int, ...]
@@ -23,7 +22,7 @@ class Request:
     Attributes:
         key: The command's first key.
         fallback: A command to send instead if the reply is NOSCRIPT.
-        undo: A command to send if this one succeeds after the caller has stopped waiting for it.
+        undo: A command to send if this one may have run, but the caller does not get its reply.
         can_resend: Whether to send it once more if it gets no reply from a healthy node.
     """
 
@@ -32,6 +31,7 @@ class Request:
     fallback: Command | None = None
     undo: Command | None = None
     can_resend: bool = False
+    created_s: float = field(default_factory=time.monotonic)
 
 
 @dataclass(slots=True)
@@ -42,12 +42,18 @@ class Call:
 
 
 @dataclass(slots=True)
+class CallBlocking:
+    """Call a function that blocks. With an async client, it runs in a worker thread."""
+
+    function: Callable[[], Any]
+
+
+@dataclass(slots=True)
 class Sleep:
-    """Wait for `duration_s`, or until a future is done. Any thread may complete the future."""
+    """Wait for `duration_s`."""
 
     duration_s: float
-    until: Future | None = None
 
 
-Effect = Request | Call | Sleep
+Effect = Request | Call | CallBlocking | Sleep
 Operation = Generator[Effect, Any, T]

@@ -45,18 +45,23 @@ OUTAGES = frozenset([Failure.REJECTED, Failure.TIMEOUT, Failure.DISCONNECTED])
 """The failures that an outage can cause."""
 
 
-def classify(error: BaseException) -> Failure:
-    """Return what a client's exception means. Clients wrap the specific errors in general ones, so causes count too."""
+def classify(error: BaseException, handled: BaseException | None) -> Failure:
+    """Return what a client's exception means. Clients wrap the specific errors in general ones, so causes count too.
+
+    Args:
+        error: The client's exception.
+        handled: The exception that the application was handling when it made the call. It is no cause.
+    """
     from redis import exceptions  # slow to import, and already loaded by the client
 
     general = OSError, exceptions.ConnectionError, exceptions.ClusterError, exceptions.RedisClusterException
     default = Failure.DISCONNECTED if isinstance(error, general) else Failure.MISTAKE
-    return next(filter(None, map(_classify_specific, _walk_causes(error))), default)
+    return next(filter(None, map(_classify_specific, _walk_causes(error, handled))), default)
 
 
-def _walk_causes(error: BaseException | None) -> Iterator[BaseException]:
+def _walk_causes(error: BaseException | None, handled: BaseException | None) -> Iterator[BaseException]:
     for _ in range(_CAUSES_MAX):
-        if error is None:
+        if error is None or error is handled:
             return
         yield error
         error = error.__cause__ or error.__context__

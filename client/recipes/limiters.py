@@ -110,7 +110,7 @@ class RateLimiter(Recipe[ClientT]):
         name: Separates limiters that are otherwise the same. Letters, digits, `_`, `.` and `-` are allowed.
         on_outage: If the server is unavailable, `"open"` allows each hit and `"closed"` denies it. If the client is
             overloaded, both deny it.
-        timeout: The seconds after which a server that does not answer is unavailable.
+        timeout: The seconds that a server has to answer a probe, once the client has given up on a request.
 
     Raises:
         TypeError: If an argument has the wrong type.

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import inspect
 import os
+import re
 import signal
 import traceback
 from collections.abc import Callable, Iterator
@@ -18,7 +19,7 @@ import pytest
 import redis
 import trio
 from pyredis_cluster import AsyncioClusterClient, TrioClusterClient
-from pyredis_cluster.client.recipes import sender
+from pyredis_cluster.client.recipes import drivers
 from pyredis_cluster.recipes import FixedWindow
 from pyredis_cluster.testing import LocalCluster, LocalNode
 from redis.cache import CacheConfig
@@ -40,7 +41,7 @@ class Application:
         self.opened: list[Any] = []
 
     def connect(self, **options: Any) -> Any:
-        self.opened.append(CLIENTS[self._kind].from_url(self._url, socket_timeout=PATIENT_S, **options))
+        self.opened.append(CLIENTS[self._kind].from_url(self._url, **{"socket_timeout": PATIENT_S, **options}))
         return self.opened[-1]
 
     def call(self, method: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -90,7 +91,7 @@ def run_in_child(function: Callable[[], object]) -> None:
 
 
 def count_blocked(node: LocalNode) -> int:
-    return int(node.call("CLIENT", "LIST").count(b"flags=b"))
+    return len(re.findall(rb"flags=\w*b", node.call("CLIENT", "LIST")))
 
 
 def test_each_process_gets_its_own_replies(app: Application) -> None:
@@ -134,7 +135,7 @@ def test_a_childs_first_hit_finds_a_frozen_primarys_successor() -> None:
     with LocalCluster(shards=1, replicas=1) as cluster:
         apps = [Application(kind, cluster.url) for kind in CLIENTS]
         for app in apps:
-            connect = partial(app.call, app.connect(socket_connect_timeout=PATIENT_S).connect)
+            connect = partial(app.call, app.connect(socket_timeout=1.5).connect)
             wait_until(lambda connect=connect: connect().get_replicas(), "the client knows the replica")
         (replica,) = cluster.replicas_of(primary := cluster.primary_for("k"))
         primary.freeze()
@@ -186,7 +187,7 @@ def test_a_watch_stays_with_the_parent(app: Application) -> None:
 def test_a_child_does_not_wait_for_its_parents_requests(
     app: Application, redis_node: LocalNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sender, "RUNNING_MAX", 1)
+    monkeypatch.setattr(drivers, "RUNNING_MAX", 1)
     limiter = FixedWindow(app.connect(max_connections=1), limit=3, period=3600, timeout=PATIENT_S)
 
     def child() -> None:

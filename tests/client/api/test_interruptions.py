@@ -17,7 +17,6 @@ import pytest
 from pyredis_cluster import ClusterClient
 from pyredis_cluster import client as client_package
 from pyredis_cluster.client.core.locking import call_locked
-from pyredis_cluster.client.recipes import sender
 from pyredis_cluster.recipes import FixedWindow
 from pyredis_cluster.testing import LocalNode
 from redis.cache import CacheConfig
@@ -86,17 +85,15 @@ def test_interrupted_subscriber_stays_usable(redis_node: LocalNode) -> None:
         assert position > 5
 
 
-def test_interrupted_recipe_stays_usable(redis_node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sender, "RUNNING_MAX", 1)
+def test_interrupted_recipe_stays_usable(redis_node: LocalNode) -> None:
     with ClusterClient.from_url(redis_node.url) as client:
         limiter = FixedWindow(client, limit=10**6, period=3600, timeout=10)
-        queue = limiter._driver._sender._find_queue(b"k")  # Constant traffic would keep it alive too.
         for position in count():
             if not interrupt_at(position, lambda: limiter.hit("k"), path=""):  # also in the standard library
                 break
             assert limiter.hit("k")
         assert position > 20
-        wait_until(lambda: not queue._running, "no request keeps its place")
+    gc.collect()
 
 
 def test_real_signals_never_leave_a_lock_held() -> None:

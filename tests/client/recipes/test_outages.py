@@ -1,4 +1,4 @@
-"""In an outage, the recipes follow `on_outage` without waiting for the client to give up."""
+"""In an outage, the recipes follow `on_outage` once the client gives up. Overload and mistakes never fail open."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ from typing import Any
 import pytest
 import redis
 import trio
+import trio.testing
 from pyredis_cluster import ClusterClient, TrioClusterClient
-from pyredis_cluster.client.recipes import drivers, health, sender
-from pyredis_cluster.client.recipes.threads import start_thread
+from pyredis_cluster.client.recipes import breaker, probe
 from pyredis_cluster.recipes import Cache, Decision, FixedWindow, OverloadedError, UnavailableError, WriteBehindCache
 from pyredis_cluster.testing import LocalCluster, LocalNode
+from redis.asyncio.retry import Retry as AsyncRetry
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
@@ -39,27 +40,12 @@ def one_shard(starts_processes: None) -> Iterator[LocalCluster]:
         yield cluster
 
 
-_unfinished: set[object] = set()
-
-
-@pytest.fixture(autouse=True)
-def track_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    def start_tracked(function: Callable[[object], object], operation: object) -> None:
-        def run() -> None:
-            try:
-                function(operation)
-            finally:
-                _unfinished.discard(run)
-
-        _unfinished.add(run)
-        start_thread(run)
-
-    monkeypatch.setattr(drivers, "start_thread", start_tracked)
-
-
-def count_threads() -> int:
-    """Count the threads that drivers have started, including those that have not been scheduled yet."""
-    return len(_unfinished)
+def give_up_after(kind: str, timeout_s: float) -> dict[str, Any]:
+    """Return the options of a client that does not retry."""
+    retries = {"retry_timeout_ms": timeout_s * 1000}
+    if not kind.startswith("bundled"):
+        retries = {"retry": (AsyncRetry if kind.endswith("asyncio") else Retry)(ConstantBackoff(0), 0)}
+    return {"socket_timeout": timeout_s, "socket_connect_timeout": timeout_s, **retries}
 
 
 async def check_policies(client: Any, timeout: float) -> None:
@@ -85,40 +71,26 @@ async def check_policies(client: Any, timeout: float) -> None:
     assert writes == ["open"]
 
 
-async def wait_for_abandoned_requests(kind: str) -> None:
-    """Let the requests in the background finish, so that closing the client closes their connections."""
-
-    def is_running() -> bool:
-        if kind.endswith("trio"):
-            nurseries = trio.lowlevel.current_root_task().child_nurseries
-            return any(drivers.__name__ in task.name for nursery in nurseries for task in nursery.child_tasks)
-        return bool(drivers._Asyncio._tasks) or count_threads() > 0
-
-    while is_running():
-        await (trio if kind.endswith("trio") else asyncio).sleep(0.001)
-
-
+@pytest.mark.system
 @pytest.mark.parametrize("kind", CLIENTS)
 def test_a_frozen_server_is_an_outage_until_it_thaws(one_shard: LocalCluster, kind: str) -> None:
     (node,) = one_shard.nodes
 
     async def scenario(client: Any) -> None:
-        patient = Cache(client, "test", ttl=3600, lease=PATIENT_S / 2, timeout=PATIENT_S)
-        await resolve(patient.get(kind))
+        cache = Cache(client, "test", ttl=3600, lease=3600, on_outage="open", timeout=AMPLE_S)
+        await resolve(cache.get(kind))
         node.freeze()
-        started_s = time.monotonic()
-        await check_policies(client, BRIEF_S)
-        hasty = Cache(client, "test", ttl=3600, lease=3600, on_outage="open", timeout=BRIEF_S)
-        assert await resolve(hasty.get_or_load(kind, lambda: "first")) == "first"
-        assert await resolve(hasty.invalidate("k")) is False
-        assert time.monotonic() - started_s < PATIENT_S / 2, "the client's own timeout ended a call"
+        assert await resolve(cache.get_or_load(kind, lambda: "first")) == "first"
+        assert await resolve(cache.invalidate("k")) is False
+        await check_policies(client, AMPLE_S)
         node.thaw()
-        await wait_for_abandoned_requests(kind)
+        while not await resolve(cache.invalidate("k")):
+            pass
         # The request that timed out has now taken a lease of an hour, which must have been released.
-        assert await resolve(patient.get_or_load(kind, lambda: "second")) == "second"
+        assert await resolve(cache.get_or_load(kind, lambda: "second")) == "second"
 
     try:
-        run_with_client(kind, one_shard.url, scenario)
+        run_with_client(kind, one_shard.url, scenario, **give_up_after(kind, AMPLE_S))
     finally:
         node.thaw()
 
@@ -171,7 +143,6 @@ def test_a_burst_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
         decisions = await gather(kind, lambda: limiter.hit(kind), 8000 if hasattr(client, "aclose") else 300)
         assert sum(map(bool, decisions)) <= 10  # Under load, the server may count a hit whose reply times out.
         assert not has_failed_open(decisions)
-        await wait_for_abandoned_requests(kind)
 
     run_with_client(kind, one_shard.url, scenario)
 
@@ -200,18 +171,17 @@ def test_a_full_pool_is_not_an_outage(tmp_path: Path, monkeypatch: pytest.Monkey
             release.start()
             assert Cache(client, "test", ttl=3600, timeout=PATIENT_S).set("other", 1)
             release.join()
-            wait_until(lambda: count_threads() == 0, "the requests end")
 
     with LocalNode(tls=True, password="secret", settings={"unixsocket": "socket"}) as node:
         path = Path(node.call("CONFIG", "GET", "dir")[1].decode(), "socket")
         monkeypatch.chdir(tmp_path)
         Path("node").symlink_to(path)  # The path of a Unix socket must be short.
         clients = [
-            ClusterClient.from_url(node.url, max_connections=1),
+            ClusterClient.from_url(node.url, max_connections=1, pool_wait_ms=500),
             ClusterClient.from_url(node.url, max_connections=1, pool_wait_ms=1),
             redis.Redis.from_url(node.url, max_connections=1),
             redis.Redis(unix_socket_path="node", password="secret", max_connections=1),
-            redis.Redis.from_pool(redis.BlockingConnectionPool.from_url(node.url, max_connections=1)),
+            redis.Redis.from_pool(redis.BlockingConnectionPool.from_url(node.url, max_connections=1, timeout=AMPLE_S)),
             redis.Redis.from_pool(redis.BlockingConnectionPool.from_url(node.url, max_connections=1, timeout=0.001)),
         ]
         with ThreadPoolExecutor(len(clients)) as threads:
@@ -233,9 +203,8 @@ def test_an_outage_affects_only_the_keys_of_its_shard(redis_cluster: LocalCluste
             assert sum(map(bool, await gather(kind, lambda: limiter.hit("{b}"), 5))) == 1
         finally:
             paused.call("CLIENT", "UNPAUSE")
-        await wait_for_abandoned_requests(kind)
 
-    run_with_client(kind, redis_cluster.url, scenario)
+    run_with_client(kind, redis_cluster.url, scenario, **give_up_after(kind, 2 * AMPLE_S))
 
 
 @pytest.mark.parametrize("kind", ["bundled-asyncio", "redis-py-asyncio"])
@@ -243,7 +212,6 @@ def test_reaching_maxclients_is_not_an_outage(redis_node: LocalNode, kind: str) 
     async def scenario(client: Any) -> None:
         limiter = FixedWindow(client, limit=1, period=3600, on_outage="open")
         assert not has_failed_open(await gather(kind, lambda: limiter.hit("k"), 30))
-        await wait_for_abandoned_requests(kind)
 
     redis_node.call("CONFIG", "SET", "maxclients", 8)
     run_with_client(kind, redis_node.url, scenario)
@@ -274,7 +242,7 @@ def test_an_oversized_key_is_not_an_outage(client: redis.Redis, redis_node: Loca
 
 
 def test_a_gateway_is_probed_in_the_clients_database(redis_cluster: LocalCluster) -> None:
-    with redis.Redis.from_url(redis_cluster.gateway_url, socket_timeout=PATIENT_S) as client:
+    with redis.Redis.from_url(redis_cluster.gateway_url, socket_timeout=4 * AMPLE_S) as client:
         client.set("k", 1)
         owner = redis_cluster.primary_for("k")
         limiter = FixedWindow(client, limit=1, period=3600, on_outage="open", timeout=0.2)
@@ -284,13 +252,12 @@ def test_a_gateway_is_probed_in_the_clients_database(redis_cluster: LocalCluster
             assert limiter.hit(key) == Decision(True, 0, 0, degraded=True)
         finally:
             owner.call("CLIENT", "UNPAUSE")
-        wait_until(lambda: count_threads() == 0, "the request ends")
 
 
 @pytest.mark.system
 def test_requests_that_end_with_their_event_loop_still_find_a_frozen_primarys_successor() -> None:
     with LocalCluster(shards=1, replicas=1) as cluster:
-        client = TrioClusterClient.from_url(cluster.url, socket_timeout=PATIENT_S, socket_connect_timeout=PATIENT_S)
+        client = TrioClusterClient.from_url(cluster.url)
         wait_until(lambda: trio.run(client.connect).get_replicas(), "the client knows the replica")
         primary = cluster.primary_for("k")
         (replica,) = cluster.replicas_of(primary)
@@ -310,12 +277,10 @@ def test_an_outage_is_detected_without_blocking_credentials() -> None:
     run_with_client("bundled-trio", url, lambda each: check_policies(each, PATIENT_S), credential_provider=Provider())
 
 
-def test_a_slow_server_is_an_outage(client: redis.Redis, redis_node: LocalNode) -> None:
+def test_a_slow_server_is_an_outage(redis_node: LocalNode) -> None:
     redis_node.slow(500)
-    assert FixedWindow(client, limit=1, period=1, on_outage="open", timeout=BRIEF_S).hit("k") == Decision(
-        True, 0, 0, True
-    )
-    wait_until(lambda: count_threads() == 0, "the request ends")
+    with redis.Redis.from_url(redis_node.url, socket_timeout=BRIEF_S) as client:
+        assert FixedWindow(client, limit=1, period=1, on_outage="open").hit("k") == Decision(True, 0, 0, True)
 
 
 @pytest.mark.system
@@ -331,7 +296,6 @@ def test_a_client_with_a_longer_timeout_still_finds_a_frozen_primarys_successor(
             while (await limiter.hit("k")).degraded:
                 await asyncio.sleep(0)
         primary.thaw()
-        await wait_for_abandoned_requests("asyncio")
 
     with LocalCluster(shards=1, replicas=2) as cluster:
         run_with_client("redis-py-cluster-asyncio", cluster.url, scenario, socket_timeout=0.3)
@@ -354,11 +318,10 @@ def test_a_login_that_the_client_retries_and_the_node_delays_does_not_fail_open(
         for _ in range(12):  # The next logins wait for 0.4 and 0.8 seconds.
             with pytest.raises(Exception, match="WRONGPASS"):
                 node.call("AUTH", "wrong")
-        with redis.Redis("127.0.0.1", node.port, password="wrong", retry=Retry(ConstantBackoff(0), 1)) as client:
-            with pytest.raises(redis.AuthenticationError):
-                FixedWindow(client, limit=1, period=1, on_outage="open", timeout=0.3).hit("k")
-            node.kill()
-            wait_until(lambda: count_threads() == 0, "the request ends")
+        retry = Retry(ConstantBackoff(0), 1)
+        client = redis.Redis("127.0.0.1", node.port, password="wrong", socket_timeout=0.3, retry=retry)
+        with client, pytest.raises(redis.AuthenticationError):
+            FixedWindow(client, limit=1, period=1, on_outage="open", timeout=0.3).hit("k")
 
 
 @pytest.mark.system
@@ -384,9 +347,9 @@ def test_a_tls_mistake_does_not_fail_open(has_tls: bool, scheme: str, error: typ
 
 def test_probes_share_a_tls_context_until_a_certificate_changes(tmp_path: Path) -> None:
     client = redis.Redis(**Certificates(tmp_path).options())
-    settings = health._read_settings(client)
-    assert health._read_settings(client) == settings
-    wait_until(lambda: (tmp_path / "client.crt").touch() or health._read_settings(client) != settings, "it is reloaded")
+    settings = probe._read_settings(client)
+    assert probe._read_settings(client) == settings
+    wait_until(lambda: (tmp_path / "client.crt").touch() or probe._read_settings(client) != settings, "it is reloaded")
 
 
 @pytest.mark.parametrize("code", ["OOM", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "BUSY", "NOREPLICAS"])
@@ -416,17 +379,37 @@ def test_flush_skips_an_unavailable_partition(client: redis.Redis, redis_node: L
     assert (cache.flush(), cache.flush(), cache.backlog()) == (2, 2, 0)
 
 
-def test_abandoned_requests_are_bounded(one_shard: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sender, "RUNNING_MAX", 3)
-    (node,) = one_shard.nodes
-    wait_until(lambda: count_threads() == 0, "the requests of earlier tests end")
-    with ClusterClient.from_url(node.url, socket_timeout=PATIENT_S, retry_timeout_ms=PATIENT_S * 1000) as client:
-        limiter = FixedWindow(client, limit=1, period=1, timeout=BRIEF_S)
-        node.freeze()
-        try:
-            assert all(limiter.hit("k").degraded for _ in range(10))
-            wait_until(lambda: count_threads() == 3, "only three requests are running")
-        finally:
-            node.thaw()
-        wait_until(lambda: not limiter.hit("k").degraded, "the limiter recovers")
-        wait_until(lambda: count_threads() == 0, "the requests end")
+def test_calls_are_not_sent_to_a_node_that_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(breaker, "_OPEN_MAX_S", PATIENT_S)
+    client = redis.Redis.from_url(f"redis://127.0.0.1:{free_port()}", socket_timeout=PATIENT_S)
+    limiter = FixedWindow(client, limit=1, period=1, on_outage="open", timeout=PATIENT_S)
+    assert has_failed_open([limiter.hit("k")])
+    monkeypatch.setattr(client, "execute_command", lambda *_, **__: pytest.fail("the breaker is closed"))
+    assert has_failed_open([limiter.hit("other")])
+
+
+def test_a_client_without_a_timeout_is_rejected() -> None:
+    with pytest.raises(ValueError, match="socket_timeout"):
+        FixedWindow(redis.Redis(socket_timeout=None), limit=1, period=1)
+
+
+def test_an_exception_that_the_caller_is_handling_is_not_taken_for_the_cause() -> None:
+    client = redis.Redis.from_url(f"redis://127.0.0.1:{free_port()}", socket_timeout=PATIENT_S)
+    try:
+        raise redis.AuthenticationError
+    except redis.AuthenticationError:
+        assert FixedWindow(client, limit=1, period=1).hit("k").degraded
+
+
+def test_a_cancelled_request_is_sent_and_its_lease_is_released(redis_node: LocalNode) -> None:
+    async def scenario(client: Any) -> None:
+        cache = Cache(client, "test", ttl=3600, lease=3600, writer=lambda *_: None, timeout=PATIENT_S)
+        await cache.set("k", 1)
+        with trio.move_on_after(0):
+            await cache.set("k", 2)
+        with trio.fail_after(PATIENT_S):
+            while await client.exists("cache:test:k"):
+                pass
+        await trio.testing.wait_all_tasks_blocked(0.1)
+
+    run_with_client("bundled-trio", redis_node.url, scenario)

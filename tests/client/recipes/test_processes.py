@@ -37,7 +37,7 @@ class Application:
     def __init__(self, output: Path, *arguments: str) -> None:
         self._output = output
         with output.open("w") as file:
-            command = [sys.executable, "-m", application.__name__, *arguments]
+            command = [sys.executable, "-m", "tests.client.recipes.application", *arguments]
             self.process = subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=file)
 
     def reports(self) -> list[tuple[Any, ...]]:

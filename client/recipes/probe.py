@@ -1,31 +1,28 @@
-"""Find out whether a node is healthy, from the replies to requests and from probes.
+"""Find out whether a node is healthy after a request has failed.
 
-A probe has a thread and a connection of its own. It bypasses the client's pool and retries, so its timeouts measure the
-node, however busy the application is.
+A probe has a connection of its own. It bypasses the client's pool and retries, so its timeouts measure the node,
+however busy the application is.
 """
 
 from __future__ import annotations
 
 import inspect
-import math
 import os
 import socket
 import ssl
+import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from copy import copy
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
 from pyredis_cluster.gossip.model.slots import key_slot
 
-from ..core.routing import Deployment
 from ..protocol.resp import Argument, encode_command, to_args
 from ..transport.tls import make_context
-from .errors import OUTAGES, Failure, classify
-from .threads import Future, start_thread
+from .errors import OUTAGES, Failure, UnavailableError, classify
 
 Address = tuple[str, int] | str
 """A host and port, or the path of a Unix socket."""
@@ -43,6 +40,14 @@ _KEY_BYTES_MAX = 4096
 """A key that is too long for the node must not make the probe fail too."""
 
 
+class NodeDownError(UnavailableError):
+    """A node does not answer, whatever the key. A gateway that has lost one of its shards is not down."""
+
+
+class _NoReplyForKeyError(ConnectionError):
+    """A node answers, but not for this key."""
+
+
 def find_primary(client: Any, key: bytes) -> Address | None:
     """Return a key's primary according to the client's slot map, or None without one. Does no I/O."""
     if hasattr(client, "operations"):
@@ -54,104 +59,41 @@ def find_primary(client: Any, key: bytes) -> Address | None:
     return None
 
 
-class NodeHealth:
-    """What one client knows about a node.
+def has_timeout(client: Any) -> bool:
+    """Return False if a client is known to wait forever for a reply."""
+    from redis.connection import AbstractConnection
 
-    Args:
-        address: The node. If None, any of the client's startup nodes will do.
-        timeout_s: How long a healthy node may take to accept a connection, and to send each reply.
-
-    Attributes:
-        replied_s: When the node last answered a request in time.
-        probe_max_s: A probe that takes longer has failed. Name resolution has no other timeout.
-    """
-
-    def __init__(self, client: Any, address: Address | None, timeout_s: float) -> None:
-        self.replied_s = -math.inf
-        self.probe_max_s = 5 * timeout_s + _LOGIN_DELAY_MAX_S
-        self._client = client
-        self._operations = getattr(client, "operations", None)
-        self._address = address
-        self._timeout_s = timeout_s
-        self._probe: Future | None = None
-        self._probe_started_s = -math.inf
-        self._probe_waited_s = 0.0
-        self._last_result: tuple[float, Exception | None] = -math.inf, None
-        """When the last finished probe started, and its error."""
-
-    @property
-    def is_inherited(self) -> bool:
-        """Whether a bundled client knows the node from its parent process, and no probe has ended since the fork."""
-        if self._operations is None or self._operations.router.topology is not Deployment.CLUSTER:
-            return False
-        return self._address in self._operations.inherited_primaries.get()
-
-    @property
-    def is_probing(self) -> bool:
-        """Whether a probe is running."""
-        return self._probe is not None and not self._probe.is_done
-
-    @property
-    def failure(self) -> Exception | None:
-        """Why the last probe failed, unless a request has been answered in time since it started."""
-        started_s, error = self._last_result
-        if self.is_probing and self._probe_waited_s >= self.probe_max_s:
-            started_s, error = time.monotonic() - self.probe_max_s, TimeoutError("timed out")
-        return copy(error) if self.replied_s < started_s else None  # Each caller raises its own copy.
-
-    def record_reply(self, sent_s: float) -> None:
-        """Record that a request has been answered."""
-        if (now_s := time.monotonic()) - sent_s <= self._timeout_s:
-            self.replied_s = now_s
-
-    def record_wait(self, duration_s: float) -> None:
-        """Count a pause toward `probe_max_s`. The clock would include time in which the probe could not run."""
-        self._probe_waited_s += duration_s
-
-    def start_probe(self, key: bytes, *, unless_since_s: float) -> Future:
-        """Start a probe, unless one is running or has started recently. Return a future that is done when it ends."""
-        if self._probe and (self.is_probing or self._probe_started_s >= unless_since_s):
-            return self._probe
-        started_s = time.monotonic()
-        ended = Future()
-
-        def run() -> None:
-            try:
-                self._last_result = started_s, _probe(self._client, self._address, key, self._timeout_s)
-            except Exception as error:  # from loading a certificate, for example
-                self._last_result = started_s, None if classify(error) is Failure.NO_CONNECTION else error
-            if self._address and (operations := self._operations):
-                if self.failure:
-                    # Its requests may be cancelled, with their event loop, before it finds that out for itself.
-                    operations.router.on_unreachable(self._address, operations.clock_ms())
-                operations.inherited_primaries.get().discard(self._address)
-            ended.set()
-
-        self._probe_started_s, self._probe_waited_s, self._probe = started_s, 0.0, ended
-        try:
-            start_thread(run)
-        except RuntimeError:  # The process has run out of threads, which says nothing about the node.
-            ended.set()
-        return ended
+    if hasattr(client, "operations") or not hasattr(client, "get_connection_kwargs"):
+        return True  # The bundled clients always have `retry_timeout_ms`.
+    default = inspect.signature(AbstractConnection).parameters["socket_timeout"].default
+    return client.get_connection_kwargs().get("socket_timeout", default) is not None
 
 
-def _probe(client: Any, primary: Address | None, key: bytes, timeout_s: float) -> Exception | None:
-    """Return why a node cannot serve a key, or None if it can."""
-    failure: Exception = TimeoutError(f"no reply within {timeout_s} s")
-    settings = _read_settings(client)
+def probe(client: Any, key: bytes, timeout_s: float) -> Exception | None:
+    """Return the error to raise if a key's node cannot serve it. Without a slot map, any startup node will do."""
+    from redis import RedisError
+
+    failure = UnavailableError(f"Redis is unavailable: no reply within {timeout_s} s")
+    handled, primary = sys.exception(), find_primary(client, key)
+    try:
+        settings = _read_settings(client)
+    except OSError as error:  # from loading a certificate
+        return None if classify(error, handled) is Failure.NO_CONNECTION else error
     if settings is None:
+        time.sleep(timeout_s)  # A reply to another request would show that the node is healthy.
         return failure
     for address in [primary] if primary else settings.seeds:
         try:
             _run_unknown_script(address, settings, key, min(timeout_s, settings.socket_timeout_s or timeout_s))
-        except Exception as error:
-            kind = classify(error)
+        except (OSError, RedisError) as error:
+            kind = classify(error, handled)
             if kind is Failure.LOGIN:
                 return error
             if mismatch := _describe_tls_mismatch(address, settings, error, timeout_s):
                 return ValueError(mismatch)
             if kind in OUTAGES:
-                failure = error
+                is_up = kind is Failure.REJECTED or isinstance(error, _NoReplyForKeyError)
+                failure = (UnavailableError if is_up else NodeDownError)(f"Redis is unavailable: {error}")
                 continue
         return None
     return failure
@@ -199,7 +141,10 @@ def _run_unknown_script(address: Address, settings: _Settings, key: bytes, timeo
             call("AUTH", *settings.credentials, extra_s=_LOGIN_DELAY_MAX_S)
         if settings.database:  # A gateway chooses the shard by it.
             call("SELECT", settings.database)
-        call("EVALSHA", _UNKNOWN_DIGEST, 1, key[:_KEY_BYTES_MAX], ignore=("NOSCRIPT", "MOVED", "ASK"))
+        try:
+            call("EVALSHA", _UNKNOWN_DIGEST, 1, key[:_KEY_BYTES_MAX], ignore=("NOSCRIPT", "MOVED", "ASK"))
+        except OSError as error:
+            raise _NoReplyForKeyError(str(error)) from error
 
 
 def _describe_tls_mismatch(address: Address, settings: _Settings, error: Exception, timeout_s: float) -> str | None:
