@@ -85,7 +85,7 @@ def _translate(pattern: bytes, nocase: bool) -> bytes:
         repeat = (token["repeat"] or b"").replace(b"{,", b"{0,")
         if int(token["high"] or token["low"] or 0) > _REPEAT_MAX:
             raise _invalid(f"Maximum repetition in {{}} larger than {_REPEAT_MAX}")
-        if repeat.startswith((b"*", b"?", b"{0")):
+        if repeat.startswith((b"*", b"?", b"{0")) or (repeat and need is _Need.ASSERTION):
             need = _join_branches([need, _Need.NOTHING])
         groups[-1][-1] = max(groups[-1][-1], need)
         parts += text, repeat
@@ -111,7 +111,7 @@ def _join_branches(branches: list[_Need]) -> _Need:
     """Return the need of a choice. Of the branches that need no byte, TRE lets only the first match without one."""
     empty = [need for need in branches if need is not _Need.BYTE]
     if len(empty) > 1 and empty[0] is _Need.ASSERTION:
-        raise _invalid(r"an optional ^, $ or \b is not supported")
+        raise _invalid(r"an optional or repeated ^, $ or \b is not supported")
     return min(branches)
 
 
