@@ -97,6 +97,11 @@ class Context:
         return self._caller.may_block
 
     @property
+    def is_replaying(self) -> bool:
+        """Whether the command comes from the AOF, a primary or a slot migration, and so has been accepted before."""
+        return bool(self._caller.flags & CLIENT_TRUSTED)
+
+    @property
     def _command(self) -> Command:
         if self._caller.command is None:
             raise RuntimeError("This is available only to a running command")

@@ -1,7 +1,7 @@
 """Compaction rules, which link a source series to its destinations.
 
 A bucket is aggregated from the source's samples when it closes, and again if they change. A rule that is in effect has
-never skipped a write: one to a final bucket is rejected, and one that finds the destination gone ends the rule.
+never skipped a write: one that is too old for it is rejected, and one that finds the destination gone ends the rule.
 
 Whatever depends on a second key is replicated as one TS._APPLY for each changed key, so a replay needs no permissions,
 arithmetic or other keys. A new rule is replicated as TS._LINK with both keys, so that an import sees if it spans slots.
@@ -9,8 +9,8 @@ arithmetic or other keys. A new rule is replicated as TS._LINK with both keys, s
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from math import isclose, isnan, nan
+from collections.abc import Collection, Iterator
+from math import isnan, nan
 from typing import Final
 
 from pyredis_cluster.node.modules.api import CommandError, Context, WritableKey, parse_float
@@ -92,9 +92,8 @@ def create_rule(context: Context, key: WritableKey[TimeSeries], other: WritableK
         raise CommandError("TSDB: the destination key already has a src rule")
     if find_destinations(context, other.name, destination):
         raise CommandError("TSDB: the destination key already has a dst rule")
-    source.delete_expired()  # `link` does that too, but the rules that it gets must show which buckets are final.
     rules, first_ms = find_rules(context, key.name, source), min(source.samples.last_ms + 1, TIME_MAX_MS)
-    rules[other.name] = rule._replace(open_ms=rule.bucket_start(first_ms), first_ms=first_ms)
+    rules[other.name] = rule._replace(open_ms=rule.bucket_start(first_ms), writable_from_ms=first_ms, first_ms=first_ms)
     link(context, key, other, serialize_links(None, rules))
 
 
@@ -131,45 +130,45 @@ def open_view(context: Context, name: bytes, series: Series, *, latest: bool) ->
 
 def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: int, value: float) -> None:
     """Store a sample, and update the buckets that it closes or changes."""
-    due = {each: rule for each, rule in series.rules.items() if series.is_due(rule, time_ms)}
-    effect = b"PUT", b"%d" % time_ms, b"%r" % value
-    if not due:
-        apply(context, name, series, event, *effect)
+    effect = event, b"PUT", b"%d" % time_ms, b"%r" % value
+    if not series.needs_compaction(time_ms):
+        apply(context, name, series, *effect)
         return
-    destinations = _open_destinations(context, name, series, time_ms)
-    _keep_rules(context, name, series, destinations)
-    source = View(series.samples, series.needed_from_ms)
-    span = time_ms, time_ms
-    rules = {each: due[each] for each in destinations if each in due}
+    is_exempt = context.is_replaying and time_ms > series.samples.last_ms  # 0.2.0 accepted and journaled more appends.
+    destinations = _open_destinations(context, name, series, TIME_MAX_MS if is_exempt else time_ms)
     changes_numbers = not isnan(value) or ((old := series.samples.get(time_ms)) is not None and not isnan(old))
-    neighbors = _find_neighbors(source, rules, destinations, span) if changes_numbers else []
-    if time_ms <= series.samples.last_ms:
-        rules = {each: rule.after_change(*span) for each, rule in rules.items()}
-    apply(context, name, series, event, *effect)
-    for each, rule in rules.items():
-        if time_ms < rule.open_ms:
-            _rewrite(context, each, destinations[each], source, rule, span)
-        elif time_ms > rule.bucket_last(rule.open_ms):
-            _store(context, each, destinations[each], _aggregate(source, rule, rule.open_ms, rule.open_ms))
-    for each, at_ms in neighbors:
-        _store(context, each, destinations[each], _aggregate(source, rules[each], at_ms, at_ms))
+    _change(context, name, series, destinations, (time_ms, time_ms), effect, changes_numbers=changes_numbers)
 
 
 def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: int) -> None:
     """Delete a range that has samples, and update the closed buckets from the first to the last of them."""
     destinations = _open_destinations(context, name, series, from_ms)
-    if destinations and from_ms < series.retained_from_ms:
-        raise CommandError("TSDB: the range begins before the retention period of a series with a rule")
-    _keep_rules(context, name, series, destinations)
-    source, rules = View(series.samples, series.needed_from_ms), {**series.rules}
     (first, _), (last, _) = (next(series.samples.scan(from_ms, to_ms, reverse=each)) for each in (False, True))
     span = int(first[0]), int(last[-1])
-    neighbors = _find_neighbors(source, rules, destinations, span)
-    apply(context, name, series, b"ts.del", b"DEL", *(b"%d" % each for each in span))
-    for each, destination in destinations.items():
-        _rewrite(context, each, destination, source, rules[each].after_change(*span), span)
-    for each, at_ms in neighbors:
-        _store(context, each, destinations[each], _aggregate(source, rules[each], at_ms, at_ms))
+    _change(context, name, series, destinations, span, (b"ts.del", b"DEL", *(b"%d" % each for each in span)))
+
+
+def _change(
+    context: Context,
+    name: bytes,
+    series: Series,
+    destinations: dict[bytes, Series],
+    span: tuple[int, int],
+    effect: tuple[bytes, ...],
+    *,
+    changes_numbers: bool = True,
+) -> None:
+    """Apply an effect to the samples in `span`, and write the buckets that this closes or changes."""
+    _keep_rules(context, name, series, destinations)
+    source, rules = View(series.samples, series.needed_from_ms), {**series.rules}
+    apply(context, name, series, *effect)
+    for each, rule in rules.items():
+        _rewrite(context, each, destinations[each], source, rule, span)
+        due = [rule.open_ms] if span[0] > rule.bucket_last(rule.open_ms) else []
+        if rule.aggregator == "twa" and changes_numbers:
+            due += _find_neighbors(source, rule, span)
+        for at_ms in due:
+            _store(context, each, destinations[each], _aggregate(source, rule, at_ms, at_ms))
 
 
 def _open_destinations(context: Context, name: bytes, series: Series, from_ms: int) -> dict[bytes, Series]:
@@ -177,10 +176,10 @@ def _open_destinations(context: Context, name: bytes, series: Series, from_ms: i
     destinations = find_destinations(context, name, series)
     for each in destinations:
         context.check_key(each, write=True)
-        if from_ms < (expired_ms := series.rules[each].expired_ms):
+        if from_ms < (limit_ms := max(series.rules[each].writable_from_ms, series.retained_from_ms)):
             raise CommandError(
-                f"TSDB: the compaction buckets before {expired_ms} are final, because their samples were older than "
-                "the retention period. To change them, delete the rule and create it again."
+                f"TSDB: the samples before {limit_ms} are final, because they precede a compaction rule or have been "
+                "older than the retention period. To change them, delete the rule first."
             )
     return destinations
 
@@ -198,38 +197,17 @@ def _rewrite(
     _store(context, name, destination, samples)
 
 
-def _find_neighbors(
-    source: View, rules: dict[bytes, Rule], destinations: dict[bytes, Series], span: tuple[int, int]
-) -> list[tuple[bytes, int]]:
-    """Return the closed `twa` buckets that a coming change of `span` affects from outside, as destination and time."""
-    twa_rules = {name: rule for name, rule in rules.items() if rule.aggregator == "twa"}
-    if not twa_rules:
-        return []
-    neighbors = [
-        (edge_ms, sample[0])
-        for edge_ms, before in zip(span, (True, False), strict=True)
-        if (sample := source.find_neighbor(Query(), edge_ms, before=before)) is not None
-    ]
-    found = []
-    for name, rule in twa_rules.items():
-        for edge_ms, at_ms in neighbors:
-            is_affected = at_ms < rule.open_ms and rule.bucket_start(at_ms) != rule.bucket_start(edge_ms)
-            if is_affected and (at_ms >= rule.first_ms or _is_reproducible(source, rule, destinations[name], at_ms)):
-                found.append((name, at_ms))
-    return found
-
-
-def _is_reproducible(source: View, rule: Rule, destination: Series, time_ms: int) -> bool:
-    """Return whether the source's samples give a bucket's stored value, so that writing it again loses nothing."""
-    if (stored := destination.samples.get(rule.bucket_start(time_ms))) is None:
-        return False
-    return any(isclose(value, stored, abs_tol=1e-12) for _, value in _aggregate(source, rule, time_ms, time_ms))
+def _find_neighbors(source: View, rule: Rule, span: tuple[int, int]) -> Iterator[int]:
+    """Yield a time in each closed bucket outside `span` whose `twa` depends on the numbers in it."""
+    for edge_ms, before in zip(span, (True, False), strict=True):
+        sample = source.find_neighbor(Query(), edge_ms, before=before)
+        if sample and sample[0] < rule.open_ms and rule.bucket_start(sample[0]) != rule.bucket_start(edge_ms):
+            yield sample[0]
 
 
 def _aggregate(view: View, rule: Rule, from_ms: int, to_ms: int) -> list[Sample]:
     """Aggregate the buckets from that of `from_ms` to that of `to_ms`."""
-    is_first = rule.bucket_start(from_ms) == rule.bucket_start(rule.first_ms)
-    from_ms = rule.first_ms if is_first else rule.bucket_start(from_ms)
+    from_ms = max(rule.first_ms, rule.bucket_start(from_ms))
     query = Query(from_ms, rule.bucket_last(to_ms), (rule.aggregator,), rule.bucket_ms, rule.align_ms)
     times, [values] = run(view, query, twa_to_ms=TIME_MAX_MS)
     return [*zip(times.tolist(), values.tolist(), strict=True)]

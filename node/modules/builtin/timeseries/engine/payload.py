@@ -50,8 +50,8 @@ def _load_rule(fields: Any) -> Rule:
     rule = Rule(*_check_fields(fields, str, int, int, int, int, int))
     _check(rule.aggregator in AGGREGATORS and rule.bucket_ms > 0, "rule")
     if is_old and (start_ms := rule.bucket_start(rule.open_ms)) < rule.open_ms:
-        return rule._replace(open_ms=start_ms, first_ms=rule.open_ms)  # Without `first_ms`, `open_ms` had its role.
-    return rule
+        rule = rule._replace(open_ms=start_ms, first_ms=rule.open_ms)  # Without `first_ms`, `open_ms` had its role.
+    return rule._replace(writable_from_ms=max(rule.writable_from_ms, rule.first_ms))
 
 
 def _load_settings(fields: object) -> Settings:

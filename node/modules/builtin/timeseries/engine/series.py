@@ -37,17 +37,16 @@ class Rule(NamedTuple):
 
     Attributes:
         open_ms: The start of the open bucket. Earlier ones are closed.
-        expired_ms: The end of the latest bucket whose samples may have been dropped. That bucket and earlier ones are
-            final: they take no writes, even if the retention period reaches them again.
-        first_ms: Where the rule began. Its bucket leaves out the earlier samples. The source may have lost samples
-            of earlier buckets.
+        writable_from_ms: The source rejects earlier writes, whose buckets could not be computed: they are from before
+            the rule, or below a past retention limit.
+        first_ms: Where the rule began. It aggregates no earlier sample.
     """
 
     aggregator: str
     bucket_ms: int
     align_ms: int
     open_ms: int = 0
-    expired_ms: int = 0
+    writable_from_ms: int = 0
     first_ms: int = 0
 
     def bucket_start(self, time_ms: int) -> int:
@@ -55,15 +54,6 @@ class Rule(NamedTuple):
 
     def bucket_last(self, time_ms: int) -> int:
         return min(TIME_MAX_MS, time_ms + (self.align_ms - time_ms - 1) % self.bucket_ms)
-
-    def is_open(self, time_ms: int) -> bool:
-        return self.open_ms <= time_ms <= self.bucket_last(self.open_ms)
-
-    def after_change(self, from_ms: int, to_ms: int) -> Rule:
-        """Return the rule after a late sample or a deletion, whose buckets then include all of their samples."""
-        start_ms = self.bucket_start(self.first_ms)
-        is_in_first_bucket = from_ms <= self.bucket_last(start_ms) and start_ms <= to_ms
-        return self._replace(first_ms=start_ms) if is_in_first_bucket else self
 
 
 class Series:
@@ -140,19 +130,19 @@ class Series:
         samples = self.samples
         if time_ms <= samples.last_ms or not self._is_unconditional:
             return False
-        if self.rules and not self._needs_no_compaction(time_ms):
+        if self.rules and self.needs_compaction(time_ms):
             return False
         if self.settings.retention_ms and len(samples.times) == 1:  # A chunk has just been sealed.
             self._trim()
         samples.append(time_ms, value)
         return True
 
-    def _needs_no_compaction(self, time_ms: int) -> bool:
-        return not any(self.is_due(rule, time_ms) for rule in self.rules.values())
+    def needs_compaction(self, time_ms: int) -> bool:
+        return any(self._is_due(rule, time_ms) for rule in self.rules.values())
 
-    def is_due(self, rule: Rule, time_ms: int) -> bool:
-        """Return whether a sample at this time may close a bucket, or change a closed one."""
-        if not rule.is_open(time_ms):
+    def _is_due(self, rule: Rule, time_ms: int) -> bool:
+        """Return whether a sample at this time may close a bucket, change a closed one, or be rejected."""
+        if time_ms < rule.writable_from_ms or not rule.open_ms <= time_ms <= rule.bucket_last(rule.open_ms):
             return True
         # A time-weighted average also depends on the first number after its bucket.
         samples = self.samples
@@ -166,9 +156,7 @@ class Series:
         if retained_from_ms:
             self._trim()
         for name, rule in self.rules.items():
-            if time_ms <= self.samples.last_ms:
-                self.rules[name] = rule.after_change(time_ms, time_ms)
-            elif time_ms > rule.bucket_last(rule.open_ms):
+            if time_ms > rule.bucket_last(rule.open_ms):
                 self.rules[name] = rule._replace(open_ms=rule.bucket_start(time_ms))
         self.samples.put(time_ms, value)
 
@@ -178,16 +166,14 @@ class Series:
         self.samples.delete(from_ms, to_ms)
         last_ms = self.samples.last_ms
         for name, rule in self.rules.items():
-            next_ms = max(rule.expired_ms, rule.bucket_last(last_ms) + 1 if last_ms >= 0 else 0)
-            first_ms = min(rule.after_change(from_ms, to_ms).first_ms, next_ms)
-            self.rules[name] = rule._replace(open_ms=min(rule.open_ms, next_ms), first_ms=first_ms)
+            next_ms = rule.bucket_last(last_ms) + 1 if last_ms >= 0 else 0
+            self.rules[name] = rule._replace(open_ms=min(rule.open_ms, next_ms))
 
     def _trim(self) -> None:
         """Drop the chunks that are not needed, and any expired NaNs after the number that `twa` needs."""
         chunks, to_ms = self.samples.chunks, self._buckets_from_ms - 1
         if not chunks or chunks[0].last_ms > to_ms:
             return  # The rest decodes chunks, which is too slow for every write.
-        self._finalize_expired_buckets()
         self.samples.drop_chunks_before(self.needed_from_ms)
         last_ms = self._find_expired_twa_ms()
         if last_ms is not None and self.samples.count(last_ms + 1, to_ms):
@@ -195,12 +181,6 @@ class Series:
 
     def delete_expired(self) -> None:
         """Make expiry permanent, because a longer retention, a deletion or a new rule could undo it."""
-        self._finalize_expired_buckets()
         self.samples.delete(0, self.needed_from_ms - 1)
-
-    def _finalize_expired_buckets(self) -> None:
-        expired = next(self.samples.scan(0, self._buckets_from_ms - 1, reverse=True), None) if self.rules else None
-        if expired is not None:
-            last_ms = int(expired[0][-1])
-            for name, rule in self.rules.items():
-                self.rules[name] = rule._replace(expired_ms=max(rule.expired_ms, rule.bucket_last(last_ms) + 1))
+        for name, rule in self.rules.items():
+            self.rules[name] = rule._replace(writable_from_ms=max(rule.writable_from_ms, self.retained_from_ms))

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.storage.codecs import rdb
 from pyredis_cluster.node.storage.types.module import encode_type_id
 from pyredis_cluster.node.storage.types.payload import seal
@@ -72,13 +73,16 @@ def test_source_stops_keeping_samples_for_a_deleted_destination(node: Node) -> N
 def test_bucket_that_has_expired_is_final(node: Node, rewind: str) -> None:
     run(node, f"TS.ALTER raw RETENTION 1500 | TS.ADD raw 5000 1 | {rewind}")
     for write in ("TS.ADD raw 3 7", "TS.ADD raw 5001 1 | TS.ALTER raw RETENTION 0 | TS.DEL raw 0 +"):
-        assert "before 1000 are final" in run(node, write)
+        assert "are final" in run(node, write)
         assert run(node, "TS.RANGE sums - +") == [[0, 1]]
 
 
 @pytest.mark.parametrize("retention", [0, 5000])
 def test_compaction_resumes_after_a_sample_from_the_future_is_deleted(node: Node, retention: int) -> None:
     run(node, f"TS.ALTER raw RETENTION {retention} | TS.ADD raw 9000000 1 | TS.DEL raw 9000000 +")
+    if retention:
+        assert "before 8995000 are final" in run(node, "TS.ADD raw 1000 2")
+        run(node, "TS.DELETERULE raw sums | TS.CREATERULE raw sums AGGREGATION sum 1000")
     assert run(node, "TS.MADD raw 1000 2 raw 1001 3 raw 2000 4 | TS.RANGE sums - +") == [[0, 1], [1000, 5]]
     assert run(node, "TS.GET sums LATEST") == [2000, 4]
 
@@ -119,7 +123,7 @@ def test_new_rule_keeps_a_twa_whose_samples_have_expired(node: Node) -> None:
     rule = "TS.CREATERULE a b AGGREGATION twa 10"
     run(node, f"TS.CREATE a RETENTION 25 | TS.CREATE b | {rule} | TS.MADD a 1 100 a 5 0 a 9 50 a 11 7 a 19 7 a 50 7")
     before = run(node, "TS.RANGE b 0 0")
-    assert run(node, f"TS.ALTER a RETENTION 0 | TS.DELETERULE a b | {rule} | TS.ADD a 10 7 | TS.RANGE b 0 0") == before
+    assert run(node, f"TS.ALTER a RETENTION 0 | TS.DELETERULE a b | {rule} | TS.ADD a 60 7 | TS.RANGE b 0 0") == before
 
 
 def test_appended_nan_rewrites_no_twa(node: Node) -> None:
@@ -130,8 +134,18 @@ def test_appended_nan_rewrites_no_twa(node: Node) -> None:
 
 
 def test_deletion_leaves_the_buckets_around_the_deleted_samples(node: Node) -> None:
-    run(node, "TS.CREATE a | TS.CREATE b | TS.MADD b 0 5 b 10 6 a 1 1 a 35 1 a 45 1")
-    assert run(node, "TS.CREATERULE a b AGGREGATION sum 10 | TS.DEL a 5 36 | TS.RANGE b - +") == [[0, 5], [10, 6]]
+    run(node, "TS.CREATE a | TS.CREATE b | TS.MADD b 0 5 b 10 6 a 1 1 | TS.CREATERULE a b AGGREGATION sum 10")
+    assert run(node, "TS.MADD a 35 1 a 45 1 | TS.DEL a 5 36 | TS.RANGE b - +") == [[0, 5], [10, 6]]
+
+
+@pytest.mark.system
+def test_earlier_aof_keeps_an_append_below_a_past_retention_limit(processes: Processes, tmp_path: Path) -> None:
+    lines = """TS.CREATE a RETENTION 5 | TS.CREATE b | TS.CREATERULE a b AGGREGATION sum 10
+        | TS._APPLY a ts.add PUT 900 1 | TS._APPLY a ts.del DEL 900 900 | TS.ADD a 3 7"""
+    (tmp_path / "appendonly.aof").write_bytes(
+        b"".join(encode_command(each.encode().split()) for each in lines.split("|"))
+    )
+    assert processes.node(appendonly="yes", dir=str(tmp_path)).call("TS.GET", "a")[0] == 3
 
 
 def test_open_bucket_outlives_the_retention(node: Node) -> None:

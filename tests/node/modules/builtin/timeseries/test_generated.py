@@ -142,11 +142,11 @@ def test_every_accepted_write_reaches_the_compactions_although_time_jumps(seed: 
 
 @pytest.mark.parametrize("seed", seeds(3))
 @pytest.mark.parametrize("name", ["sum", "twa"])
-def test_new_rule_leaves_an_earlier_bucket_until_its_own_samples_change(seed: int, name: str) -> None:
+def test_new_rule_leaves_earlier_buckets_and_rejects_earlier_writes(seed: int, name: str) -> None:
     rng, node = Random(seed), Node()
     for _ in range(8):
         rule, samples = Query(aggregators=[name], bucket=10), {rng.randrange(50): 3.0 * at for at in range(12)}
-        first, changed = max(samples) + 1, set()
+        first = max(samples) + 1
         backfill = dict.fromkeys(range(0, rule.bucket_of(first), 10), -1.0)
         node.ask("FLUSHALL")
         for key, values in (("k", samples), ("d", backfill)):
@@ -156,19 +156,16 @@ def test_new_rule_leaves_an_earlier_bucket_until_its_own_samples_change(seed: in
         for _ in range(12):
             last = max(samples)
             time = rng.randrange(last + 1) if rng.random() < 0.3 else last + rng.randint(1, 6)
-            if time in samples and time < last:
+            if time < first:
+                assert "are final" in node.error("TS.ADD", "k", time, 1)
+                assert "are final" in node.error("TS.DEL", "k", time, "+")
+            elif time in samples:
                 del samples[time]
                 assert node.ask("TS.DEL", "k", time, time) == 1
             else:
                 samples[time] = rng.choice([nan, 1, 2, 5])
                 assert node.ask("TS.ADD", "k", time, samples[time]) == time
-            start = rule.bucket_of(time)
-            if start in backfill:
-                changed.add(start)
-            elif time <= last and start == rule.bucket_of(first):
-                first = start
-            rows = [[at, value] for at, value in backfill.items() if at not in changed]
-            rows = sorted(rows + [row for row in rule.run(samples) if row[0] in changed])
+            rows = [[*sample] for sample in backfill.items()]
             assert_rows(
                 node.ask("TS.RANGE", "d", "-", "+", "LATEST"), rows + replace(rule, start=first).run(samples), name
             )
