@@ -61,6 +61,7 @@ nav:
       - reference/directives.md
       - reference/commands.md
       - reference/compatibility.md
+      - reference/time-series.md
       - reference/platforms.md
       - reference/benchmarks.md
       - reference/failure-detection.md
