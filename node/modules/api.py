@@ -3,7 +3,8 @@
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..host.allocated import LibraryMemory, NativeMemory
-from ..protocol.arguments.numbers import parse_float, parse_integer
+from ..protocol.arguments.numbers import parse_float, parse_integer, parse_integer_between
+from ..protocol.arguments.options import Options, choice, flag, option
 from ..protocol.doubles import format_double
 from ..protocol.errors import CommandError, MissingDependencyError, WrongTypeError
 from ..protocol.errors import as_text as decode_text
@@ -36,14 +37,19 @@ __all__ = [
     "NotReadyError",
     "Observer",
     "ObserverType",
+    "Options",
     "ShardFunction",
     "Status",
     "Value",
     "WritableKey",
     "WrongTypeError",
+    "choice",
     "decode_text",
     "encode_text",
+    "flag",
     "format_double",
+    "option",
     "parse_float",
     "parse_integer",
+    "parse_integer_between",
 ]

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from dataclasses import fields
 from importlib.metadata import version
-from types import FunctionType, ModuleType
+from types import BuiltinFunctionType, FunctionType, ModuleType
 
 import pyredis_cluster
 import pytest
@@ -31,7 +31,8 @@ def test_public_classes_and_their_own_methods_have_docstrings(package: ModuleTyp
         for base in (base for base in getattr(cls, "__mro__", ()) if base.__module__.startswith("pyredis_cluster")):
             for name, member in vars(base).items():
                 if not name.startswith("_") and isinstance(member, FunctionType | property | classmethod):
-                    assert member.__doc__, f"{base.__name__}.{name}"
+                    is_overridden_in_c = isinstance(getattr(member, "__func__", None), BuiltinFunctionType)
+                    assert member.__doc__ or is_overridden_in_c, f"{base.__name__}.{name}"
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from pyredis_cluster.node.modules.api import CommandError, parse_float, parse_integer
+from pyredis_cluster.node.modules.api import (
+    CommandError,
+    Options,
+    choice,
+    flag,
+    option,
+    parse_float,
+    parse_integer_between,
+)
 
 DIMENSION_MAX: Final = 65536
 M_MIN, M_MAX = 4, 4096
@@ -39,17 +46,31 @@ class Layout(NamedTuple):
     input_dimension: int
 
 
-@dataclass(slots=True)
-class Addition:
+def _integer(word: str, low: int = 1, high: int = 2**63 - 1) -> Callable[[bytes], int]:
+    return lambda arg: parse_integer_between(arg, low, high, f"invalid {word}")
+
+
+def _parse_epsilon(arg: bytes) -> float:
+    if (epsilon := parse_float(arg, "invalid EPSILON")) <= 0:
+        raise CommandError("invalid EPSILON")
+    return epsilon
+
+
+class Addition(Options):
     """The arguments of VADD. The vector has the format of FP32."""
 
     vector: bytes
     name: bytes
     reduced_dimension: int
-    quantization: Quantization = Quantization.Q8
-    m: int = 16
-    ef: int = 200
-    attributes: bytes | None = None
+    quantization: Quantization = choice(Quantization.__members__, Quantization.Q8)
+    m: int = option("M", _integer("M", M_MIN, M_MAX), 16)
+    ef: int = option("EF", _integer("EF", 1, EF_MAX), 200)
+    attributes: bytes | None = option("SETATTR", bytes, None)
+    _cas: bool = flag("CAS")  # Neighbors are always found in the background.
+
+    @classmethod
+    def rejection(cls, word: bytes) -> CommandError:
+        return CommandError("invalid option after element")
 
     @property
     def layout(self) -> Layout:
@@ -71,18 +92,22 @@ class Addition:
             raise dimension_error(given, layout)
 
 
-@dataclass(slots=True)
-class SearchOptions:
+class SearchOptions(Options):
     """The options of VSIM."""
 
-    count: int = 10
-    ef: int = 100
-    epsilon: float = math.inf
-    filter: bytes | None = None
-    filter_ef: int | None = None
-    is_exact: bool = False
-    with_scores: bool = False
-    with_attributes: bool = False
+    count: int = option("COUNT", _integer("COUNT"), 10)
+    ef: int = option("EF", _integer("EF", 1, EF_MAX), 100)
+    epsilon: float = option("EPSILON", _parse_epsilon, math.inf)
+    filter: bytes | None = option("FILTER", bytes, None)
+    filter_ef: int | None = option("FILTER-EF", _integer("FILTER-EF"), None)
+    is_exact: bool = flag("TRUTH")
+    with_scores: bool = flag("WITHSCORES")
+    with_attributes: bool = flag("WITHATTRIBS")
+    _no_thread: bool = flag("NOTHREAD")  # Every query runs on the main thread.
+
+    @classmethod
+    def rejection(cls, word: bytes) -> CommandError:
+        return CommandError("syntax error in VSIM command")
 
 
 class Bound(NamedTuple):
@@ -98,17 +123,6 @@ def dimension_error(given: int, layout: Layout) -> CommandError:
     return CommandError(f"Vector dimension mismatch - got {given} but set has {layout.dimension}")
 
 
-def parse_bounded(arg: bytes, message: str, low: float = -math.inf, high: float = math.inf) -> int:
-    """Return an integer in an inclusive range, or raise CommandError with the message."""
-    try:
-        value = parse_integer(arg)
-    except CommandError:
-        raise CommandError(message) from None
-    if not low <= value <= high:
-        raise CommandError(message)
-    return value
-
-
 def parse_vector(args: Sequence[bytes]) -> tuple[bytes, Sequence[bytes]]:
     """Return a leading `FP32 blob` or `VALUES count number ...` as a blob, and the arguments after it."""
     form = args[0].upper() if len(args) > 1 else b""
@@ -116,7 +130,7 @@ def parse_vector(args: Sequence[bytes]) -> tuple[bytes, Sequence[bytes]]:
         return args[1], args[2:]
     if form != b"VALUES":
         raise CommandError(INVALID_VECTOR)
-    count = parse_bounded(args[1], INVALID_VECTOR, 1, min(DIMENSION_MAX, len(args) - 2))
+    count = parse_integer_between(args[1], 1, min(DIMENSION_MAX, len(args) - 2), INVALID_VECTOR)
     try:
         return struct.pack(f"<{count}f", *map(parse_float, args[2 : 2 + count])), args[2 + count :]
     except (CommandError, OverflowError):
@@ -127,67 +141,15 @@ def parse_addition(args: Sequence[bytes]) -> Addition:
     """Parse the arguments of VADD after the key."""
     reduced_dimension = 0
     if args[0].upper() == b"REDUCE":
-        reduced_dimension, args = parse_bounded(args[1], INVALID_VECTOR, 1), args[2:]
+        reduced_dimension, args = parse_integer_between(args[1], 1, DIMENSION_MAX, INVALID_VECTOR), args[2:]
     vector, args = parse_vector(args)
     if reduced_dimension > len(vector) // 4:
         raise CommandError(INVALID_VECTOR)
     if not args:
         raise CommandError("wrong number of arguments for 'vadd' command")
-    addition = Addition(vector, args[0], reduced_dimension)
-    remaining = [*reversed(args[1:])]
-    while remaining:
-        match word := remaining.pop().upper():
-            case b"NOQUANT" | b"Q8" | b"BIN":
-                addition.quantization = Quantization[word.decode()]
-            case b"CAS":
-                pass  # Neighbors are always found in the background.
-            case b"EF" if remaining:
-                addition.ef = parse_bounded(remaining.pop(), "invalid EF", 1, EF_MAX)
-            case b"M" if remaining:
-                addition.m = parse_bounded(remaining.pop(), "invalid M", M_MIN, M_MAX)
-            case b"SETATTR" if remaining:
-                addition.attributes = remaining.pop()
-            case _:
-                raise CommandError("invalid option after element")
+    addition = Addition.parse([*args], 1)
+    addition.vector, addition.name, addition.reduced_dimension = vector, args[0], reduced_dimension
     return addition
-
-
-def parse_search_options(args: Sequence[bytes]) -> SearchOptions:
-    options = SearchOptions()
-    remaining = [*reversed(args)]
-    while remaining:
-        match remaining.pop().upper():
-            case b"COUNT" if remaining:
-                options.count = parse_bounded(remaining.pop(), "invalid COUNT", 1)
-            case b"EF" if remaining:
-                options.ef = parse_bounded(remaining.pop(), "invalid EF", 1, EF_MAX)
-            case b"EPSILON" if remaining:
-                options.epsilon = _parse_epsilon(remaining.pop())
-            case b"FILTER" if remaining:
-                options.filter = remaining.pop()
-            case b"FILTER-EF" if remaining:
-                options.filter_ef = parse_bounded(remaining.pop(), "invalid FILTER-EF", 1)
-            case b"WITHSCORES":
-                options.with_scores = True
-            case b"WITHATTRIBS":
-                options.with_attributes = True
-            case b"TRUTH":
-                options.is_exact = True
-            case b"NOTHREAD":
-                pass  # Every query runs on the main thread.
-            case _:
-                raise CommandError("syntax error in VSIM command")
-    return options
-
-
-def _parse_epsilon(arg: bytes) -> float:
-    try:
-        epsilon = parse_float(arg)
-    except CommandError:
-        epsilon = 0
-    if epsilon <= 0:
-        raise CommandError("invalid EPSILON")
-    return epsilon
 
 
 def parse_range(start: bytes, end: bytes) -> tuple[Bound, Bound]:

@@ -6,9 +6,9 @@ import itertools
 import random
 from typing import TYPE_CHECKING, Any, Final
 
-from pyredis_cluster.node.modules.api import CommandError, Context, Key, Status, WritableKey
+from pyredis_cluster.node.modules.api import CommandError, Context, Key, Status, WritableKey, parse_integer
 
-from .arguments import Quantization, parse_addition, parse_bounded, parse_range, parse_search_options, parse_vector
+from .arguments import Quantization, SearchOptions, parse_addition, parse_range, parse_vector
 from .value import VectorSet, module
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ def vsim(context: Context, key: Key[VectorSet], form: bytes, vector: bytes, *opt
         query, rest = elements.embedding_of(vector).code, options
     else:
         raise CommandError("element not found in set")
-    parsed = parse_search_options(rest)
+    parsed = SearchOptions.parse([*rest], 0)
     elements.index.start_maintenance(context.start_task)  # A set that was loaded or copied has no graph yet.
     ranking = elements.search(query, parsed)
     if parsed.with_scores and parsed.with_attributes:
@@ -221,7 +221,7 @@ def vrandmember(key: Key[VectorSet], count: bytes | None = None) -> bytes | list
 
     Complexity: O(M log N) for M elements
     """
-    number = 1 if count is None else parse_bounded(count, "COUNT value is not an integer")
+    number = 1 if count is None else parse_integer(count, "COUNT value is not an integer")
     if number == 0 or (elements := _read(key)) is None:
         return None if count is None else []
     names = elements.ids.keys()
@@ -242,7 +242,7 @@ def vrange(key: Key[VectorSet], start: bytes, end: bytes, count: bytes = b"-1") 
 
     Complexity: O(log N + M) for M elements
     """
-    limit = parse_bounded(count, "invalid COUNT value")
+    limit = parse_integer(count, "invalid COUNT value")
     low, high = parse_range(start, end)
     if (elements := _read(key)) is None:
         return []

@@ -128,7 +128,7 @@ class Elements:
         """Return an element's neighbors in each layer. One that is in no graph has one layer of its `m` closest."""
         if (layers := self.index.links(self.ids[name])) is not None:
             return [*map(self._rank, layers)]
-        closest = self.search(self.embedding_of(name).code, SearchOptions(count=self.layout.m + 1))
+        closest = self._find_closest(self.embedding_of(name).code, self.layout.m + 1, SearchOptions())
         return [[each for each in closest if each[1] != name][: self.layout.m]]
 
     def to_query(self, blob: bytes) -> Array:
