@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import count
-from time import perf_counter_ns
 
 import trio
 from sortedcontainers import SortedList
@@ -125,7 +124,6 @@ class Blocking:
             keys,
             deadline_ms,
             on_timeout,
-            perf_counter_ns(),
             value_type,
             wakes_on_delete,
         )
@@ -419,8 +417,7 @@ class Blocking:
         return True
 
     def _block_for_pause(self, client: Client, command: Command, args: list[bytes], until_ms: int | None) -> None:
-        began_ns = perf_counter_ns()
-        self._enter(client, BlockedState("pause", command, args, client.db, [], until_ms, lambda _: NO_REPLY, began_ns))
+        self._enter(client, BlockedState("pause", command, args, client.db, [], until_ms, lambda _: NO_REPLY))
 
     @staticmethod
     def _may_write(client: Client, command: Command) -> bool:

@@ -109,7 +109,6 @@ class BlockedState:
     keys: list[bytes]
     deadline_ms: int | None
     on_timeout: Callable[[Client], bytes]
-    since_ns: int
     value_type: type | None = None
     wakes_on_delete: bool = False
     timer: tuple[int, int, Client] | None = None

@@ -35,7 +35,6 @@ TYPE_SET: Final = 2
 TYPE_ZSET: Final = 3
 TYPE_HASH: Final = 4
 TYPE_ZSET_2: Final = 5
-TYPE_MODULE_PRE_GA: Final = 6
 TYPE_MODULE_2: Final = 7
 TYPE_HASH_ZIPMAP: Final = 9
 TYPE_LIST_ZIPLIST: Final = 10
