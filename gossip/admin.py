@@ -147,12 +147,6 @@ def set_durability(core: ClusterCore, *, is_sync: bool, now_ms: float) -> None:
     core.durability.change_mode(is_sync=is_sync)
 
 
-def set_unsharded_databases(core: ClusterCore, databases: int, now_ms: float) -> None:
-    """Start to change `cluster-unsharded-databases`. See `UnshardedDatabases.change`."""
-    core.advance(now_ms)
-    core.unsharded_databases.change(databases)
-
-
 def replicate(core: ClusterCore, node_id: str, *, has_keys: bool, now_ms: float) -> None:
     """Become a replica of the given primary (CLUSTER REPLICATE)."""
     core.advance(now_ms)

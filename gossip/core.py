@@ -140,7 +140,7 @@ class ClusterCore:
             clock, view, outbox, registry, records, detector, self.config_epoch, self.roles, self.blacklist
         )
         self.replay_protection = ReplayProtection(config, rng, clock, view, outbox, records, detector, self.blacklist)
-        self.unsharded_databases = UnshardedDatabases(config, replication, clock, view, outbox, saved)
+        self.unsharded_databases = UnshardedDatabases(config, view, outbox, saved)
         self.membership = Membership(
             config, rng, clock, view, outbox, registry, records, detector, health, self.blacklist, self.merger,
             self.replay_protection, self.unsharded_databases,
@@ -266,8 +266,6 @@ class ClusterCore:
             Kind.MF_CANCEL: self.election.pause.on_cancel,
             Kind.CHALLENGE: self.replay_protection.on_challenge,
             Kind.PROOF: lambda sender, message: None,
-            Kind.UNSHARDED_REQUEST: self.unsharded_databases.on_request,
-            Kind.UNSHARDED_ANSWER: self.unsharded_databases.on_answer,
             Kind.PREPARE: self.acceptor.on_prepare,
             Kind.PROMISE: self.leadership.on_promise,
             Kind.SYNC_PROPOSE: self.acceptor.on_propose,
@@ -389,12 +387,12 @@ class ClusterCore:
         self.leadership.tick()
         if was_recovering or self.leadership.halt_reason != halt_reason:
             self.update_health()
-        self.unsharded_databases.tick()
         effects = self.outbox.take_all(self.snapshot)
         idle = self.election.is_idle()
         due_ms = min(self.outbox.deadline_ms(), inf if idle else self.election.deadline_ms())
-        due_ms = min(due_ms, self.membership.deadline_ms(), self.health.deadline_ms(), self.leadership.deadline_ms())
-        self.clock.update_due_ms = min(due_ms, self.unsharded_databases.deadline_ms())
+        self.clock.update_due_ms = min(
+            due_ms, self.membership.deadline_ms(), self.health.deadline_ms(), self.leadership.deadline_ms()
+        )
         primary = self.view.my_primary()
         self._is_electing = not idle or self.leadership.is_recovering or (primary is not None and primary.failed)
         self._is_quiescent = self.health.confirmed and not self._is_electing

@@ -46,8 +46,6 @@ def directives_page() -> Iterator[str]:
     for directive in sorted(DIRECTIVES, key=lambda each: each.name):
         default = "" if directive.name == "dir" else directive.text(directive.default)
         support = next((note for flag, note in notes.items() if flag in directive.flags), "also with CONFIG SET")
-        if directive.name == "cluster-unsharded-databases":  # CONFIG SET changes it through the cluster bus.
-            support = "also with CONFIG SET, for the whole cluster"
         hidden = "; hidden" if Flags.HIDDEN in directive.flags else ""
         yield f"| `{directive.name}` | {f'`{default}`' if default else ''} | {support}{hidden} |"
 

@@ -197,7 +197,7 @@ class ShardImport:
         if len(self.slots) < SLOT_COUNT and (mapped in destination.unsharded or database in source.unsharded):
             raise OperatorError(
                 f"database {database} comes from several shards, so it must be sharded on both sides. "
-                "Change cluster-unsharded-databases, or use --map-db."
+                "Use --map-db, or create the cluster with another cluster-unsharded-databases."
             )
         return mapped
 

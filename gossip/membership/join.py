@@ -39,9 +39,9 @@ SYNC_PER_MEMBER_MS = 10
 """A sync takes O(members) time, so a large cluster has them less often."""
 MISMATCHES_BEFORE_SYNC = 2
 """Digests differ briefly after every change, so a single mismatch starts no sync."""
-_INVITER_VIEW = Struct("20s60p")
-"""The start of a MEET's padding: the ID of the member that the inviter expects to reach, and the slots that have an
-owner in its cluster.
+_INVITER_VIEW = Struct("!20s60pQ")
+"""The start of a MEET's padding: the ID of the member that the inviter expects to reach, the slots that have an
+owner in its cluster, and the digest of its unsharded databases or 0.
 """
 _VIEW_RANGES_MAX = 9
 """How many slot ranges are sure to fit. A cluster that serves all slots has one."""
@@ -128,7 +128,7 @@ class Membership:
         member_id = handshake.answered_by or next((n.id for n in self._view.nodes.values() if n.address == address), "")
         ranges = islice(slot_set.ranges(slot_set.ALL_SLOTS & ~self._slot_map.unassigned), _VIEW_RANGES_MAX)
         assigned = sum(slot_set.range_mask(first, last) for first, last in ranges)
-        return _INVITER_VIEW.pack(bytes.fromhex(member_id), slot_set.encode(assigned))
+        return _INVITER_VIEW.pack(bytes.fromhex(member_id), slot_set.encode(assigned), self._unsharded_databases.digest)
 
     def on_meet(self, sender: ClusterNode | None, message: Message, source: Address) -> None:
         record = unpack_record(message.body[2])
@@ -148,24 +148,31 @@ class Membership:
         nonce, dialled, packed, padding = message.body
         if len(packed) + len(padding) < MEET_PADDED_BYTES:
             raise Dropped("truncated")
-        if sender is None and self._would_merge_clusters(padding) and not self._config.allow_data_loss:
+        if sender is None and (conflict := self._find_conflict(padding)) and not self._config.allow_data_loss:
             if nonce != self._rejected_nonce:
                 self._rejected_nonce = nonce
                 self._outbox.log(
                     "warning",
-                    f"Rejected MEET from {message.sender} at {source[0]}: its cluster has assigned slots that are "
-                    "assigned here too, so one side would delete its keys. Use CLUSTER RESET on the node that is to "
-                    "join, or CONFIG SET cluster-allow-data-loss yes on this node.",
+                    f"Rejected MEET from {message.sender} at {source[0]}: its cluster {conflict}, so one side would "
+                    "delete its keys. Use CLUSTER RESET on the node that is to join, or CONFIG SET "
+                    "cluster-allow-data-loss yes on this node.",
                 )
             raise Dropped("unknown_sender")
         known = sender is not None and sender.boot == message.boot
         challenge = 0 if known else self._replay_protection.challenge(message.sender, met_at=dialled).nonce
         self._outbox.send(source, Kind.MEET_PONG, (nonce, source[0], self._records.introduction(), challenge))
 
-    def _would_merge_clusters(self, padding: bytes) -> bool:
-        """Return whether an unknown inviter does not know this node either, and both know owners of the same slot."""
-        expected_id, assigned = _INVITER_VIEW.unpack_from(padding)
-        return expected_id.hex() != self._myself.id and slot_set.decode(assigned) & ~self._slot_map.unassigned != 0
+    def _find_conflict(self, padding: bytes) -> str:
+        """Return why this cluster cannot merge with that of an unknown inviter, or ""."""
+        expected_id, assigned, unsharded_digest = _INVITER_VIEW.unpack_from(padding.ljust(_INVITER_VIEW.size, b"\0"))
+        if expected_id.hex() == self._myself.id:
+            return ""
+        theirs, ours = slot_set.decode(assigned), slot_set.ALL_SLOTS & ~self._slot_map.unassigned
+        if theirs & ours:
+            return "has assigned slots that are assigned here too"
+        if theirs and ours and len({unsharded_digest, self._unsharded_databases.digest} - {0}) == 2:
+            return "has a different cluster-unsharded-databases"
+        return ""
 
     def _on_acceptance(self, message: Message, source: Address) -> None:
         nonce, my_ip, packed, challenge = message.body

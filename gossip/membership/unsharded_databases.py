@@ -1,35 +1,24 @@
 """Cluster-wide agreement on `cluster-unsharded-databases`.
 
-The value has its own epoch, and the later epoch wins. It changes only after every slot owner has promised that the
-affected databases are empty and will stay so until it learns the outcome. An owner promises to one change at a time,
-so two changes never get the same epoch.
+The first node to claim slots fixes the value, and every other member adopts it, whatever its own configuration says.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from hashlib import blake2b
-from math import inf
 from typing import Final
 
 from ..model.config import ClusterConfig
-from ..model.effects import KeepEmpty, UnshardedDatabasesChanged, UnshardedDatabasesDecided
-from ..model.errors import ClusterError, Dropped
-from ..model.interfaces import LocalReplication
+from ..model.effects import UnshardedDatabasesChanged
+from ..model.errors import Dropped
 from ..model.member import DIGEST_BITS, ClusterNode
-from ..model.messages import Kind, Message, RumorKind
+from ..model.messages import RumorKind
 from ..model.nodes_conf import SavedState
 from ..model.view import ClusterView
-from ..state.clock import Clock
 from ..state.outbox import Outbox
 
 DATABASES_MAX: Final = 4096
 """The limit on database numbers, so that the set fits into a datagram."""
-CHANGE_MAX_MS: Final = 1000
-"""A change fails unless all slot owners have promised within this time."""
-PROMISE_MS: Final = 3000
-"""How long an owner keeps its promise if it does not learn the outcome."""
-REPEAT_MS: Final = 100
 
 
 def pack_databases(databases: int) -> bytes:
@@ -37,27 +26,14 @@ def pack_databases(databases: int) -> bytes:
     return databases.to_bytes((databases.bit_length() + 7) // 8, "little")
 
 
-@dataclass(slots=True)
-class _Change:
-    epoch: int
-    databases: int
-    ends_at_ms: float
-    repeat_at_ms: float
-    promised: dict[str, None] = field(default_factory=dict)
-
-
 class UnshardedDatabases:
-    """Holds and changes the set of unsharded databases. `databases` is a bitmap of their numbers.
+    """Holds the set of unsharded databases. `databases` is a bitmap of their numbers.
 
     Epoch 0 means that nothing has been agreed yet. The value then comes from the configuration or from a slot owner.
+    A fixed value has epoch 1, or a later one if version 0.2.0 has changed it.
     """
 
-    def __init__(
-        self, config: ClusterConfig, replication: LocalReplication, clock: Clock, view: ClusterView, outbox: Outbox,
-        saved: SavedState | None,
-    ) -> None:  # fmt: skip
-        self._replication = replication
-        self._clock = clock
+    def __init__(self, config: ClusterConfig, view: ClusterView, outbox: Outbox, saved: SavedState | None) -> None:
         self._view = view
         self._outbox = outbox
         self._myself = view.myself
@@ -65,9 +41,6 @@ class UnshardedDatabases:
         self.databases = config.unsharded_databases
         self.digest = 0
         """This value's contribution to the core's state digest."""
-        self._change: _Change | None = None
-        self._promised_to = (0, "")
-        self._promised_until_ms = -inf
         if saved is not None and saved.unsharded_databases is not None:
             self._set(*saved.unsharded_databases)
         elif self._myself.record.slots:
@@ -110,112 +83,5 @@ class UnshardedDatabases:
         if epoch:
             rumor = (int(RumorKind.UNSHARDED_DATABASES), pack_databases(databases), epoch)
             self._outbox.broadcast(rumor, b"", origin=origin)
-        self._promised_until_ms = -inf
         if databases != before:
             self._outbox.emit(UnshardedDatabasesChanged())
-
-    # Changing the value
-
-    def change(self, databases: int) -> None:
-        """Start a change (CONFIG SET). `UnshardedDatabasesDecided` reports the outcome within CHANGE_MAX_MS.
-
-        Raises:
-            ClusterError: If another change is in progress or a database number is too high.
-        """
-        now_ms = self._clock.now_ms
-        if self._change is not None:
-            raise ClusterError("another change of cluster-unsharded-databases is in progress")
-        if databases >= 1 << DATABASES_MAX:
-            raise ClusterError(f"databases from {DATABASES_MAX} on cannot be unsharded")
-        self._change = _Change(self.epoch + 1, databases, now_ms + CHANGE_MAX_MS, now_ms)
-
-    def tick(self) -> None:
-        """Advance the pending change, if any."""
-        change = self._change
-        if change is None:
-            return
-        holders = self._holders()
-        if self._myself in holders and self._myself.id not in change.promised:
-            self._handle_answer(self._myself, *self._promise(change.epoch, self._myself.id, change.databases))
-        waiting = [node for node in holders if node.id not in change.promised]
-        if self._change is None:
-            return
-        if not waiting:
-            self._adopt(change.epoch if holders else 0, change.databases, origin=True)
-            self._end("")
-        elif self._clock.now_ms >= change.ends_at_ms:
-            self._end(f"{waiting[0].label} does not answer")
-        elif self._clock.now_ms >= change.repeat_at_ms:
-            change.repeat_at_ms = self._clock.now_ms + REPEAT_MS
-            for node in waiting:
-                self._outbox.send_to(
-                    node, Kind.UNSHARDED_REQUEST, (change.epoch, pack_databases(change.databases), True)
-                )
-
-    def _holders(self) -> list[ClusterNode]:
-        """Return the primaries that may have keys. One without slots may be importing its first."""
-        nodes = self._view.nodes.values()
-        if not any(node.owned for node in nodes):
-            return []
-        return [node for node in nodes if node.owned or (node.is_primary and not node.is_witness and not node.failed)]
-
-    def deadline_ms(self) -> float:
-        """Return when the next tick is due."""
-        return inf if self._change is None else min(self._change.ends_at_ms, self._change.repeat_at_ms)
-
-    def _end(self, failure: str) -> None:
-        change = self._change
-        assert change is not None
-        self._change = None
-        self._outbox.emit(UnshardedDatabasesDecided(failure))
-        if not failure:
-            return
-        holders = self._holders()
-        for node in self._view.nodes.values():
-            if node is self._myself:
-                self._release((change.epoch, node.id))
-            elif node in holders:
-                self._outbox.send_to(
-                    node, Kind.UNSHARDED_REQUEST, (change.epoch, pack_databases(change.databases), False)
-                )
-
-    def _promise(self, epoch: int, requester: str, databases: int) -> tuple[bool, int]:
-        """Promise to keep the affected databases empty. Return whether that worked, and those that have keys."""
-        affected = databases ^ self.databases
-        in_use = self._replication.databases_in_use() & affected
-        is_free = self._clock.now_ms >= self._promised_until_ms or self._promised_to == (epoch, requester)
-        if epoch != self.epoch + 1 or in_use or not is_free:
-            return False, in_use
-        self._promised_to, self._promised_until_ms = (epoch, requester), self._clock.now_ms + PROMISE_MS
-        self._outbox.emit(KeepEmpty(affected, self._promised_until_ms))
-        return True, 0
-
-    def _release(self, promised_to: tuple[int, str]) -> None:
-        if self._promised_to == promised_to and self._clock.now_ms < self._promised_until_ms:
-            self._promised_until_ms = -inf
-            self._outbox.emit(KeepEmpty(0, self._clock.now_ms))
-
-    def on_request(self, sender: ClusterNode, message: Message) -> None:
-        """Handle a peer's request for a promise, or its cancellation."""
-        epoch, packed, is_wanted = message.body
-        if not is_wanted:
-            self._release((epoch, sender.id))
-            return
-        promised, in_use = self._promise(epoch, sender.id, int.from_bytes(packed, "little"))
-        self._outbox.send_to(sender, Kind.UNSHARDED_ANSWER, (epoch, promised, pack_databases(in_use)))
-
-    def on_answer(self, sender: ClusterNode, message: Message) -> None:
-        """Handle a slot owner's reply to a request for a promise."""
-        epoch, promised, in_use = message.body
-        if self._change is not None and self._change.epoch == epoch:
-            self._handle_answer(sender, promised, int.from_bytes(in_use, "little"))
-
-    def _handle_answer(self, sender: ClusterNode, promised: bool, in_use: int) -> None:
-        assert self._change is not None
-        if promised:
-            self._change.promised[sender.id] = None
-        elif in_use:
-            number = (in_use & -in_use).bit_length() - 1
-            self._end(f"database {number} has keys at {sender.label}")
-        else:
-            self._end(f"{sender.label} is taking part in another change")

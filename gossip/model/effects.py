@@ -129,23 +129,8 @@ class StateChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class KeepEmpty:
-    """Reject writes to this bitmap of databases until `until_ms` or `UnshardedDatabasesChanged`. 0 lifts that."""
-
-    databases: int
-    until_ms: float
-
-
-@dataclass(frozen=True, slots=True)
 class UnshardedDatabasesChanged:
     """Apply the new value of `core.unsharded_databases.databases`."""
-
-
-@dataclass(frozen=True, slots=True)
-class UnshardedDatabasesDecided:
-    """Report the outcome of a change that this node requested. `failure` is "" on success."""
-
-    failure: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,9 +177,7 @@ Effect = (
     | EpochReserved
     | KeysCounted
     | StateChanged
-    | KeepEmpty
     | UnshardedDatabasesChanged
-    | UnshardedDatabasesDecided
     | DurabilityChanged
     | DiscardUncommitted
     | DropData

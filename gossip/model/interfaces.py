@@ -76,9 +76,5 @@ class LocalReplication(ABC):
         """Return the number of keys in a slot, or in all slots for None, over all databases."""
 
     @abstractmethod
-    def databases_in_use(self) -> int:
-        """Return the bitmap of databases that have keys."""
-
-    @abstractmethod
     def age_ms(self) -> float:
         """Return the time since this replica last heard from its primary."""

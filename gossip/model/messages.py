@@ -55,9 +55,7 @@ class Kind(IntEnum):
     CHALLENGE = 14
     PROOF = 15
     EPOCH_REQUEST = 16
-    UNSHARDED_REQUEST = 17
-    UNSHARDED_ANSWER = 18
-    MF_REQUEST = 19
+    MF_REQUEST = 19  # 17 and 18 were used by version 0.2.0.
     BUSY = 20
     PREPARE = 21
     PROMISE = 22
@@ -90,8 +88,6 @@ KIND_NAMES = {
     Kind.CHALLENGE: "challenge",
     Kind.PROOF: "proof",
     Kind.EPOCH_REQUEST: "epoch-req",
-    Kind.UNSHARDED_REQUEST: "unsharded-req",
-    Kind.UNSHARDED_ANSWER: "unsharded-answer",
     Kind.MF_REQUEST: "mfrequest",
     Kind.BUSY: "busy",
     Kind.PREPARE: "prepare",
@@ -126,8 +122,6 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.CHALLENGE: (int, bool),  # nonce, whether the recipient is unknown to the sender
     Kind.PROOF: (int,),  # nonce
     Kind.EPOCH_REQUEST: (int, bytes, int),  # epoch, the primary that will use it, digest of the sender's slots
-    Kind.UNSHARDED_REQUEST: (int, bytes, bool),  # epoch, databases, False to cancel
-    Kind.UNSHARDED_ANSWER: (int, bool, bytes),  # epoch, promised, databases that have keys
     Kind.MF_REQUEST: (bytes, int),  # the primary to replace, its configEpoch
     Kind.BUSY: (),
     Kind.PREPARE: (bytes, int, int),  # shard, epoch, digest of the members

@@ -81,7 +81,7 @@ class Failover:
 
 
 def _by_kind() -> list[int]:
-    return [0] * len(Kind)
+    return [0] * (max(Kind) + 1)
 
 
 @dataclass(slots=True)

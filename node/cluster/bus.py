@@ -61,7 +61,6 @@ from .routing import ClusterRouter
 from .secret_file import read_secrets
 from .shard_links import ShardLinks
 from .streams import BusStreams
-from .unsharded_databases import UnshardedDatabases, database_bitmap
 
 log = logging.getLogger("pyredis")
 
@@ -169,7 +168,7 @@ class Bus(LocalReplication):
             voters_primaries_only=config.cluster_voters == "primaries",
             tags_prove_membership=self.keyring.has_secret,
             sync_durability=config.cluster_durability == "sync",
-            unsharded_databases=database_bitmap(config.cluster_unsharded_databases),
+            unsharded_databases=sum(1 << number for number in config.cluster_unsharded_databases),
         )
         self._read_config()
         if saved is None:
@@ -194,7 +193,7 @@ class Bus(LocalReplication):
         self.metadata_sharing = MetadataSharing(self.context, self.reactor, self.core, self.shard_links)
         self.router.on_refresh.append(self.metadata_sharing.on_change)
         self._keyspace.on_metadata_changed.append(lambda database: self.metadata_sharing.on_change())
-        self.unsharded_databases = UnshardedDatabases(self)
+        self._adopt_unsharded_databases()
         self.durability = Durability(self)
         self._fence = Fence(self.reactor, self.context, self.clients, self.core, self._serve_once)
         self._heartbeat = BusyHeartbeat(lambda: encode(self.core.outbox.busy_notice(), self.keyring))
@@ -256,9 +255,6 @@ class Bus(LocalReplication):
     def count_keys(self, slot: int | None) -> int:
         keyspace = self._keyspace
         return sum(map(len, keyspace.databases)) if slot is None else keyspace.count_in_slot(slot)
-
-    def databases_in_use(self) -> int:
-        return database_bitmap(database.index for database in self._keyspace.databases if database.size)
 
     # Time
 
@@ -469,9 +465,7 @@ class Bus(LocalReplication):
             effects.EpochStarted: lambda effect: self.durability.start_epoch(effect),
             effects.DiscardUncommitted: lambda effect: self.durability.discard(effect.reason),
             effects.DropData: self._drop_data,
-            effects.KeepEmpty: lambda effect: self.unsharded_databases.keep_empty(effect),
-            effects.UnshardedDatabasesChanged: lambda effect: self.unsharded_databases.apply(),
-            effects.UnshardedDatabasesDecided: lambda effect: self.unsharded_databases.on_decided(effect),
+            effects.UnshardedDatabasesChanged: lambda effect: self._adopt_unsharded_databases(),
             effects.Log: self._log,
         }
 
@@ -578,6 +572,18 @@ class Bus(LocalReplication):
         """Delete the keys of lost slots here and on the replicas (Redis: delKeysInSlot)."""
         self.durability.announce_new_owners(effect.slots)
         self._migrations.on_slots_lost([*slot_set.slots_of(effect.slots)])
+
+    def _adopt_unsharded_databases(self) -> None:
+        """Replace the configured `cluster-unsharded-databases` with the cluster's."""
+        unsharded = tuple(slot_set.slots_of(self.core.unsharded_databases.databases))
+        self._config.cluster_unsharded_databases = unsharded
+        changed = self._keyspace.set_unsharded(frozenset(unsharded))
+        for database in changed:
+            database.served = self.router.served_in(database)
+            if database.size:
+                log.warning("Database %d had keys when its sharding changed. They may be inaccessible.", database.index)
+        if changed:
+            self.router.refresh()
 
     def _drop_data(self, effect: effects.DropData) -> None:
         self._keyspace.flush()

@@ -32,7 +32,6 @@ class Admission(IntEnum):
     MIN_REPLICAS = auto()  # NOREPLICAS
     MIN_SYNC_REPLICAS = auto()  # NOREPLICAS
     REPLICA_LIBRARIES = auto()  # ERR
-    UNSHARDED_DATABASES = auto()  # TRYAGAIN
     READ_ONLY = auto()  # READONLY
     STALE_REPLICA = auto()  # MASTERDOWN
     RESTART_GUARD = auto()  # MASTERDOWN, or BEHIND for PING

@@ -205,7 +205,7 @@ class DataNode(Server):
         peers = Peers(self.pubsub, bus.core, self.connector, self.blocking, self.run_id)
         self.tasks += [bus.run, self.gateway.run]
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
-        self.cron += [bus.unsharded_databases.expire_write_block, self.blocking.check_conditions]
+        self.cron.append(self.blocking.check_conditions)
         self.cron += [self.gateway.cron, peers.cron, bus.shard_links.cron, bus.metadata_sharing.on_time_slice]
         self.cron.append(self._pace_cron)
         self.at_exit += [bus.shard_links.close, bus.close]

@@ -110,7 +110,6 @@ class LyingNetwork:
             lambda: admin.set_slot_importing(core, 0, other),
             lambda: admin.set_slot_migrating(core, 0, other),
             lambda: admin.set_slot_node(core, 0, other, keys=0, now_ms=now_ms),
-            lambda: admin.set_unsharded_databases(core, 2, now_ms),
         )
         with suppress(ClusterError):
             rng.choice(operations)()

@@ -97,7 +97,6 @@ class SimNode(LocalReplication):
         self._full_disk: DataFiles | None = None
         """What the data files had when the disk filled up."""
         self.disk_changed_at_ms = -inf
-        self.used_databases = 0
         self.served = self.held = self.arriving = 0
         """The slots that accept writes, those that an export has paused, and those that an import is filling."""
         self.writes_paused_until_ms = 0.0
@@ -124,9 +123,6 @@ class SimNode(LocalReplication):
 
     def has_disk_error(self) -> bool:
         return self._full_disk is not None
-
-    def databases_in_use(self) -> int:
-        return self.used_databases
 
     def position(self) -> tuple[str, int, int, int]:
         head = Entry(None) if self._is_loading else self.head
@@ -381,10 +377,8 @@ class SimNode(LocalReplication):
             effects.EpochStarted: self._start_epoch,
             effects.DiscardUncommitted: lambda effect: self.clients.discard_replies(),
             effects.Resolve: ignore,
-            effects.KeepEmpty: ignore,
             effects.DurabilityChanged: ignore,
             effects.UnshardedDatabasesChanged: ignore,
-            effects.UnshardedDatabasesDecided: ignore,
             effects.EpochReserved: ignore,
             effects.KeysCounted: ignore,
             effects.Log: lambda effect: self.simulation.trace_log(self, effect.text),

@@ -27,16 +27,12 @@ class FakeReplication(LocalReplication):
         self.synced = True
         self.age = 0.0
         self.hands_over = False
-        self.used_databases = 0
 
     def can_take(self, node_id: str, slot: int) -> bool:
         return True
 
     def count_keys(self, slot: int | None) -> int:
         return 0
-
-    def databases_in_use(self) -> int:
-        return self.used_databases
 
     def offset(self) -> int:
         return self.current_offset

@@ -23,8 +23,6 @@ from ...local.launcher import make_movable
 from ...local.target import Target
 from ..options import Operator, with_target
 
-_UNSHARDED_DATABASES = "cluster-unsharded-databases"
-
 
 @click.group()
 def config() -> None:
@@ -105,10 +103,6 @@ def _parse_pairs(words: Sequence[str]) -> dict[str, str]:
         if is_per_node(name):
             raise click.UsageError(f"each node has its own '{name}'. Use `call --cluster HOST:PORT config set`.")
         values[name] = value
-    if _UNSHARDED_DATABASES in values and len(values) > 1:
-        raise click.UsageError(
-            f"'{_UNSHARDED_DATABASES}' must be set on its own, because the nodes have to agree on it"
-        )
     return values
 
 
@@ -118,8 +112,6 @@ def _apply(members: Sequence[Member], values: Mapping[str, str]) -> tuple[list[M
     for member in members:  # One at a time, because some directives start a cluster-wide agreement.
         try:
             apply_settings(member.link, values)
-            if _UNSHARDED_DATABASES in values:  # The node has changed it for all, and a repeat would conflict.
-                return [*members], []
             changed.append(member)
         except OperatorError as error:
             failures.append(error)

@@ -53,12 +53,8 @@ _DEBUG_WITH_KEYS: Final = frozenset({b"object", b"listpack", b"expire", b"digest
 def route_of(command: Command, args: Sequence[bytes] = ()) -> Route:
     """Return a command's route. A command with keys needs no entry in this module."""
     name = command.name
-    if name == "config|set":
-        directives = [directive.lower() for directive in args[2::2]]
-        if any(is_per_node(as_text(directive)) for directive in directives):
-            return Route.UNSUPPORTED
-        if directives in ([b"cluster-unsharded-databases"], [b"cluster-whole-databases"]):
-            return Route.PRIMARY  # The nodes agree on it over the cluster bus.
+    if name == "config|set" and any(is_per_node(as_text(directive.lower())) for directive in args[2::2]):
+        return Route.UNSUPPORTED
     if name in _ROUTES:
         return _ROUTES[name]
     if name.startswith("client|") or name in SUBSCRIPTION_COMMANDS:

@@ -137,7 +137,7 @@ def _run_sort(
     name = args[1]
     if options.by_patterns or options.get:
         if client.config.cluster_enabled and client.db.pinned_slot is None and not client.flags & CLIENT_TRUSTED:
-            _check_slots(name, options)  # A replayed command may date from when the database was unsharded.
+            _check_slots(name, options)  # A replayed command may come from a database that was not sharded.
         _check_permission(client, args, options)
     value = client.db.lookup_read(name)
     if value is None:

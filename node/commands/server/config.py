@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 
-from ...cluster.unsharded_databases import DIRECTIVE as UNSHARDED_DATABASES
 from ...config.rewrite import rewrite
 from ...execution.acl.protected import is_allowed
 from ...execution.client import Client
@@ -45,12 +44,6 @@ def config_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of parameters
     """
     config = client.config
-    if (
-        len(args) == 4
-        and config.table.get(as_text(args[2]).lower()) is config.table[UNSHARDED_DATABASES]
-        and config.cluster_enabled
-    ):
-        return server.cluster.bus.unsharded_databases.change(client, args)
     config.set_pairs(
         [as_text(arg) for arg in args[2:]],
         protected=is_allowed(client, config.enable_protected_configs),

@@ -133,3 +133,18 @@ def test_configured_unsharded_databases_do_not_override_an_existing_cluster(proc
     owner.arguments += [f"--{UNSHARDED}", "1-2"]
     owner.start()
     assert owner.call("CONFIG", "GET", UNSHARDED)[1] == b""
+    with pytest.raises(ResponseError, match="immutable"):
+        owner.call("CONFIG", "SET", UNSHARDED, "1-2")
+
+
+def test_slot_owners_with_different_unsharded_databases_do_not_merge(processes: Processes) -> None:
+    options = {"cluster_enabled": "yes", "cluster_databases": str(DATABASES), "logfile": "meet.log"}
+    inviter, other = processes.node(cluster_unsharded_databases="1-2", **options), processes.node(**options)
+    inviter.call("CLUSTER", "ADDSLOTS", 0)
+    other.call("CLUSTER", "ADDSLOTS", 1)
+    inviter.call("CLUSTER", "MEET", "127.0.0.1", other.port)
+    wait_until(lambda: f"a different {UNSHARDED}" in (other.directory / "meet.log").read_text(), "it is rejected")
+    assert other.call("CONFIG", "GET", UNSHARDED)[1] == b""
+    other.call("CLUSTER", "RESET")
+    inviter.call("CLUSTER", "MEET", "127.0.0.1", other.port)
+    wait_until(lambda: other.call("CONFIG", "GET", UNSHARDED)[1] == b"1-2", "the node has adopted the value")

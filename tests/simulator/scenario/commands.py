@@ -349,19 +349,6 @@ def bump(stage: Stage, rest: str) -> None:
     _operate(stage.node(rest), admin.bump_epoch)
 
 
-def unshard(stage: Stage, rest: str) -> None:
-    """`unshard 1-3|none at a` sets `cluster-unsharded-databases` on a."""
-    databases, at = _match(r"(\S+) at (\w)", rest, "unshard 1-3 at a")
-    wanted = 0 if databases == "none" else slots_of(databases)
-    _operate(stage.node(at), lambda core, now_ms: admin.set_unsharded_databases(core, wanted, now_ms))
-
-
-def use(stage: Stage, rest: str) -> None:
-    """`use 1|none at a` sets which databases have keys on a."""
-    databases, at = _match(r"(\S+) at (\w)", rest, "use 1 at a")
-    stage.node(at).used_databases = 0 if databases == "none" else slots_of(databases)
-
-
 def replicate(stage: Stage, rest: str) -> None:
     """`replicate g of a` runs CLUSTER REPLICATE on g."""
     name, primary = _match(r"(\w) of (\w)", rest, "replicate g of a")
@@ -423,6 +410,6 @@ COMMANDS: dict[str, Callable[[Stage, str], None]] = {
     for command in (
         cluster, config, start, tick, kill, stop, restart, freeze, thaw, stall, clients, verify,
         partition, cut, heal, drop, duplicate, strip, delay, keep, replay, refuse,
-        failover, meet, forget, reset, bump, unshard, use, replicate, reshard, show, trace, expect,
+        failover, meet, forget, reset, bump, replicate, reshard, show, trace, expect,
     )
 }  # fmt: skip

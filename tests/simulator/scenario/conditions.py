@@ -121,11 +121,6 @@ def _dropped(stage: Stage, names: str, reason: str) -> bool:
     return all(core.stats.dropped[reason] > 0 for core in _cores(stage, names))
 
 
-def _has_unsharded(stage: Stage, names: str, databases: str) -> bool:
-    wanted = 0 if databases == "none" else slots_of(databases)
-    return all(core.unsharded_databases.databases == wanted for core in _cores(stage, names))
-
-
 def _is_in_sync(stage: Stage, names: str) -> bool:
     return all(node.is_in_sync() for node in stage.nodes(names))
 
@@ -157,7 +152,6 @@ CONDITIONS: list[tuple[str, Callable[..., bool]]] = [
     (r"(\S+) (?:does|do) not know (\S+)", _does_not_know),
     (r"(\S+) has the writes of (\S+)", _has_writes),
     (r"(\S+) lacks writes of (\S+)", _lacks_writes),
-    (r"(\S+) (?:has|have) unsharded databases (\S+)", _has_unsharded),
     (r"(\S+) owns (\S+)", _owns),
     (r"(\S+) serves (\S+)", _serves),
     (r"(\S+) dropped (\S+) datagrams", _dropped),

@@ -19,8 +19,6 @@ from pyredis_cluster.gossip.model.effects import (
     PauseWrites,
     ResumeWrites,
     Send,
-    UnshardedDatabasesChanged,
-    UnshardedDatabasesDecided,
 )
 from pyredis_cluster.gossip.model.member import NEVER
 from pyredis_cluster.gossip.model.messages import KIND_NAMES, Evidence, Kind
@@ -130,12 +128,6 @@ class Observer:
                 self._add(node.id, "pauses writes for a manual failover")
             elif isinstance(effect, ResumeWrites):
                 self._add(node.id, "resumes writes")
-            elif isinstance(effect, UnshardedDatabasesChanged):
-                found = core.unsharded_databases
-                numbers = ",".join(str(number) for number in slot_set.slots_of(found.databases)) or "none"
-                self._add(node.id, f"unsharded databases {numbers} under epoch {found.epoch}")
-            elif isinstance(effect, UnshardedDatabasesDecided) and effect.failure:
-                self._add(node.id, "unsharded databases unchanged")
 
     def take(self) -> list[Event]:
         """Return the events since the last call, in order. A failed state is withheld until it has lasted."""

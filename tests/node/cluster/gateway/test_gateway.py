@@ -7,7 +7,6 @@ import struct
 
 import pytest
 import redis
-from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 
 from tests.support.processes import wait_until
@@ -70,18 +69,6 @@ def test_unsharded_database_allows_any_keys_together(gateway: Deployment) -> Non
     assert client.pipeline("SORT a BY w*", "RENAME a b", "BLPOP none b 1") == [["3", "2", "1"], "OK", ["b", "3"]]
     assert client.pipeline("WATCH w1 w3", "MULTI", "INCR w2", "DBSIZE", "EXEC")[-1] == [9, 4]
     assert info(gateway.far, "keyspace").keys() == {"db2"}
-
-
-def test_changing_the_unsharded_databases_reaches_every_node(gateway: Deployment) -> None:
-    client = gateway.connect("SELECT 3", "MSET a 1 b 2")
-    with pytest.raises(NodeRefused, match="database 3 has keys at"):
-        gateway.far.call("CONFIG", "SET", "cluster-unsharded-databases", "1-2")
-    assert client.pipeline("FLUSHDB", "CONFIG SET cluster-unsharded-databases 1-2") == ["OK", "OK"]
-    for node in gateway.cluster.nodes:
-        wait_until(
-            lambda node=node: node.call("CONFIG", "GET", "cluster-unsharded-databases")[1] == b"1-2", "it agrees"
-        )
-    assert codes(client.pipeline("MSET a 1 b 2", "RENAME a b")) == ["OK", "-CROSSSLOT"]
 
 
 def test_discarded_flushall_has_no_effect(gateway: Deployment) -> None:

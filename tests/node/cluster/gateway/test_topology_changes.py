@@ -267,12 +267,3 @@ def test_sort_patterns_wait_for_a_half_migrated_slot(gateway: Deployment, moved:
         assert codes(client.pipeline("MULTI", sort, "EXEC"))[-1] in ("-TRYAGAIN", "-EXECABORT")
     gateway.cluster.wait_until_ok()
     assert client.call(sort) == ["one", "two"]
-
-
-def test_changing_the_kind_of_database_invalidates_and_fails_watches(gateway: Deployment) -> None:
-    cache = gateway.connect("HELLO 3", "SELECT 2", "CLIENT TRACKING ON", "GET b")
-    watcher = gateway.connect("SELECT 2", "WATCH b")
-    writer = gateway.connect("CONFIG SET cluster-unsharded-databases 1", "SELECT 2")
-    assert writer.call("SET b 1") == "OK"
-    assert cache.read() == ["invalidate", ["b"]]
-    assert watcher.pipeline("MULTI", "PING", "EXEC")[-1] is None

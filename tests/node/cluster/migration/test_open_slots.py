@@ -459,8 +459,6 @@ def test_keys_of_a_target_without_slots_are_not_overlooked(processes: Processes)
     migration.source.call("MIGRATE", "127.0.0.1", target.port, "", 0, 10_000, "KEYS", *KEYS[2:])
     with pytest.raises(ResponseError, match="still holds 4 keys"):
         migration.source.call("CLUSTER", "FORGET", node_id(target))
-    with pytest.raises(ResponseError, match="database 0 has keys"):
-        migration.source.call("CONFIG", "SET", "cluster-unsharded-databases", "0")
     target.kill(signal.SIGSTOP)
     wait_until(lambda: is_primary(migration.spare), "the replica has taken over")
     with pytest.raises(ResponseError, match="still holds 4 keys"):
