@@ -142,8 +142,6 @@ def set_durability(core: ClusterCore, *, is_sync: bool, now_ms: float) -> None:
     core.advance(now_ms)
     if is_sync == core.durability.is_sync:
         return
-    if is_sync and core.config.voters_primaries_only:
-        raise ClusterError("synchronous replication needs cluster-voters members")
     core.durability.change_mode(is_sync=is_sync)
 
 

@@ -92,7 +92,7 @@ class ClusterCore:
         self.rng = rng
         self.replication = replication
         self.clock = clock = Clock(now_ms)
-        self.view = view = ClusterView(config, replace(myself, boot=new_boot(rng)))
+        self.view = view = ClusterView(replace(myself, boot=new_boot(rng)))
         self.outbox = outbox = Outbox(rng, clock, view, self._copy_status)
         self.myself, self.nodes, self.failed = view.myself, view.nodes, view.failed
         self.member_index, self.slot_map, self.stats = view.member_index, view.slot_map, outbox.stats
@@ -109,7 +109,7 @@ class ClusterCore:
         self.copies = copies = Copies(config, rng, replication, clock, view, outbox, registry, self._may_be_leading)
 
         self.handoff = handoff = SlotHandoff(replication, clock, view, outbox, registry, self.start_convergence_check)
-        self.voter = voter = Voter(config, clock, view, outbox, registry, handoff, saved, restarted=has_restarted)
+        self.voter = voter = Voter(clock, view, outbox, registry, handoff, saved, restarted=has_restarted)
         self.reservation = EpochReservation(rng, clock, view, outbox, handoff, voter)
         self.config_epoch = ConfigEpoch(view, records, handoff, self.reservation)
         self.key_migration = KeyMigration(rng, replication, clock, view, outbox, health, handoff, self.config_epoch)

@@ -90,8 +90,6 @@ def _require_sync_support(members: Members, *, is_running: bool) -> None:
     for member in members.values():
         if "cluster_durability" not in member.info:
             raise OperatorError(f"{member.address} does not support --durability sync. Nothing was changed.")
-        if member.link.call("CONFIG", "GET", "cluster-voters")[1] != b"members":
-            raise OperatorError(f"--durability sync needs `cluster-voters members` on {member.address}.")
         if is_running and not member.is_sync:
             raise OperatorError(
                 "the nodes already form an asynchronous cluster. Nothing was changed. "

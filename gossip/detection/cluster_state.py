@@ -122,7 +122,5 @@ class Health:
         if len(voters) == len(self._view.nodes):
             return len(self._view.failed) + len(detector.refused) + len(silent), 0
         found = (*self._view.failed.values(), *detector.refused.values(), *silent)
-        return (
-            sum(node.id in voters for node in found),
-            sum(node.is_learner and node.id not in voters for node in found),
-        )
+        voter_count = sum(node.id in voters for node in found)
+        return voter_count, len(found) - voter_count

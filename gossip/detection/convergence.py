@@ -16,7 +16,7 @@ class ConvergenceCheck:
     """A check that succeeds once a majority has answered later probes with this node's state digest.
 
     Earlier probes do not count, because a stopped process finds stale replies in its socket. If this node is the only
-    voter, another member must agree too, because a replica may have been promoted.
+    voter, another member must agree too, because the learners may have become voters and replaced it.
 
     Hearing from a majority takes long in a large cluster, so it is also enough to have had a quorum for the rejoin
     delay, in which gossip converges. Voters that are forgotten meanwhile still count towards that quorum, because the

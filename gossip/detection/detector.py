@@ -284,11 +284,7 @@ class Detector:
 
     def probe_voters(self) -> None:
         """Probe some voters. A voter also probes learners, because an unreachable one may have become a voter."""
-        asked = (
-            self._view.voters()
-            if self._config.voters_primaries_only or self._myself.is_learner
-            else self._view.member_index.members()
-        )
+        asked = self._view.voters() if self._myself.is_learner else self._view.member_index.members()
         self.probe_some(asked)
 
     def probe_some(self, asked: list[ClusterNode], count: int = CATCH_UP_PROBES_MAX) -> None:

@@ -223,9 +223,8 @@ class Membership:
         self._learn_my_ip(my_ip)
         if len(self._view.nodes) == 1 and not self._myself.record.slots:
             self._withdraw_settings()
-            if not self._config.voters_primaries_only:
-                self._records.change_self(flags=self._myself.record.flags | LEARNER)
-                self._health.require_confirmation()
+            self._records.change_self(flags=self._myself.record.flags | LEARNER)
+            self._health.require_confirmation()
         self._replay_protection.on_join()
 
     def _withdraw_settings(self) -> None:

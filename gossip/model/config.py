@@ -19,7 +19,6 @@ class ClusterConfig:
     """The directives that the core reads. The driver updates them on CONFIG SET."""
 
     node_timeout_ms: int = 2000
-    voters_primaries_only: bool = False
     tags_prove_membership: bool = True
     """Whether the cluster has a secret, so that a valid tag is enough for a new node to introduce itself."""
     require_full_coverage: bool = True

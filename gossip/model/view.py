@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from .config import ClusterConfig
 from .member import ClusterNode, NodeRecord
 from .member_index import MemberIndex
 from .slot_map import SlotMap
@@ -21,8 +20,7 @@ class ClusterView:
         digest: The XOR of the digests of all members and cluster-wide settings. Nodes that agree have the same one.
     """
 
-    def __init__(self, config: ClusterConfig, myself: NodeRecord) -> None:
-        self._config = config
+    def __init__(self, myself: NodeRecord) -> None:
         self.boot = myself.boot
         self.myself = ClusterNode(myself, boot=myself.boot)
         self.nodes: dict[str, ClusterNode] = {myself.id: self.myself}
@@ -44,13 +42,9 @@ class ClusterView:
 
     def voters(self) -> list[ClusterNode]:
         """Return the members whose votes and reports count, including failed ones. Do not modify the list."""
-        if self._config.voters_primaries_only:
-            return [node for node in self.nodes.values() if node.serves_slots]
         return self.member_index.voters()
 
     def voter_ids(self) -> dict[str, ClusterNode]:
-        if self._config.voters_primaries_only:
-            return {node.id: node for node in self.voters()}
         return self.member_index.voter_ids()
 
     def majority(self) -> int:

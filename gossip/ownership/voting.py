@@ -4,8 +4,7 @@ A node votes once per epoch, saves the vote before sending it, and votes only fo
 own slot map. Votes may be cast out of epoch order, so that hundreds of elections can run at once.
 
 Only the highest voted epoch is saved. A restarted node therefore waits until it is confirmed, and then votes only
-above every epoch that it may have forgotten. If only primaries vote, a new primary likewise skips the epochs in which
-its predecessor may have voted.
+above every epoch that it may have forgotten.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from collections import deque
 from hashlib import blake2b
 from typing import Final
 
-from ..model.config import ClusterConfig
 from ..model.deltas import record_rumor
 from ..model.member import ClusterNode
 from ..model.messages import Kind, Message, Rumor
@@ -44,10 +42,9 @@ class Voter:
     """Casts and remembers this node's votes."""
 
     def __init__(
-        self, config: ClusterConfig, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry,
+        self, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry,
         handoff: SlotHandoff, saved: SavedState | None, *, restarted: bool,
     ) -> None:  # fmt: skip
-        self._config = config
         self._clock = clock
         self._view = view
         self._outbox = outbox
@@ -66,7 +63,7 @@ class Voter:
         self._forgotten_epoch = self._view.last_vote_epoch
         self._last_choice: dict[str, tuple[str, float]] = {}
         """The last candidate voted for and the time of that vote, by the ID of the primary to be replaced."""
-        self._is_voter = not self._config.voters_primaries_only
+        self._is_voter = True
 
     def forget(self) -> None:
         """Forget all votes (CLUSTER RESET HARD)."""
@@ -83,26 +80,17 @@ class Voter:
     def update(self) -> None:
         """Check whether this node has become a voter. If so, close the epochs that earlier voters decided."""
         was_voter = self._is_voter
-        self._is_voter = (
-            self._myself.serves_slots if self._config.voters_primaries_only else not self._myself.is_learner
-        )
-        if was_voter or not self._is_voter or len(self._view.nodes) == 1:
-            return
-        if self._config.voters_primaries_only:
-            self._close_known_epochs()
-        else:
+        self._is_voter = not self._myself.is_learner
+        if self._is_voter and not was_voter and len(self._view.nodes) > 1:
             self._floor = max(self._floor, self._view.current_epoch)  # A majority has reported all used epochs.
-
-    def _close_known_epochs(self) -> None:
-        """Close all known epochs, and a margin for elections that this node may have missed."""
-        known = max(self._view.current_epoch, self._view.last_vote_epoch)
-        self._floor = max(self._floor, known + 2 * EPOCH_STEP * len(self._view.nodes))
 
     def on_confirmed(self) -> None:
         """Allow a restarted node to vote again, now that it knows the current epoch. Its disk may have been stale."""
         if self._restarted:
             self._restarted = False
-            self._close_known_epochs()
+            # Close all known epochs, and a margin for elections that this node may have missed.
+            known = max(self._view.current_epoch, self._view.last_vote_epoch)
+            self._floor = max(self._floor, known + 2 * EPOCH_STEP * len(self._view.nodes))
 
     def is_epoch_open(self, epoch: int) -> bool:
         """Return whether this node has certainly not voted in `epoch`."""

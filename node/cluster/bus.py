@@ -165,7 +165,6 @@ class Bus(LocalReplication):
         self._nursery: trio.Nursery | None = None
         self._handlers = self._effect_handlers()
         self._cluster_config = ClusterConfig(
-            voters_primaries_only=config.cluster_voters == "primaries",
             tags_prove_membership=self.keyring.has_secret,
             sync_durability=config.cluster_durability == "sync",
             unsharded_databases=sum(1 << number for number in config.cluster_unsharded_databases),
@@ -179,8 +178,6 @@ class Bus(LocalReplication):
             log.info("Node configuration loaded, I'm %s", record.id)
         if config.cluster_witness and (record.slots or record.primary_id):
             raise ListenError("cluster-witness yes: this node owns slots or is a replica; run CLUSTER RESET first")
-        if config.cluster_durability == "sync" and config.cluster_voters == "primaries":
-            raise ListenError("cluster-durability sync needs cluster-voters members")
         self.events = EventLog()
         self.events.add("notice", "Node started.")
         self._first_write = FirstWrite(self._journal, self.now_ms, self._log_failover)

@@ -317,7 +317,6 @@ EXTENSIONS: tuple[Directive, ...] = (
     Int("gateway-retry-ms", 5000, 0, INT_MAX, HIDDEN),
     Memory("lua-memory-max", 256 << 20, 1 << 20, LONG_MAX, IMMUTABLE | HIDDEN),
     Bool("cluster-witness", False, IMMUTABLE | HIDDEN),
-    Enum("cluster-voters", "members", ("members", "primaries"), IMMUTABLE | HIDDEN),
 )
 """The directives that are specific to this server."""
 ENCODINGS: tuple[Directive, ...] = (

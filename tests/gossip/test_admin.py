@@ -9,7 +9,6 @@ from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.membership.join import BLACKLIST_MS
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import (
     BecomePrimary,
     BecomeReplica,
@@ -159,12 +158,10 @@ def test_witness_cannot_be_given_slots_or_replicas(slots: int, operation: Operat
         operation(core)
 
 
-def test_a_witness_votes_unless_only_primaries_do() -> None:
-    for primaries_only, voters in ((False, 3), (True, 1)):
-        config = ClusterConfig(voters_primaries_only=primaries_only)
-        bench = Bench(record(1, flags=WITNESS), record(2, slots=1), record(3, primary_id=B), config=config)
-        assert len(bench.core.view.voters()) == voters
-        assert bench.core.voter.can_vote() is not primaries_only
+def test_a_witness_votes() -> None:
+    bench = Bench(record(1, flags=WITNESS), record(2, slots=1), record(3, primary_id=B))
+    assert len(bench.core.view.voters()) == 3
+    assert bench.core.voter.can_vote()
 
 
 def test_meet_is_repeated_until_it_is_answered() -> None:

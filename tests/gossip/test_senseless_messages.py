@@ -38,7 +38,7 @@ class LyingNetwork:
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
         self.now_ms = 0.0
-        self.config = ClusterConfig(sync_durability=seed % 2 == 0, voters_primaries_only=seed % 10 == 1)
+        self.config = ClusterConfig(sync_durability=seed % 2 == 0)
         self.lie_share = self.rng.choice((0.03, 0.1, 0.4))
         self.cores: dict[Address, ClusterCore] = {}
         self.in_flight: deque[tuple[Address, Send | Sync]] = deque()

@@ -101,20 +101,6 @@ def rivals(seed: int, delay_max_ms: float) -> Simulation:
     return simulation
 
 
-def lone_voter(seed: int) -> None:
-    """Force failovers while only primaries vote and one of three is left."""
-    simulation = Simulation(seed, 6, 1, ClusterConfig(voters_primaries_only=True))
-    simulation.create()
-    for node in simulation.nodes[:2]:
-        simulation.crash(node)
-    for node in simulation.nodes[3:5]:
-        assert node.core is not None
-        admin.failover(node.core, "force", node.clock())
-        node.apply()
-    simulation.run(5000)
-    run_until_stable(simulation)
-
-
 def run_until_stable(simulation: Simulation) -> None:
     simulation.delays_ms = (0.1, 1)
     simulation.heal()
@@ -410,15 +396,6 @@ def count_votes_of_other_epochs(patch: Patch) -> None:
     patch.setattr(Election, "on_ack", any_epoch)
 
 
-def count_the_vote_of_a_non_voter(patch: Patch) -> None:
-    def count(election: Election, candidacy: Any) -> None:
-        votes = len({*candidacy.granted, election._myself.id})
-        if votes >= election._view.majority():
-            election._roles.promote(candidacy.epoch, votes, may_drop_tail=True)
-
-    patch.setattr(Election, "_count", count)
-
-
 def count_stale_reports(patch: Patch) -> None:
     patch.setattr(Detector, "report_count", lambda self, subject: len(subject.reports))
 
@@ -462,7 +439,6 @@ CASES = [
     Case(forget_votes_over_a_restart, duel_among_restarts, "a second vote in epoch"),
     Case(promote_without_majority, duel, "votes won epoch|promoted with"),
     Case(count_votes_of_other_epochs, duel_with_late_answers, "votes won epoch|promoted with"),
-    Case(count_the_vote_of_a_non_voter, lone_voter, "1 votes won epoch|promoted with"),
     Case(count_stale_reports, staggered_false_refusals, "as FAIL on . fresh reports"),
     Case(accept_replays, replayed_reports, "as FAIL on . fresh reports"),
     Case(forget_the_offset_rank, kill_primary, "a better one was in reach"),

@@ -22,8 +22,8 @@ from tests.simulator.runs import random_run
 from tests.support.requirements import ROOT
 
 MINUTE_MS = 60_000.0
-SHAPES = [(6, 1, False), (3, 2, False), (4, 1, False), (2, 1, False), (9, 2, True)]
-"""Nodes, replicas of each primary, whether only primaries vote."""
+SHAPES = [(6, 1), (3, 2), (4, 1), (2, 1), (9, 2)]
+"""Nodes, and replicas of each primary."""
 
 
 def created(seed: int, nodes: int = 6, replicas: int = 1, **config: object) -> Simulation:
@@ -42,11 +42,10 @@ def outage_ms(simulation: Simulation, limit_ms: float) -> float:
     return simulation.run_until(lambda: simulation.report.promotions > before, limit_ms, "failed over")
 
 
-@pytest.mark.parametrize(("nodes", "replicas", "primaries_only"), SHAPES)
+@pytest.mark.parametrize(("nodes", "replicas"), SHAPES)
 @pytest.mark.parametrize("seed", range(6))
-def test_a_cluster_survives_a_minute_of_all_faults(seed: int, nodes: int, replicas: int, primaries_only: bool) -> None:
-    config = ClusterConfig(voters_primaries_only=primaries_only)
-    simulation = Simulation(seed, nodes, replicas, config, Faults.all())
+def test_a_cluster_survives_a_minute_of_all_faults(seed: int, nodes: int, replicas: int) -> None:
+    simulation = Simulation(seed, nodes, replicas, ClusterConfig(), Faults.all())
     simulation.create()
     simulation.run_with_faults(MINUTE_MS)
 

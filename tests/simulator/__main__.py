@@ -25,7 +25,7 @@ def main(arguments: list[str] | None = None) -> int:
     for seed in range(options.seed, options.seed + options.seeds):
         run = Run(
             seed, options.nodes, options.replicas, options.minutes, options.faults, options.node_timeout,
-            options.voters, options.durability, options.min_sync_replicas, options.cores,
+            options.durability, options.min_sync_replicas, options.cores,
         )  # fmt: skip
         try:
             report = run.play(print if options.trace else None)
@@ -51,7 +51,6 @@ def _parser() -> ArgumentParser:
     parser.add_argument("--minutes", type=float, default=1.0, help="virtual minutes under faults")
     parser.add_argument("--faults", default="all", help='"all", "none", or names with optional rates: loss,crashes=6')
     parser.add_argument("--node-timeout", type=int, default=2000, help="milliseconds")
-    parser.add_argument("--voters", choices=["all", "primaries"], default="all")
     parser.add_argument("--durability", choices=["async", "sync"], default="async")
     parser.add_argument("--min-sync-replicas", type=int, default=0)
     parser.add_argument("--cores", type=int, default=0, help="CPU cores that the nodes share; 0 means unlimited speed")

@@ -87,7 +87,7 @@ class Audits:
         while len(host.acks) > ACKS_MAX:
             del host.acks[min(host.acks)]
 
-    def on_promotion(self, host: SimNode, replaces: str, *, takeover: bool) -> None:
+    def on_promotion(self, host: SimNode, *, takeover: bool) -> None:
         """Check that `host` is the only winner of its epoch and had a majority."""
         simulation, core = self._simulation, host.core
         assert core is not None
@@ -98,9 +98,6 @@ class Audits:
         assert winner == host.id, f"seed {simulation.seed}: two winners of epoch {epoch}"
         host.check_candidacy(epoch)  # A sole voter sends no request.
         voters = set(core.view.voter_ids())
-        if core.config.voters_primaries_only:
-            voters.discard(host.id)
-            voters.add(replaces)  # It was the shard's voter during the election.
         votes = sum(voter in voters for voter in host.acks.get(epoch, ()))
         votes += host.votes.get(epoch) == host.address and host.id in voters
         assert votes > len(voters) // 2, f"seed {simulation.seed}: {votes} votes won epoch {epoch}"

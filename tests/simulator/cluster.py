@@ -359,7 +359,7 @@ class Simulation:
         assert core is not None
         self.trace_event(node, "promoted", str(core.myself.config_epoch))
         self._report.promotions += 1
-        self.audits.on_promotion(node, replaces, takeover=node.id in self.takeovers)
+        self.audits.on_promotion(node, takeover=node.id in self.takeovers)
         if not self.config.sync_durability:
             self.choices.on_promotion(node, replaces)
         self.takeovers.discard(node.id)

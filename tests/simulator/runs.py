@@ -28,7 +28,6 @@ class Run:
     minutes: float = 1.0
     faults: str = "all"
     node_timeout_ms: int = 2000
-    voters: str = "all"
     durability: str = "async"
     min_sync_replicas: int = 0
     cores: int = 0
@@ -39,12 +38,11 @@ class Run:
         cores = f" --cores {self.cores}" if self.cores else ""
         return (
             f"{COMMAND} --seed {self.seed} --nodes {self.nodes} --replicas {self.replicas} "
-            f"--minutes {self.minutes:g} --faults {self.faults} --node-timeout {self.node_timeout_ms} "
-            f"--voters {self.voters}{sync}{cores}"
+            f"--minutes {self.minutes:g} --faults {self.faults} --node-timeout {self.node_timeout_ms}{sync}{cores}"
         )
 
     def simulation(self, trace: Callable[[str], None] | None = None) -> Simulation:
-        config = ClusterConfig(self.node_timeout_ms, voters_primaries_only=self.voters == "primaries")
+        config = ClusterConfig(self.node_timeout_ms)
         config.sync_durability, config.min_sync_replicas = self.durability == "sync", self.min_sync_replicas
         return Simulation(self.seed, self.nodes, self.replicas, config, self._fault_rates(), trace, self.cores)
 
@@ -93,5 +91,4 @@ def random_run(seed: int, minutes: float, faults: str, durability: str = "async"
             cores=rng.randrange(3),
         )
     replicas = min(rng.randrange(REPLICAS_MAX + 1), nodes - 1)
-    voters = "primaries" if rng.randrange(4) == 0 and nodes // (replicas + 1) >= 3 else "all"
-    return Run(seed, nodes, replicas, minutes, faults, voters=voters, cores=rng.randrange(3))
+    return Run(seed, nodes, replicas, minutes, faults, cores=rng.randrange(3))

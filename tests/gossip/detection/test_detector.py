@@ -8,7 +8,7 @@ import pytest
 from pyredis_cluster.gossip.model import slot_set, view
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import StateChanged
-from pyredis_cluster.gossip.model.member import NEVER
+from pyredis_cluster.gossip.model.member import LEARNER, NEVER
 from pyredis_cluster.gossip.model.messages import Evidence, Kind, RumorKind
 
 from tests.support.cores import Bench, address, of_type, record
@@ -132,12 +132,11 @@ def test_withdrawn_expired_and_outdated_reports_do_not_count() -> None:
     assert bench.core.detector.report_count(node) == 0
 
 
-def test_with_primaries_as_voters_a_replicas_report_does_not_count() -> None:
+def test_a_learners_report_does_not_count() -> None:
     bench = Bench(
         record(1, slots=1, config_epoch=1),
         record(2, slots=2, config_epoch=2),
-        record(3, primary_id=A),
-        config=ClusterConfig(voters_primaries_only=True),
+        record(3, primary_id=A, flags=LEARNER),
     )
     report(bench, 3)
     assert bench.core.detector.report_count(bench.core.nodes[B]) == 0

@@ -6,7 +6,6 @@ import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.failover.manual import CATCH_UP_LAG_BYTES, CATCH_UP_MS, MANUAL_PAUSE_MS, THROTTLE_PAUSE_MS
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import BecomePrimary, BecomeReplica, PauseWrites, Persist, ResumeWrites, Send
 from pyredis_cluster.gossip.model.member import BEHIND, LEARNER
 from pyredis_cluster.gossip.model.messages import Kind, RumorKind
@@ -169,14 +168,15 @@ def test_restarted_voter_votes_only_after_confirmation_and_above_known_epochs() 
 
 
 def test_new_voter_skips_the_epochs_of_earlier_voters() -> None:
-    """Otherwise former replicas could elect a second winner for an epoch."""
+    """Otherwise former learners could elect a second winner for an epoch."""
     mine = record(4)
     others = [record(1, slots=SLOTS, config_epoch=1), record(2, primary_id=P, shard_id="1" * 40)]
-    voter = Bench(mine, *others, config=ClusterConfig(voters_primaries_only=True))
+    voter = Bench(mine, *others)
     fail_primary(voter)
-    voter.core.view.current_epoch = 9
-    admin.add_slots(voter.core, [100], voter.now_ms)
-    closed = 9 + 2 * EPOCH_STEP * len(voter.core.nodes)
+    voter.core.change_self(flags=LEARNER)
+    assert not voter.core.voter.can_vote()
+    closed = voter.core.view.current_epoch = 9
+    voter.core.change_self(flags=0)
     assert not ask(voter, 2, 7)
     assert not ask(voter, 2, closed)
     assert ask(voter, 2, closed + 1)

@@ -8,6 +8,7 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import SlotMapChanged
 from pyredis_cluster.gossip.model.errors import ClusterError
+from pyredis_cluster.gossip.model.member import LEARNER
 from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.nodes_conf import SavedState
 from pyredis_cluster.gossip.ownership.voting import VOTE_HOLD_MS
@@ -125,16 +126,13 @@ def test_replies_to_earlier_probes_do_not_confirm_a_node() -> None:
 
 
 def test_sole_voter_needs_another_member_to_agree() -> None:
-    replica = record(2, primary_id=record(1).id)
-    config = ClusterConfig(voters_primaries_only=True)
-    bench = Bench(record(1, slots=THEIRS, config_epoch=1), replica, config=config)
+    replica = record(2, primary_id=record(1).id, flags=LEARNER)
+    bench = Bench(record(1, slots=THEIRS, config_epoch=1), replica)
     agreement = bench.core.start_convergence_check()
     assert not agreement.is_reached()
     bench.hear_from(2)
     assert agreement.is_reached()
-    assert Bench(record(1, slots=THEIRS), config=config).core.start_convergence_check().is_reached(), (
-        "there is nobody to ask"
-    )
+    assert Bench(record(1, slots=THEIRS)).core.start_convergence_check().is_reached(), "there is nobody to ask"
 
 
 def test_quorum_for_the_rejoin_delay_counts_as_convergence() -> None:
