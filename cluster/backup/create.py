@@ -28,7 +28,7 @@ from .fetch_rdb import ReplicationConnection
 from .layout import reject_unfinished_import
 
 MANIFEST = "manifest.json"
-_UNSHARDED_FIELD = "whole_databases"  # Existing backups use this name.
+_UNSHARDED_FIELD = "whole_databases"  # The name in format 1.
 FORMAT = 1
 PAUSE_MAX_MS = 2_000
 """The write pause ends after this long, even if this process dies."""
@@ -78,7 +78,7 @@ def read_manifest(directory: Path) -> Manifest:
             ShardFile(**{**shard, "slots": tuple((first, last) for first, last in shard["slots"])})
             for shard in fields["shards"]
         )
-        unsharded = tuple(fields.get(_UNSHARDED_FIELD, ()))
+        unsharded = tuple(fields[_UNSHARDED_FIELD])
         return Manifest(float(fields["created_at"]), shards, unsharded, int(fields.get("sequence", 0)))
     except FileNotFoundError:
         raise OperatorError(f"{directory} is not a backup: it has no {MANIFEST}") from None

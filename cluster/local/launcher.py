@@ -194,9 +194,9 @@ class LaunchedCluster:
                 settings=[(name, value) for name, value in description["settings"]],
                 nodes=[_node_from_json(node) for node in description["nodes"]],
                 command=command or NodeCommand(),
-                standalone=description.get("standalone", False),
-                tls=description.get("tls", False),
-                id=description.get("id", ""),
+                standalone=description["standalone"],
+                tls=description["tls"],
+                id=description["id"],
             )
         except FileNotFoundError:
             command_line = format_command("create", *directory_arguments(directory))
@@ -881,6 +881,4 @@ def _node_to_json(node: LaunchedNode) -> dict[str, Any]:
 def _node_from_json(description: dict[str, Any]) -> LaunchedNode:
     pid = description["pid"]
     process = ProcessHandle(int(pid), int(description["start_ticks"])) if pid else None
-    return LaunchedNode(
-        int(description["port"]), process, description.get("gateway_port"), description.get("sentinel", False)
-    )
+    return LaunchedNode(int(description["port"]), process, description["gateway_port"], description["sentinel"])

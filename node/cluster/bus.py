@@ -12,7 +12,7 @@ import os
 import secrets
 import socket
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
@@ -660,11 +660,9 @@ class Bus(LocalReplication):
         if any(getattr(record, name) != value for name, value in wanted.items()):
             self.core.change_self(**wanted)
 
-    def on_data_loaded(self, aux: Mapping[bytes, bytes]) -> None:
+    def on_data_loaded(self) -> None:
         self._has_loaded = True
         core = self.core
-        if not self._journal.epoch.shard_id:
-            self._journal.epoch.load_legacy_aux(aux, core.myself.record.shard_id)
         core.on_data_loaded(self.now_ms(), is_from_journal=self._config.appendonly)
         self.durability.set_aside_if_misplaced()
         if core.myself.is_primary:

@@ -286,7 +286,7 @@ CLUSTER: tuple[Directive, ...] = (
     Int("min-sync-replicas", 0, 0, SYNC_MEMBERS_MAX - 1, HIDDEN),
     Bool("cluster-allow-data-loss", False, HIDDEN),
     Int("cluster-databases", 1, 1, INT_MAX, IMMUTABLE | HIDDEN),
-    Databases("cluster-unsharded-databases", (), IMMUTABLE | HIDDEN, alias="cluster-whole-databases"),
+    Databases("cluster-unsharded-databases", (), IMMUTABLE | HIDDEN),
     Int("cluster-ping-interval", 0, 0, LONG_MAX, HIDDEN | IGNORED),
     Int("cluster-port", 0, 0, PORT_MAX, IMMUTABLE),
     String("cluster-announce-ip", "", check=_check_announced_ip),

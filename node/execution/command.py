@@ -534,7 +534,7 @@ class CommandTable:
         return _find_subcommand(self.get(args[0]), args)
 
     def _get_for_replay(self, name: bytes) -> Command | None:
-        # The fallback reads journals of Redis and of earlier builds, which contain the names that clients used.
+        # The fallback reads journals of Redis, which contain the names that clients used.
         return self._by_original_name.get(name) or self._by_original_name.get(name.lower()) or self.get(name)
 
     def find_for_replay(self, args: list[bytes]) -> Command | None:

@@ -373,7 +373,7 @@ class DataNode(Server):
         self.replication.on_data_loaded()
         self.eviction.check_limit()
         if self._cluster is not None:
-            self._cluster.bus.on_data_loaded(self.loader.loaded_aux)
+            self._cluster.bus.on_data_loaded()
 
     def request_shutdown(self, options: ShutdownOptions) -> bool:
         return self.shutdown.request(options)

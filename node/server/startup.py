@@ -49,7 +49,6 @@ class Loader:
     def __post_init__(self) -> None:
         self._config = self.context.config
         self.loading: FileLoad | AofLoad | None = None
-        self.loaded_aux: dict[bytes, bytes] = {}
         self._manifest_error: LoadError | None = None
         self.keys_loaded = 0
         self.keys_expired = 0
@@ -184,7 +183,7 @@ class Loader:
 
     def _restore_history(self, load: FileLoad | AofLoad) -> None:
         """Restore the replication ID and offset from the loaded file, which allows partial resynchronization."""
-        self.loaded_aux = aux = load.aux
+        aux = load.aux
         replid = aux.get(b"repl-id", b"")
         offset = aux.get(b"repl-offset", b"")
         database = aux.get(b"repl-stream-db", b"0")

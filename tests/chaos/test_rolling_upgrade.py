@@ -1,4 +1,4 @@
-"""Upgrades: a rolling restart under load, and a start from the files of an earlier build."""
+"""Upgrades: a rolling restart under load, and a start from the files of version 0.2.0."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ LOG_LINES = 30
 
 @pytest.fixture(scope="module")
 def earlier_build(tmp_path_factory: pytest.TempPathFactory) -> NodeCommand:
-    """Return the command that starts a pure Python node of an earlier build."""
+    """Return the command that starts a pure Python node of version 0.2.0."""
     sources = subprocess.check_output(["git", "archive", require("earlier-build"), "cluster", *PARTS], cwd=ROOT)
     home = tmp_path_factory.mktemp("earlier_build")
     with tarfile.open(fileobj=BytesIO(sources)) as archive:
@@ -58,8 +58,6 @@ def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -
     local = prepare(directory, ports, "127.0.0.1", [("appendonly", "yes"), ("enable-debug-command", "local")], command)
     try:
         local.lay_out(plan_layout(local.addresses, replicas))
-        for path in directory.rglob("redis.conf"):  # The earlier build knows only the old name.
-            path.write_text(path.read_text().replace("cluster-unsharded-databases", "cluster-whole-databases"))
         local.start(local.nodes, Access())
         local.wait_until_ready(Access())
         yield local
@@ -102,6 +100,21 @@ def test_cluster_starts_from_the_files_of_an_earlier_build(
         cluster.start(cluster.nodes, Access())
         cluster.wait_until_ready(Access())
         assert [nodes.call(port, "DBSIZE") for port in nodes.ports] == [1, 1]
+
+
+@pytest.mark.requires("earlier-build")
+def test_rolling_upgrade_keeps_the_unsharded_databases_that_were_set(
+    earlier_build: NodeCommand, tmp_path: Path
+) -> None:
+    with started(tmp_path / "cluster", earlier_build, 1, 2) as cluster:
+        nodes = RunningNodes(cluster)
+        nodes.call(nodes.ports[0], "CONFIG", "SET", "cluster-unsharded-databases", "2-3")
+        nodes.call(nodes.ports[0], "SET", "k", "v")
+        cluster.command = NodeCommand()
+        rolling_restart(cluster, Access(), lambda _: None)
+        for port in nodes.ports:
+            assert nodes.call(port, "CONFIG", "GET", "cluster-unsharded-databases")[1] == b"2-3"
+            assert nodes.call(port, "DBSIZE") == 1
 
 
 def test_rolling_restart_rejects_a_primary_without_a_replica(tmp_path: Path) -> None:

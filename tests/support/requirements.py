@@ -24,7 +24,7 @@ IS_CI = bool(os.environ.get("CI"))
 VENV_PATH = sysconfig.get_path("scripts")
 FULL_PATH = os.pathsep.join([VENV_PATH, *os.get_exec_path()])
 
-EARLIER_BUILD_COMMIT = "ee22ff8a7dba0ff4daa0609d923029a0534074f3"
+EARLIER_BUILD_COMMIT = "d3de416c4e3eb56684199f87d4259b31954b8ada"
 """The oldest build whose files must load. A commit rather than a tag, because a clone may have no tags."""
 
 

@@ -103,15 +103,11 @@ class AofLoad:
         The replication ID is unknown after commands without an annotation, or if any command was skipped.
         """
         self._has_skipped |= commands.has_skipped
-        if commands.history or commands.count:
-            self.aux.pop(b"cluster-primary", None)
         if commands.history and not self._has_skipped:
-            replid, *primary = commands.history[0].split(b" ", 1)
             self.aux |= {
-                b"repl-id": replid,
+                b"repl-id": commands.history[0],
                 b"repl-offset": b"%d" % commands.history[1],
                 b"repl-stream-db": b"%d" % commands.database,
-                **({b"cluster-primary": primary[0]} if primary else {}),
             }
         elif commands.count:
             self.aux.pop(b"repl-id", None)

@@ -98,11 +98,6 @@ class DataEpoch:
     def load_aux(self, aux: Mapping[bytes, bytes]) -> None:
         self.apply(aux.get(_AUX_FIELD, b""))
 
-    def load_legacy_aux(self, aux: Mapping[bytes, bytes], shard_id: str) -> None:
-        """Take the epoch from the field that earlier builds saved. `shard_id` applies if that names no shard."""
-        if found := re.fullmatch(rb"\S+ (\d{1,18})(?: \d+(?: ([0-9a-f]{40}))?)?", aux.get(b"cluster-primary", b"")):
-            self.shard_id, self.numbers = found[2].decode() if found[2] else shard_id, (int(found[1]), int(found[1]))
-
 
 def _new_timeline() -> bytes:
     return secrets.token_hex(8).encode()

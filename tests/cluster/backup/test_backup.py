@@ -137,7 +137,9 @@ def test_newest_backups_are_kept_and_the_latest_is_restored(tmp_path: Path) -> N
     names = [f"2026-12-{day:02}T000000Z" for day in range(1, 6)]
     for name in [*names, "other"]:
         (tmp_path / name).mkdir()
-        (tmp_path / name / "manifest.json").write_text('{"format": 1, "created_at": 0, "shards": []}')
+        (tmp_path / name / "manifest.json").write_text(
+            '{"format": 1, "whole_databases": [], "created_at": 0, "shards": []}'
+        )
     delete_old(tmp_path, 2)
     assert sorted(path.name for path in tmp_path.iterdir()) == [*names[-2:], "other"]
     (tmp_path / "other" / "manifest.json").unlink()

@@ -113,7 +113,7 @@ def test_loaded_keys_of_a_foreign_slot_are_purged_unless_it_is_importing(node: C
     node.server.keyspace.databases[0].set(THERE.encode(), b"half of a value")
     if is_open:
         node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER)
-    node.server.cluster.bus.on_data_loaded({})
+    node.server.cluster.bus.on_data_loaded()
     node.server.migrations.purge.run_slice()
     assert node.ask("DBSIZE") == is_open
 

@@ -308,7 +308,8 @@ def test_skipped_command_rules_out_a_partial_sync(start: Start, is_skipped: bool
     write(node, "SET", "a", "text")
     with INCREMENT.open("ab") as file:
         file.write(encode_command([b"INCR", b"a" if is_skipped else b"b"]))
-    assert (b"repl-id" in start().server.loader.loaded_aux) != is_skipped
+    replid = node.server.replication.identity.replid
+    assert start().server.replication.identity.shares_history(replid, 0) != is_skipped
 
 
 @pytest.mark.parametrize("preamble", ["yes", "no"])
