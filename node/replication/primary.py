@@ -58,6 +58,7 @@ class PrimarySide:
         "links",
         "partial_syncs",
         "partial_syncs_rejected",
+        "replica_saves",
     )
 
     def __init__(self, replication: Replication) -> None:
@@ -77,6 +78,8 @@ class PrimarySide:
         self.full_syncs = dict.fromkeys(FULL_SYNC_REASONS, 0)
         self.partial_syncs = 0
         self.partial_syncs_rejected = 0
+        self.replica_saves = 0
+        """How often a replica has reported that it has started a snapshot."""
         self._backlog_needed_at_ms = 0
         self._last_ping_ms = self._clock.monotonic_ms
         self._waiting_since_ms = 0
@@ -350,12 +353,14 @@ class PrimarySide:
         *,
         may_commit: bool = True,
         is_saving: bool | None = None,
+        has_new_save: bool = False,
     ) -> None:
         """Handle REPLCONF ACK. `synced_offset` is the offset that the replica has fsynced."""
         link = self.links.get(client)
         if link is not None:
             link.has_acknowledged = True
             link.is_saving = is_saving
+            self.replica_saves += has_new_save
             link.synced_offset = max(link.synced_offset, synced_offset)
             link.acknowledge(offset, self._clock.monotonic_ms)
             if self._replication.hooks.shard and link.node_id and may_commit:

@@ -44,7 +44,9 @@ VALKEY_VERSION = b"9.0.0"
 VOLATILE = b"VOLATILE"
 """Marks an ACK for data that `appendfsync always` should have put on disk, but could not. It commits nothing."""
 SAVING = b"SAVING"
-"""In the ACK of a cluster replica with save points and no AOF: 1 while a snapshot is due or running, otherwise 0."""
+"""In the ACK of a cluster replica with snapshots and no AOF: 1 while a snapshot is due or running, otherwise 0."""
+NEW_SAVE = b"NEWSAVE"
+"""Follows SAVING if the replica has started a snapshot since its previous ACK."""
 
 LACKS = b"lacks:"
 """Followed by a name, the capability of a replica that lacks the libraries of that module."""
@@ -116,6 +118,7 @@ class PrimaryLink:
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self._last_ack_ms = 0
         self._has_reported_saving = False
+        self._reported_saves = replication.persistence.saves
         self.claim = b""
         """Why the primary should have this node's data, if it should; see `RestartGuard`."""
         self._unapplied = bytearray()
@@ -421,9 +424,12 @@ class PrimaryLink:
             more = [VOLATILE, b"1"]
         else:
             more = [b"FACK", b"%d" % synced] if (synced := append_only.synced_offset) >= 0 else []
-        if not more and self._shard and self._config.save:
-            more = [SAVING, b"%d" % self._replication.persistence.is_save_pending]
-        self._has_reported_saving = more == [SAVING, b"1"]
+        persistence = self._replication.persistence
+        if not more and self._shard and (self._config.save or (persistence.saves and persistence.has_file)):
+            more = [SAVING, b"%d" % persistence.is_save_pending]
+            if persistence.saves != self._reported_saves:
+                more += [NEW_SAVE, b"1"]
+        self._has_reported_saving, self._reported_saves = more[:2] == [SAVING, b"1"], persistence.saves
         self._send([b"REPLCONF", b"ACK", b"%d" % self._journal.offset, *more])
 
     # Disconnection and timers
@@ -497,7 +503,8 @@ class PrimaryLink:
                 self._set_reading(True)
         else:
             connection.expire(self._config.repl_timeout * 1000)
-            if self.streaming and (self._has_reported_saving or now_ms - self._last_ack_ms >= ACK_INTERVAL_MS):
+            is_saving = self._has_reported_saving or self._replication.persistence.saves != self._reported_saves
+            if self.streaming and (is_saving or now_ms - self._last_ack_ms >= ACK_INTERVAL_MS):
                 self.acknowledge()
             elif self.state is LinkState.TRANSFER and now_ms - self._last_ack_ms >= ACK_INTERVAL_MS:
                 self._last_ack_ms = now_ms

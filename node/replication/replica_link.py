@@ -95,7 +95,7 @@ class ReplicaLink:
         self.synced_offset = 0
         """The offset that its AOF has fsynced, or 0 without an AOF."""
         self.is_saving: bool | None = None
-        """Whether it has a snapshot to finish, or None if it has reported neither save points nor an AOF."""
+        """Whether it has a snapshot to finish, or None if it has reported neither snapshots nor an AOF."""
         self.ack_time_ms = 0
         self.next_offset: int | None = None
         """The next offset to send, or None if the replica does not need the stream."""

@@ -74,11 +74,11 @@ _INCOMPLETE = object()
 
 @dataclass
 class _SaveRequest:
-    """A SAVE for the target, with the size of the tail and the number of this node's own saves at that time."""
+    """A SAVE for the target, with the size of the tail and the number of this shard's snapshots at that time."""
 
     sent_ms: int
     tail_bytes: int
-    own_saves: int
+    shard_saves: int
     token: bytes = field(default_factory=lambda: secrets.token_hex(16).encode())
     is_done: bool = False
 
@@ -142,6 +142,11 @@ class OutgoingMigration:
     @property
     def _is_rate_limited(self) -> bool:
         return self._clock.monotonic_ms < self._rate_limit.due_ms
+
+    @property
+    def _shard_saves(self) -> int:
+        replication = self._migrations.replication
+        return replication.persistence.saves + replication.primary.replica_saves
 
     # Connection
 
@@ -336,7 +341,7 @@ class OutgoingMigration:
         if save is None:
             return self._save_on_target()
         has_aof = replication.append_only.is_on or replication.primary.count_synced(1)
-        has_saved = has_aof or replication.persistence.saves != save.own_saves
+        has_saved = has_aof or self._shard_saves != save.shard_saves
         if save.is_done and has_saved and self._tail.written_bytes > save.tail_bytes:
             self._request_save()
             return False
@@ -354,8 +359,7 @@ class OutgoingMigration:
             self._resume_writes()
 
     def _request_save(self) -> None:
-        own_saves = self._migrations.replication.persistence.saves
-        self._save = _SaveRequest(self._clock.monotonic_ms, self._tail.written_bytes, own_saves)
+        self._save = _SaveRequest(self._clock.monotonic_ms, self._tail.written_bytes, self._shard_saves)
         self._send_save(self._save)
 
     def _send_save(self, save: _SaveRequest) -> None:

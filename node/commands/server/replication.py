@@ -15,7 +15,7 @@ from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.quoting import split_args
 from ...protocol.reply import NO_REPLY, OK, array, bulk, integer, simple
 from ...replication.failover import FailoverState
-from ...replication.primary_link import LACKS, SAVING, VOLATILE, LinkState
+from ...replication.primary_link import LACKS, NEW_SAVE, SAVING, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
 from ...replication.restart_guard import ASSIGNED, SYNCED
 from ...server.data_node import DataNode
@@ -268,8 +268,10 @@ def _acknowledge(server: DataNode, client: Client, args: Sequence[bytes]) -> byt
         offset, *more = args
         synced = more[1] if len(more) == 2 and more[0].upper() == b"FACK" and more[1].isdigit() else b"0"
         offsets = int(offset[:ACK_DIGITS_MAX]), int(synced[:ACK_DIGITS_MAX])
-        is_saving = more == [SAVING, b"1"] if more else None
-        server.replication.primary.acknowledge(client, *offsets, may_commit=VOLATILE not in more, is_saving=is_saving)
+        is_saving = more[:2] == [SAVING, b"1"] if more else None
+        server.replication.primary.acknowledge(
+            client, *offsets, may_commit=VOLATILE not in more, is_saving=is_saving, has_new_save=NEW_SAVE in more
+        )
         server.blocking.check_conditions()
         server.on_replica_ack()
         server.replication.failover.check()

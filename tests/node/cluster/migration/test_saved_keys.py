@@ -107,6 +107,22 @@ def test_write_that_the_source_saves_during_the_move_is_saved_too(processes: Pro
     assert target.call("GET", "k") == b"later"
 
 
+@pytest.mark.parametrize("mode", ["rdb", "manual"])
+def test_write_that_only_a_replica_saves_during_the_move_is_saved_too(processes: Processes, mode: str) -> None:
+    source, target = start_pair(processes, "rdb", "rdb")
+    replica = add_replica(processes, source, mode)
+    target.call("CONFIG", "SET", "rdb-key-save-delay", 5_000_000)
+    start_move(source, target)
+    wait_until(lambda: target.info("persistence")["rdb_saves"] == "1", "the target saves")
+    target.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+    source.call("SET", "{k}later", "v")
+    wait_until(lambda: replica.call("DBSIZE") == 2, "the replica has the write")
+    replica.call("SAVE")
+    wait_for_state(source, b"success")
+    crash(target)
+    assert target.call("GET", "{k}later") == b"v"
+
+
 def test_target_whose_snapshots_cannot_keep_up_does_not_get_the_slot(processes: Processes) -> None:
     source, target = start_pair(processes, "aof", "rdb")
     target.call("CONFIG", "SET", "rdb-key-save-delay", 2_500_000)
