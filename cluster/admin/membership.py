@@ -13,7 +13,7 @@ from .durability import allowing_data_loss, override_needed
 from .placement import Location, place_replica
 from .plan import Address
 from .recovery import choose_successor, describe_irreplaceable
-from .topology import Member, Topology, read_member
+from .topology import Member, NodeView, Topology, read_member
 from .waiting import describe_unjoined, describe_unready, wait_until_members
 
 JOIN_TIMEOUT_S = 30.0
@@ -21,6 +21,7 @@ FAILOVER_TIMEOUT_S = 30.0
 # A node abandons a manual failover after 5 s.
 FAILOVER_REPEAT_S = 5.5
 FORGET_TIMEOUT_S = 10.0
+SAVE_TIMEOUT_S = 1800.0
 
 
 def prepare_node(topology: Topology, new_node: AdminConnection, primary: Member | None) -> None:
@@ -81,7 +82,7 @@ def forget_node(topology: Topology, node_id: str, *, allow_data_loss: bool = Fal
 
     Raises:
         OperatorError: Before any change, if it owns slots, is a primary with keys, or is the target of a migration.
-            Also if its shard may still need it, unless `allow_data_loss` is set.
+            Also if its shard may still need it or its data files, unless `allow_data_loss` is set.
     """
     member = topology.members.get(node_id)
     unreachable_node = topology.unreachable.get(node_id)
@@ -100,6 +101,7 @@ def forget_node(topology: Topology, node_id: str, *, allow_data_loss: bool = Fal
         raise OperatorError(f"{member.address} owns no slots but still holds keys. {remedy}")
     if not allow_data_loss:
         _require_dispensable(topology, node_id, view.address)
+        _keep_copy_on_disk(topology, view)
     for orphan in topology.replicas_of(node_id):
         remaining = with_changes(topology, members={other.node_id: other for other in others})
         orphan.link.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.location).node_id)
@@ -148,6 +150,35 @@ def _require_dispensable(topology: Topology, node_id: str, address: Address | No
             f"{counted(primary.min_sync_replicas, 'replica')} in sync. Nothing was changed. "
             "Add a replica first, lower `min-sync-replicas`, or use --allow-data-loss to proceed anyway."
         )
+
+
+def _keep_copy_on_disk(topology: Topology, leaving: NodeView) -> None:
+    """Make sure that the keys on a replica's disk are on another one too, or raise OperatorError."""
+    member, primary = topology.members.get(leaving.node_id), topology.members.get(leaving.primary_id or "")
+    if primary is None or not primary.key_count or (member is not None and not member.has_persistence):
+        return
+    shard = [primary, *topology.replicas_of(primary.node_id)]
+    keepers = [each for each in shard if each is not member and each.has_persistence and each.link_up]
+    if any(each.info["aof_enabled"] == "1" and each.copy.is_healthy for each in keepers):
+        return
+    if keepers and _take_snapshot(keepers[0]):
+        return
+    if keepers or member is not None:  # Otherwise nothing shows that the shard has ever had a data file.
+        raise OperatorError(
+            f"{leaving.address or leaving.node_id} may have its shard's only copy on disk. Nothing was changed. "
+            f"Run SAVE on {primary.address} first, or use --allow-data-loss to proceed anyway."
+        )
+
+
+def _take_snapshot(member: Member) -> bool:
+    """Run BGSAVE after any running snapshot, and return whether it succeeds."""
+
+    def describe_saving(members: list[Member]) -> str | None:
+        return f"{member.address} is still saving" if members[0].info["rdb_bgsave_in_progress"] == "1" else None
+
+    wait_until_members([member.link], describe_saving, SAVE_TIMEOUT_S)
+    member.link.call("BGSAVE")
+    return wait_until_members([member.link], describe_saving, SAVE_TIMEOUT_S)[0].info["rdb_last_bgsave_status"] == "ok"
 
 
 def fail_over(topology: Topology, node_id: str, mode: str | None, *, allow_data_loss: bool = False) -> Member:

@@ -171,6 +171,11 @@ class Member:
         return "pyredis_version" in self.info
 
     @property
+    def has_persistence(self) -> bool:
+        """Whether it writes data files or has one. Redis and Valkey do not report that."""
+        return self.info.get("cluster_has_persistence") == "1"
+
+    @property
     def is_importing(self) -> bool:
         """Whether it holds an unfinished `pyredis-cluster import`."""
         return self.info.get("cluster_import_in_progress") == "1"

@@ -137,6 +137,7 @@ def _cluster(server: DataNode) -> Fields:
         bus = server.cluster.bus
         fields |= bus.durability.info_fields() | health_fields(bus) | peer_fields(bus)
         fields["cluster_moved_keys_files"] = ",".join(map(str, server.migrations.moved_keys.kept_paths()))
+        fields["cluster_has_persistence"] = int(server.append_only.is_node_persistent)
         fields["cluster_import_in_progress"] = int(server.context.expiry_rule.is_importing)
     return fields
 

@@ -6,6 +6,8 @@ import socket
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
+from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import key_slot
@@ -64,6 +66,11 @@ def send_key(source: ServerProcess, target: ServerProcess) -> None:
 def move_by_key(source: ServerProcess, target: ServerProcess) -> None:
     send_key(source, target)
     target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
+
+
+def run_tool(seed: ServerProcess, *args: object) -> str:
+    result = CliRunner().invoke(cli, [*map(str, args), "--cluster", f"127.0.0.1:{seed.port}"])
+    return " ".join(result.output.split())
 
 
 def crash(*nodes: ServerProcess) -> None:
@@ -212,3 +219,18 @@ def test_caches_write_nothing_in_a_move_by_key(processes: Processes) -> None:
     source, target = start_pair(processes, "manual", "manual")
     move_by_key(source, target)
     assert not [*source.directory.glob("*dump*"), *target.directory.glob("*dump*")]
+
+
+def test_del_node_leaves_a_copy_on_disk(processes: Processes) -> None:
+    primary, other = start_pair(processes, "manual", "manual")
+    replica = add_replica(processes, primary, "rdb")
+    wait_until(lambda: replica.call("CLUSTER", "MYID") in other.call("CLUSTER", "NODES"), "all know the replica")
+    assert "only copy on disk" in run_tool(primary, "del-node", replica.port)
+    dump = primary.directory / "dump.rdb"
+    dump.mkdir()
+    primary.call("CONFIG", "SET", "save", "3600 1")
+    assert "only copy on disk" in run_tool(primary, "del-node", replica.port)
+    dump.rmdir()
+    assert "was removed" in run_tool(primary, "del-node", replica.port)
+    crash(primary)
+    assert primary.call("GET", "k") == b"v"
