@@ -26,6 +26,9 @@ from ..cluster import Cluster
 
 log = logging.getLogger("pyredis")
 
+KEPT_FILES_MAX = 100
+"""No further move starts while this many files wait for the operator. Each may have the only copies of its keys."""
+
 
 @dataclass(eq=False)
 class _Move:
@@ -57,10 +60,16 @@ class MovedKeys:
         return self._kept
 
     def open(self, slot: int) -> Callable[[bytes], None] | None:
-        """Return a function that appends to the slot's file or raises OSError, or None if no copies are needed."""
+        """Return a function that appends to the slot's file or raises OSError, or None if no copies are needed.
+
+        Raises:
+            CommandError: If there are too many files of unconfirmed moves.
+        """
         if not self._is_persistent() or not (target_id := self._cluster.migration_target_id(slot)):
             return None
         if (move := self._moves.get((slot, target_id))) is None:
+            if len(self.kept_paths()) >= KEPT_FILES_MAX:
+                raise CommandError(f"Too many moved-keys-* files in {Path.cwd()}. Restore or remove them", "MISCONF")
             token = secrets.token_hex(8)
             path = Path(f"moved-keys-{slot}-{token}{self._suffix}").absolute()
             move = self._moves[slot, target_id] = _Move(slot, target_id, token, path)

@@ -208,11 +208,42 @@ def test_key_that_the_target_loses_in_a_move_by_key_can_be_restored(processes: P
     crash(*[target, source][:crashes])
     target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
     wait_until(lambda: source.info("cluster")["cluster_moved_keys_files"], "the source reports its copies")
+    assert "moved keys with MIGRATE that their target may have lost" in run_tool(source, "check")
     wait_until(lambda: target.call("SET", "{k}other", "v"), "the target accepts writes")
     with socket.create_connection(("127.0.0.1", target.port)) as link:
         link.sendall(Path(source.info("cluster")["cluster_moved_keys_files"]).read_bytes())
         wait_until(lambda: target.call("GET", "k") == b"v", "the key is restored")
     assert target.call("PEXPIRETIME", "k") == 1 << 42
+
+
+def test_migrate_stops_while_too_many_copies_are_unconfirmed(processes: Processes) -> None:
+    source, target = start_pair(processes, "aof", "rdb")
+    paths = [source.directory / f"moved-keys-{slot}-0-dump.rdb.resp" for slot in range(100)]
+    for path in paths:
+        path.touch()
+    crash(source)
+    with pytest.raises(ResponseError, match="Too many moved-keys"):
+        send_key(source, target)
+    paths[0].unlink()
+    move_by_key(source, target)
+    assert target.call("DBSIZE") == 1
+
+
+def test_migrate_keeps_a_key_whose_copy_cannot_be_saved(processes: Processes) -> None:
+    source, target = start_pair(processes, "rdb", "rdb")
+    source.call("SET", "{k}second", "v")
+    send_key(source, target)
+    (path,) = source.directory.glob("moved-keys-*")
+    aside = path.rename(source.directory / "aside")
+    path.mkdir()
+    migrate = "MIGRATE", "127.0.0.1", target.port, "{k}second", 0, 60_000, "REPLACE"
+    with pytest.raises(ResponseError, match="Can't save copies"):
+        source.call(*migrate)
+    assert source.call("GET", "{k}second") == b"v"
+    path.rmdir()
+    aside.rename(path)
+    source.call(*migrate)
+    assert path.read_bytes().count(b"RESTORE") == 2
 
 
 def test_caches_write_nothing_in_a_move_by_key(processes: Processes) -> None:
