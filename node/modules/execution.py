@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
+
 from ..execution.client import Client
 from ..execution.command import Command
 from ..execution.dispatch.partial_writes import journal_written_keys
 from ..host.internal_errors import report
-from ..protocol.errors import TEMPORARY_CODES, CommandError, InternalError
+from ..protocol.errors import TEMPORARY_CODES, CommandError, InternalError, MissingDependencyError
 from .replies import encode_reply
 from .services import ModuleHandler, Services
 from .signature import Signature
@@ -73,6 +75,8 @@ def reply_to_exception(client: Client, error: BaseException) -> bytes:
 
 def to_command_error(command: Command, error: BaseException) -> CommandError:
     """Convert what a module has raised to an error that no client retries. Report it if it is a bug."""
+    if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):  # As in an import on first use.
+        return MissingDependencyError(f"'{command.name}' needs a free file descriptor. Raise the open-file limit")
     if not isinstance(error, CommandError):
         report(f"the command {command.name} of the module {command.module}", error)
         return InternalError(f"'{command.name}' raised {type(error).__name__}")

@@ -50,7 +50,7 @@ def is_internal_error(reply: bytes) -> bool:
 
 
 class MissingDependencyError(CommandError):
-    """This node lacks a library that a command needs. A replica or an AOF load does not skip such a command."""
+    """This node cannot load a library that a command needs. A replica or an AOF load does not skip such a command."""
 
     def __init__(self, detail: str) -> None:
         super().__init__(f"missing dependency: {detail}")

@@ -28,7 +28,8 @@ from ..protocol.doubles import format_double
 from ..protocol.reply import bulk, integer
 from . import bits, packing
 
-LUA_DIRECTORY = Path(__file__).parent / "lua"
+_SOURCES = {path.stem.encode(): path.read_bytes() for path in Path(__file__).with_name("lua").glob("*.lua")}
+"""Read at start-up, because no descriptor may be free when the first script runs."""
 INTERNAL_CHUNK_NAME = b"=redis"
 """The Lua chunk name of the sandbox's own code, as opposed to a user's script."""
 RESERVE_BYTES = 64 << 20
@@ -185,7 +186,7 @@ class Engine:
         }
         functions = {name: self._wrap_host_function(name, function) for name, function in functions.items()}
         functions["call"] = host.call  # Not wrapped, for speed. It handles its own errors.
-        modules = {path.stem.encode(): self._load(path) for path in LUA_DIRECTORY.glob("*.lua")}
+        modules = {name: self._lua.compile(source, name=INTERNAL_CHUNK_NAME) for name, source in _SOURCES.items()}
         sandbox = modules.pop(b"sandbox")
         exports = sandbox(
             self._lua.table_from({name.encode(): function for name, function in functions.items()}),
@@ -200,9 +201,6 @@ class Engine:
         self._compile = exports[b"compile"]
         self._load_library = exports[b"load"]
         self._set_memory_max_kb = exports[b"set_memory_max_kb"]
-
-    def _load(self, path: Path) -> Any:
-        return self._lua.compile(path.read_bytes(), name=INTERNAL_CHUNK_NAME)
 
     def _wrap_host_function(self, name: str, function: Callable[..., object]) -> Callable[..., object]:
         """Wrap a host function so that it never raises and never returns more than fits in Lua's memory."""

@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
+from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.config import ClusterConfig
@@ -44,10 +45,15 @@ module = Module("exhaust")
 
 @module.command("EXHAUST")
 def run() -> int:
-    resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (256, 512))
     with contextlib.suppress(OSError):
         while True:
             os.dup(1)
+    return 0
+
+@module.command("RELEASE")
+def release() -> int:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512))
     return 0
 """
 
@@ -135,3 +141,25 @@ def test_node_without_free_descriptors_saves_its_slots_and_answers_info(processe
         sock.sendall(b"INFO everything\r\n")
         assert replies.read(1) == b"$"
     node.kill()
+
+
+def test_first_use_of_a_feature_without_free_descriptors_is_no_internal_error(
+    processes: Processes, tmp_path: Path
+) -> None:
+    scripts = [
+        ["EVAL", "return cjson.encode(redis.call('TIME'))", "0"],
+        ["FUNCTION", "LOAD", "#!lua name=a\nredis.register_function('f', function() end)"],
+    ]
+    lazy = ["JSON.GET j $..a", "TS.ADD t 1 1", "VADD v VALUES 1 1 e", "FT.CREATE i SCHEMA a TEXT"]
+    (tmp_path / "exhaust.py").write_text(EXHAUST)
+    node = processes.node(loadmodule=str(tmp_path / "exhaust.py"))
+    node.call("JSON.SET", "j", "$", "{}")
+    with Connection("127.0.0.1", node.port, 120_000) as connection:
+        for command in scripts:
+            connection.call("EXHAUST")
+            connection.call(*command)
+        for line in lazy:
+            assert "free file descriptor" in str(connection.pipeline([["EXHAUST"], line.split()])[1])
+        connection.call("RELEASE")
+        for line in lazy:
+            connection.call(*line.split())
