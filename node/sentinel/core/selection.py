@@ -31,10 +31,16 @@ def rank_replicas(group: Group, now_ms: int) -> list[DataServer]:
 
 def choose_follower(group: Group, now_ms: int) -> DataServer | None:
     """Return the best replica that is in sync with a working primary."""
-    ranked = rank_replicas(group, now_ms)
-    return next(
-        (node for node in ranked if node.is_fresh and node.report.is_link_up and node.follows(group.primary)), None
-    )
+
+    def is_in_sync(node: DataServer) -> bool:
+        report = node.report
+        if not node.is_fresh or not report.is_link_up or report.upstream is None:
+            return False
+        # An unknown address that serves the primary's history is taken for another address of the primary.
+        follows_alias = not group.find_node(report.upstream) and report.replid == group.primary.report.replid
+        return node.follows(group.primary) or follows_alias
+
+    return next(filter(is_in_sync, rank_replicas(group, now_ms)), None)
 
 
 def choose_replacement(group: Group, now_ms: int) -> DataServer | None:

@@ -143,7 +143,7 @@ class SimServer(Host):
 
     def _replicate(self) -> None:
         self.world.after(self.world.rng.randint(20, 400), self._replicate)
-        source = self.world.hosts.get(self.upstream)
+        source = self.world.aliases.get(self.upstream) or self.world.hosts.get(self.upstream)
         if self.is_frozen:
             return
         was_link_up = self.is_link_up and self.replid == source.replid

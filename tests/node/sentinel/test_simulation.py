@@ -339,3 +339,13 @@ def test_server_with_two_addresses_counts_once(index: int, fault: str) -> None:
     world.heal()
     assert world.run_until_stable() is world.servers[fault != "none"]
     assert world.count("-slave-alias") == 1
+
+
+def test_planned_failover_promotes_a_replica_that_follows_an_alias() -> None:
+    world = World(0, sentinels=1, replicas=1, quorum=1)
+    (sentinel,), (primary, replica), alias = world.sentinels, world.servers, Address("10.1.0.1", PORT + 1)
+    world.aliases[alias], replica.upstream = primary, alias
+    request_failover(sentinel)
+    world.run(30_000)
+    assert not world.count("-failover-abort-no-good-slave")
+    assert world.run_until_stable() is replica
