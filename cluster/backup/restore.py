@@ -142,17 +142,6 @@ def check_replicas(layout: Layout) -> None:
             raise OperatorError(f"{problem} Nothing was written.")
 
 
-def estimate_memory(group: KeyGroup) -> int:
-    """Return the bytes that some keys need on a node."""
-    return sum([estimate_bytes(key, value) for _, key, value, _ in group.entries])
-
-
-def add_derived_memory(snapshot: Snapshot, needed: Counter[str]) -> Counter[str]:
-    """Scale the sizes of a file's keys up to the memory that they took with their indexes, if the file records it."""
-    factor = max(1, snapshot.read_number(DATASET_BYTES_AUX) / max(1, needed.total()))
-    return Counter({node_id: int(size_bytes * factor) for node_id, size_bytes in needed.items()})
-
-
 def check_memory(layout: Layout, needed: Counter[str], library_bytes: int = 0) -> None:
     """Raise OperatorError if the bytes that a primary needs, by its ID, and the libraries exceed its limit."""
     for primary in layout.primaries:
@@ -168,16 +157,32 @@ def check_memory(layout: Layout, needed: Counter[str], library_bytes: int = 0) -
             )
 
 
-class LinkedKeyChecker:
-    """Checks that the target would not separate linked keys, such as those of a compaction rule."""
+class KeySurvey:
+    """What the keys of a snapshot need from a target, collected before anything is written."""
 
     def __init__(self, snapshot: Snapshot, target: Layout) -> None:
         self._snapshot = snapshot
         self._target = target
         self._separated: set[tuple[int, bytes, bytes]] = set()
         """Keys that name a key in another slot. That is harmless unless the other key names them too."""
+        self._key_bytes: Counter[str] = Counter()
+        self.samples: dict[tuple[str, int, object], tuple[bytes, AnyValue]] = {}
+        """A key and its value for each primary's ID, database and value format."""
 
-    def check(self, group: KeyGroup) -> None:
+    def add(self, group: KeyGroup) -> None:
+        """Count some keys. Raise OperatorError if the target would separate linked keys, as of a compaction rule."""
+        self._check_linked_keys(group)
+        for owner, share in group.split(self._target.owners, self._target.unsharded).items():
+            self._key_bytes[owner] += sum([estimate_bytes(key, value) for _, key, value, _ in share.entries])
+            for value_format, (_, key, value, _) in share.sample_formats().items():
+                self.samples[owner, group.database, value_format] = key, value
+
+    def estimate_memory(self) -> Counter[str]:
+        """Return the bytes that each primary needs, by ID. That includes indexes, if the file records their memory."""
+        factor = max(1, self._snapshot.read_number(DATASET_BYTES_AUX) / max(1, self._key_bytes.total()))
+        return Counter({node_id: int(size_bytes * factor) for node_id, size_bytes in self._key_bytes.items()})
+
+    def _check_linked_keys(self, group: KeyGroup) -> None:
         """Raise OperatorError if one of these keys is linked to one that was checked earlier, in another slot."""
         snapshot, target = self._snapshot, self._target
         source_database = snapshot.databases.find_source(group.database)
@@ -199,23 +204,17 @@ class LinkedKeyChecker:
 
 def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
     """Try one value of each format on every primary and database that will receive it, and estimate the memory."""
-    tried: set[tuple[str, int, object]] = set()
-    needed: Counter[str] = Counter()
-    link_checker = LinkedKeyChecker(snapshot, layout)
+    survey = KeySurvey(snapshot, layout)
+    for chunk in snapshot.read():
+        if any(parse_shebang(code)[0] == IMPORT_LIBRARY for code in chunk.functions):
+            raise OperatorError(f"{snapshot.name} was saved during an import, so it is incomplete.")
+        for group in chunk.groups:
+            survey.add(group)
     with ExitStack() as stack:
         links = layout.open_links(stack)
-        for chunk in snapshot.read():
-            if any(parse_shebang(code)[0] == IMPORT_LIBRARY for code in chunk.functions):
-                raise OperatorError(f"{snapshot.name} was saved during an import, so it is incomplete.")
-            for group in chunk.groups:
-                link_checker.check(group)
-                for owner, share in group.split(layout.owners, layout.unsharded).items():
-                    needed[owner] += estimate_memory(share)
-                    for value_format, (_, key, value, _) in share.sample_formats().items():
-                        if (case := (owner, group.database, value_format)) not in tried:
-                            tried.add(case)
-                            try_restore(links[owner], layout, group.database, key, value)
-    return add_derived_memory(snapshot, needed)
+        for (owner, database, _), (key, value) in survey.samples.items():
+            try_restore(links[owner], layout, database, key, value)
+    return survey.estimate_memory()
 
 
 def try_restore(link: AdminConnection, layout: Layout, database: int, key: bytes, value: AnyValue) -> None:

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import Any, NoReturn
 
 from pyredis_cluster.node.execution.command import FLAGS, Command, CommandTable, KeySpec
 
 from ..backup.layout import Servers
-from ..backup.restore import try_restore
-from ..backup.values import AnyValue
+from ..backup.restore import KeySurvey, try_restore
+from ..backup.values import is_module_value
 from ..errors import NodeRefused, OperatorError
 from .errors import is_transient
 
 
-def check_value_types(target: Servers, samples: Collection[tuple[int, bytes, AnyValue]]) -> None:
+def check_value_types(target: Servers, survey: KeySurvey) -> None:
     """Raise OperatorError if a value of a module is rejected by the primary that serves its key."""
+    samples = [(db, key, value) for (_, db, _), (key, value) in survey.samples.items() if is_module_value(value)]
     if not samples:
         return
     with target.read() as layout:

@@ -22,8 +22,7 @@ from ..admin.topology import Member
 from ..backup.fetch_rdb import ReplicationConnection
 from ..backup.layout import Layout, Servers
 from ..backup.records import DatabaseMap, Snapshot
-from ..backup.restore import LinkedKeyChecker, add_derived_memory, estimate_memory
-from ..backup.values import AnyValue, is_module_value
+from ..backup.restore import KeySurvey
 from ..errors import ClusterUnready, NodeRefused, OperatorError
 from .destination import Destination, Position, reject_reserved_keys
 from .errors import CopyNeeded, PsyncForbidden, is_transient
@@ -213,8 +212,7 @@ class ShardImport:
         """Read the snapshot without writing, and wait until the other shards have passed too."""
         self._enter(Phase.CHECKING)
         self.needed_bytes, self.keys_copied, self.keys_total = Counter(), 0, 0
-        samples: dict[tuple[str, object], tuple[int, bytes, AnyValue]] = {}
-        link_checker = LinkedKeyChecker(snapshot, target)
+        survey = KeySurvey(snapshot, target)
         for chunk in snapshot.read():
             self._check_stopping()
             for group in chunk.groups:
@@ -222,15 +220,10 @@ class ShardImport:
                 assert source_database is not None
                 map_database(source_database)
                 reject_reserved_keys(map(itemgetter(1), group.entries))
-                link_checker.check(group)
-                for owner, share in group.split(target.owners, target.unsharded).items():
-                    self.needed_bytes[owner] += estimate_memory(share)
-                    for value_format, (_, key, value, _) in share.sample_formats().items():
-                        if is_module_value(value):
-                            samples[owner, value_format] = group.database, key, value
+                survey.add(group)
             self.keys_total += chunk.key_count
-        self.needed_bytes = add_derived_memory(snapshot, self.needed_bytes)
-        check_value_types(self._job.target, samples.values())
+        self.needed_bytes = survey.estimate_memory()
+        check_value_types(self._job.target, survey)
         if snapshot.unowned:
             self._report(f"leaving out {counted(snapshot.unowned, 'key')} of slots that the shard does not own")
         self._enter(Phase.CHECKED)
