@@ -20,6 +20,7 @@ from pyredis_cluster.client.protocol.resp import Argument, encode_commands, to_a
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.client.transport.options import ClientOptions
 
+from .._util.closeable import Closeable
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .plan import Address
 
@@ -92,8 +93,24 @@ class Access:
         """The TLS context, or None for plaintext. Raises OperatorError if the files cannot be loaded."""
         return _context_of(self.tls) if self.tls is not None else None
 
+    def connect(self, address: Address) -> Connection:
+        """Open a connection and log in, or raise NodeUnreachable or NodeRefused."""
+        try:
+            return Connection(
+                address.host,
+                address.port,
+                self.timeout_ms,
+                username=self.username,
+                password=self.password,
+                tls=self.context,
+            )
+        except ResponseError as error:
+            raise NodeRefused(address, "AUTH", error.message) from error
+        except TransportError as error:
+            raise NodeUnreachable(str(error)) from error
 
-class AdminConnection:
+
+class AdminConnection(Closeable):
     """A connection to one node that opens on first use and reopens after a failure or a fork."""
 
     __slots__ = ("_connection", "access", "address")
@@ -154,18 +171,7 @@ class AdminConnection:
 
     def _connect(self) -> Connection:
         if self._connection is None or self._connection.wire.is_inherited:
-            access = self.access
-            try:
-                self._connection = Connection(
-                    self.address.host,
-                    self.address.port,
-                    access.timeout_ms,
-                    username=access.username,
-                    password=access.password,
-                    tls=access.context,
-                )
-            except ResponseError as error:
-                raise NodeRefused(self.address, "AUTH", error.message) from error
+            self._connection = self.access.connect(self.address)
         return self._connection
 
     def close(self) -> None:

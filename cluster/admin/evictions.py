@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import closing, suppress
+from contextlib import suppress
 
 from ..errors import ClusterUnready, NodeUnreachable, OperatorError
 from .connections import AdminConnection
@@ -33,5 +33,5 @@ def _check(primary: Member, timeout_s: float) -> None:
         return "indexing" if int(info.get("module_indexing_tasks", 0)) else None
 
     # Under constant writes, the indexing may never end.
-    with closing(AdminConnection(primary.address, primary.link.access)) as link, suppress(ClusterUnready):
+    with AdminConnection(primary.address, primary.link.access) as link, suppress(ClusterUnready):
         wait_for(describe_growth, timeout_s)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 
@@ -78,7 +77,7 @@ def read_group(addresses: Sequence[Address], access: Access) -> GroupStatus:
 
 
 def _read_process(address: Address, access: Access, expected: Sequence[Address]) -> ProcessStatus:
-    with closing(AdminConnection(address, access)) as link:
+    with AdminConnection(address, access) as link:
         try:
             link.call("PING")
             info = parse_info(link.text("INFO"))
@@ -123,7 +122,7 @@ def fail_over_group(addresses: Sequence[Address], access: Access) -> Address:
     before = read_group(addresses, access)
     old = before.require_primary()
     leader = min(before.with_role("sentinel"), key=lambda each: (each.primary != old, each.problem is not None))
-    with closing(AdminConnection(leader.address, access)) as link:
+    with AdminConnection(leader.address, access) as link:
 
         def describe_progress() -> str | None:
             state = parse_fields(link.call("SENTINEL", "MASTER", SERVICE_NAME)).get("failover-state")

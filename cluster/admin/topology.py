@@ -10,7 +10,6 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from types import TracebackType
 from typing import TypeVar
 
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -18,6 +17,7 @@ from pyredis_cluster.gossip.model.member import DEFAULT_PRIORITY
 from pyredis_cluster.gossip.model.position import Position, parse_position
 from pyredis_cluster.gossip.recovery.rule import Copy
 
+from .._util.closeable import Closeable
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .connections import Access, AdminConnection, in_parallel
 from .placement import Location
@@ -291,7 +291,7 @@ class UnreachableNode:
 
 
 @dataclass
-class Topology:
+class Topology(Closeable):
     """The reachable and unreachable nodes of a cluster, by ID. Leaving a `with` block closes its links."""
 
     members: dict[str, Member] = field(default_factory=dict)
@@ -405,17 +405,6 @@ class Topology:
         for member in self.members.values():
             member.link.close()
 
-    def __enter__(self) -> Topology:
-        return self
-
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()
-
 
 def _ambiguity_error(name: str, count: int) -> OperatorError:
     return OperatorError(f"'{name}' matches {count} nodes. Use a longer ID prefix or HOST:PORT.")
@@ -439,6 +428,10 @@ class ClusterIdentity:
     def __init__(self, node_ids: Iterable[str] = ()) -> None:
         self._node_ids = set(node_ids)
         self.addresses: list[Address] = []
+
+    def extend_seeds(self, seeds: Iterable[Address]) -> list[Address]:
+        """Return `addresses`, followed by the other seeds."""
+        return [*dict.fromkeys([*self.addresses, *seeds])]
 
     def verify(self, address: Address, node_ids: Collection[str]) -> None:
         """Learn the IDs in a server's CLUSTER NODES, or raise NodeUnreachable if none of them is of this cluster."""
@@ -477,7 +470,7 @@ def read_topology(seeds: Sequence[Address], access: Access, identity: ClusterIde
         NodeUnreachable: If no seed responds.
     """
     identity = identity or ClusterIdentity()
-    first = _first_member([*dict.fromkeys([*identity.addresses, *seeds])], access, identity)
+    first = _first_member(identity.extend_seeds(seeds), access, identity)
     topology = Topology({first.node_id: first})
     frontier = [first]
     while frontier := _read_unknown(topology, frontier, access):

@@ -11,7 +11,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -88,8 +88,11 @@ def read_manifest(directory: Path) -> Manifest:
 
 def list_backups(directory: Path) -> list[Path]:
     """Return the complete backups in a directory, in the order in which they were taken."""
-    found = (path for path in directory.glob("[!.]*") if os.path.exists(path / MANIFEST))
-    return sorted(found, key=lambda path: (_read_sequence(path), path.name))
+    return sorted(_find_backups(directory), key=lambda path: (_read_sequence(path), path.name))
+
+
+def _find_backups(directory: Path) -> Iterator[Path]:
+    return (path for path in directory.glob("[!.]*") if os.path.exists(path / MANIFEST))
 
 
 def _read_sequence(backup: Path) -> int:
@@ -128,9 +131,9 @@ def take_backup(
         unfinished.mkdir(parents=True)
         with ExitStack() as links:
             started = _start_snapshots(seeds, access, identity or ClusterIdentity(), links, diskless=diskless)
-            with closing(AdminConnection(started[0][0].address, access)) as link:
+            with AdminConnection(started[0][0].address, access) as link:
                 unsharded = tuple(sorted(unsharded_databases(link)))
-            sequence = 1 + max(map(_read_sequence, list_backups(directory.parent)), default=0)
+            sequence = 1 + max(map(_read_sequence, _find_backups(directory.parent)), default=0)
             manifest = Manifest(time.time(), _save(started, unfinished, on_progress), unsharded, sequence)
         with open(unfinished / MANIFEST, "x") as file:
             file.write(manifest.render())

@@ -7,13 +7,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from types import TracebackType
 
-from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
-from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.client.protocol.errors import TransportError
 from pyredis_cluster.node.host.platform import sync_file
 
-from ..admin.connections import Access, AdminConnection
+from .._util.closeable import Closeable
+from ..admin.connections import AdminConnection
 from ..errors import NodeRefused, NodeUnreachable
 
 SILENCE_MAX_S = 60.0
@@ -25,7 +24,7 @@ _VALKEY_VERSION = "9.0.0"
 """The newest Valkey whose snapshots can be read."""
 
 
-class ReplicationConnection:
+class ReplicationConnection(Closeable):
     """A replication connection.
 
     For a snapshot alone, as `redis-cli --rdb` takes it, call `begin` and `save`. To follow the node, call `psync`,
@@ -34,23 +33,8 @@ class ReplicationConnection:
 
     def __init__(self, node: AdminConnection) -> None:
         self.address = node.address
-        self._connection = self._connect(node.access)
+        self._connection = node.access.connect(node.address)
         self._received = b""
-
-    def _connect(self, access: Access) -> Connection:
-        try:
-            return Connection(
-                self.address.host,
-                self.address.port,
-                access.timeout_ms,
-                username=access.username,
-                password=access.password,
-                tls=access.context,
-            )
-        except ResponseError as error:
-            raise NodeRefused(self.address, "AUTH", error.message) from error
-        except TransportError as error:
-            raise NodeUnreachable(str(error)) from error
 
     def begin(self, timeout_s: float, *, diskless: bool = False) -> bool:
         """Start the snapshot. Return False on timeout, which happens when the node is busy with another fork."""
@@ -169,10 +153,5 @@ class ReplicationConnection:
             sync_file(file.fileno())
             return file.tell(), digest.hexdigest()
 
-    def __enter__(self) -> ReplicationConnection:
-        return self
-
-    def __exit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def close(self) -> None:
         self._connection.close()

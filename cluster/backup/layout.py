@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from functools import cached_property
-from types import TracebackType
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
+from .._util.closeable import Closeable
 from ..admin.connections import Access, AdminConnection
 from ..admin.plan import Address
 from ..admin.topology import ClusterIdentity, Member, NodeView, Topology, parse_info, read_topology
@@ -23,7 +23,7 @@ def reject_unfinished_import(primaries: Iterable[Member]) -> None:
             raise OperatorError(f"{primary.address} holds an unfinished import. Finish it, or run `import --abandon`.")
 
 
-class Layout:
+class Layout(Closeable):
     """A topology in which every slot is served. Leaving a `with` block closes the links of its members.
 
     Attributes:
@@ -67,16 +67,11 @@ class Layout:
     def open_links(self, stack: ExitStack) -> dict[str, AdminConnection]:
         """Return a new link to each primary by ID, closed with the stack."""
         return {
-            primary.node_id: stack.enter_context(closing(AdminConnection(primary.address, primary.link.access)))
+            primary.node_id: stack.enter_context(AdminConnection(primary.address, primary.link.access))
             for primary in self.primaries
         }
 
-    def __enter__(self) -> Layout:
-        return self
-
-    def __exit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def close(self) -> None:
         self.topology.close()
 
 
@@ -105,7 +100,7 @@ class Servers:
         return layout
 
     def _read_standalone(self) -> Member | None:
-        with closing(AdminConnection(self._seeds[0], self._access)) as link:
+        with AdminConnection(self._seeds[0], self._access) as link:
             info = parse_info(link.call("INFO").decode(errors="replace"))
         if info.get("cluster_enabled") == "1":
             return None

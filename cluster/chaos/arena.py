@@ -196,9 +196,7 @@ class Arena:
             ClusterUnready: After `HEAL_TIMEOUT_S`.
         """
         with ExitStack() as stack:
-            links = [
-                stack.enter_context(closing(AdminConnection(each, self.access))) for each in self.cluster.addresses
-            ]
+            links = [stack.enter_context(AdminConnection(each, self.access)) for each in self.cluster.addresses]
             wait_until_members(
                 links, lambda members: describe_unready(members) or _describe_suspicion(members), HEAL_TIMEOUT_S
             )

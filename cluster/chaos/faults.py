@@ -528,7 +528,7 @@ def _lost_replies(run: Injection) -> Steps:
     for _ in range(8):
         for primary in run.topology.primaries:
             # Another fault may have stopped the node.
-            with suppress(OperatorError), closing(AdminConnection(primary.address, run.arena.access)) as sleeper:
+            with suppress(OperatorError), AdminConnection(primary.address, run.arena.access) as sleeper:
                 primary.link.call("PING", timeout_ms=200)
                 # Requests pile up during the sleep. They run in the same event-loop iteration as the kill, which
                 # arrives last and so discards their replies.
@@ -768,7 +768,7 @@ def _join(run: Injection, primary: Member | None) -> Member:
     arena = run.arena
     node = arena.cluster.add_node(arena.spare_ports.popleft())
     arena.start_new([node])
-    with closing(AdminConnection(Address(arena.cluster.host, node.port), arena.access)) as link:
+    with AdminConnection(Address(arena.cluster.host, node.port), arena.access) as link:
         prepare_node(run.topology, link, primary)
         return add_node(run.topology, link, primary)
 

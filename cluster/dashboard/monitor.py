@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 
 import trio
@@ -92,7 +92,7 @@ class Monitor:
             nursery.start_soon(self._watch, address, self._watched[address])
 
     async def _watch(self, address: Address, watched: WatchedNode) -> None:
-        with watched.scope, closing(AdminConnection(address, self.access)) as link:
+        with watched.scope, AdminConnection(address, self.access) as link:
             while True:
                 try:
                     reading, events = await trio.to_thread.run_sync(_poll, link, watched.reading, limiter=self._threads)

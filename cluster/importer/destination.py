@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import cache
 from typing import NamedTuple
@@ -190,7 +190,7 @@ class Destination:
         for lane in self.lanes:
             if offset is not None and lane.has_applied(offset):
                 continue
-            with closing(AdminConnection(lane.link.address, lane.link.access)) as link:
+            with AdminConnection(lane.link.address, lane.link.access) as link:
                 for database in each_database(link):
                     for keys in scan_keys(link) if only_database in (None, database) else ():
                         self._delete(lane, database, keys)

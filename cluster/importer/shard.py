@@ -6,7 +6,7 @@ import tempfile
 import threading
 from collections import Counter
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cache, partial
@@ -174,9 +174,7 @@ class ShardImport:
         else:
             raise ClusterUnready(f"{link.address} has just changed its replication ID")
         start = start._replace(replid=replid)
-        uncertain = UncertainKeys(
-            stack.enter_context(closing(AdminConnection(link.address, primary.link.access))), replid
-        )
+        uncertain = UncertainKeys(stack.enter_context(AdminConnection(link.address, primary.link.access)), replid)
         commands = TargetCommands(job.table, job.target)
         replayer = Replayer(destination, start, self.slots, map_database, commands, uncertain)
         try:

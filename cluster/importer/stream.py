@@ -7,11 +7,11 @@ import tempfile
 import threading
 import time
 from contextlib import suppress
-from types import TracebackType
 
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.protocol.parser import RequestParser
 
+from .._util.closeable import Closeable
 from ..backup.fetch_rdb import SILENCE_MAX_S, ReplicationConnection
 from ..errors import NodeUnreachable, OperatorError
 
@@ -23,7 +23,7 @@ StreamEntry = tuple[list[bytes], bytes, int]
 """A command, its encoding, and the offset after it."""
 
 
-class ReplicationStream:
+class ReplicationStream(Closeable):
     """The stream after `offset`. Leaving a `with` block hangs up the link.
 
     A thread moves it into a temporary file as fast as it arrives. Otherwise it would pile up on the source while the
@@ -93,12 +93,7 @@ class ReplicationStream:
             raise OperatorError(f"the replication stream of {self._link.address} is invalid near {self._offset}")
         return entries
 
-    def __enter__(self) -> ReplicationStream:
-        return self
-
-    def __exit__(
-        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def close(self) -> None:
         self._link.hang_up()
         self._receiver.join()
         self._file.close()

@@ -19,11 +19,11 @@ import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from types import TracebackType
-from typing import Any, NamedTuple, NoReturn, Self
+from typing import Any, NamedTuple, NoReturn
 
 from pyredis_cluster.node.host import platform
 
+from .._util.closeable import Closeable
 from ..errors import LaunchError
 from . import processes
 from .processes import ProcessHandle
@@ -43,7 +43,7 @@ class Launch(NamedTuple):
     cwd: Path
 
 
-class ForkServer:
+class ForkServer(Closeable):
     """A handle to a fork server, which starts with the constructor. Thread-safe.
 
     By default, nodes outlive the server. If `bound_to` names their data directory, the nodes are killed and the
@@ -98,17 +98,6 @@ class ForkServer:
         """Stop the server and any nodes that are bound to it. Idempotent."""
         self._socket.close()
         processes.wait_until_gone([self.process], processes.KILL_TIMEOUT_S)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()
 
 
 def _send(sock: socket.socket, message: dict[str, Any]) -> None:

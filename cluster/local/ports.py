@@ -11,11 +11,10 @@ import random
 import socket
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
-from types import TracebackType
-from typing import Self
 
 from pyredis_cluster.node.host import platform
 
+from .._util.closeable import Closeable
 from ..errors import LaunchError
 
 # The cluster bus port is the client port plus this offset, as in Redis.
@@ -89,7 +88,7 @@ def _list_candidates(count: int) -> range:
     return range(_CHOSEN_PORT_MIN, (last if last >= _CHOSEN_PORT_MIN else PORT_MAX - count) + 1)
 
 
-class PortClaims:
+class PortClaims(Closeable):
     """Ports that are reserved until `close` or the end of a `with` block, or until this process ends."""
 
     def __init__(self, bind: str, *, standalone: bool = False) -> None:
@@ -134,14 +133,3 @@ class PortClaims:
     def close(self) -> None:
         """Release the claims. Idempotent."""
         self._held.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()

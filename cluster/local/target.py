@@ -38,11 +38,7 @@ class Target:
         """Return the known nodes but stopped local ones, or under Sentinel the primary. Raise OperatorError if none."""
         if self.has_sentinels:
             return [self.read_group().require_primary()]
-        return (
-            [*dict.fromkeys([*self.identity.addresses, *self.seeds])]
-            if self.local is None
-            else self.local.running_addresses()
-        )
+        return self.identity.extend_seeds(self.seeds) if self.local is None else self.local.running_addresses()
 
     def read_group(self) -> GroupStatus:
         """Read the status of local servers and their Sentinels, or raise LaunchError if all are stopped."""

@@ -18,6 +18,7 @@ from pyredis_cluster.client.protocol.resp import Argument, encode_command, to_ar
 from pyredis_cluster.client.transport.connection import open_socket
 from pyredis_cluster.client.transport.socket_stream import configure_socket
 
+from .._util.closeable import Closeable
 from ..admin.connections import Access
 from ..admin.plan import Address
 from ..admin.topology import ClusterIdentity, parse_cluster_nodes
@@ -33,7 +34,7 @@ _ANSWERED_BY_PUSH = STREAMING | {b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE
 _SCRIPT_COMMANDS = frozenset({b"EVAL", b"EVALSHA", b"FCALL", b"EVAL_RO", b"EVALSHA_RO", b"FCALL_RO"})
 
 
-class Session:
+class Session(Closeable):
     """A shell's connection to the cluster. It connects on first use, to the first seed that responds.
 
     `on_redirect` and `on_push` are called for each redirect and push message. With `follow=False`, every command
@@ -148,12 +149,6 @@ class Session:
             self._socket.close()
             self._socket = None
         self.queued, self._is_watching = None, False
-
-    def __enter__(self) -> Session:
-        return self
-
-    def __exit__(self, *_exc: object) -> None:
-        self.close()
 
     def connect(self) -> None:
         """Unless connected, connect to the last node or else to any other known one, or raise OperatorError."""

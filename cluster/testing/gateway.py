@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import suppress
 
 from .._util.files import write_atomically
 from ..admin.connections import Access, AdminConnection
@@ -49,7 +49,7 @@ class Gateway:
 
         Otherwise a test's next write could be sent to such a node, and its client would be disconnected.
         """
-        with suppress(OperatorError), closing(AdminConnection(self.address, self._access)) as link:
+        with suppress(OperatorError), AdminConnection(self.address, self._access) as link:
             link.call("QUIT")
 
     def stop(self) -> None:

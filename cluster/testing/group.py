@@ -13,7 +13,7 @@ import sys
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from types import ModuleType, TracebackType
@@ -404,7 +404,7 @@ class Lifecycle(ABC):
         """
         group, expired = self._group, 0
         for index in filter(group.responsive, range(group.size)):
-            with closing(AdminConnection(group.links[index].address, group.access)) as link:
+            with AdminConnection(group.links[index].address, group.access) as link:
                 if link.call("ROLE")[0] == b"master":
                     for selected in each_database(link):
                         if keys and database in (None, selected):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import closing
-
 import click
 
 from ..._util import interrupts
@@ -103,7 +101,7 @@ def join_node(
 
 
 def _invite(operator: Operator, target: Target, topology: Topology, address: Address, primary: Member | None) -> Member:
-    with closing(AdminConnection(address, target.access)) as link, operator.console.status("joining"):
+    with AdminConnection(address, target.access) as link, operator.console.status("joining"):
         return add_node(topology, link, primary)
 
 
@@ -116,7 +114,7 @@ def _prepare(
         primary = topology.find(replica_of)
         if not primary.is_primary:
             raise OperatorError(f"{primary.address} is a replica, not a primary")
-    with closing(AdminConnection(address, target.access)) as link:
+    with AdminConnection(address, target.access) as link:
         member = read_member(link)
         require_empty(member)
         if replica and primary is None:
