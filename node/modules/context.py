@@ -114,7 +114,7 @@ class Context:
             return True
         # The pattern of `%R~*` matches all keys but the empty one, which matters only if that exists.
         wanted = prefix if prefix or self._caller.db.get_raw(b"") is not None else None
-        return user.allows_prefix(self._command, self._args, self.database, wanted, write=write)
+        return user.allows_keys(self._command, self._args, self.database, wanted, is_prefix=True, write=write)
 
     def check_prefix(self, prefix: bytes, *, write: bool = False) -> None:
         """Raise a `CommandError` with the code NOPERM, and add to the ACL log, unless `can_access_prefix` holds."""
@@ -125,7 +125,9 @@ class Context:
     def check_key(self, name: bytes, *, write: bool = False) -> None:
         """Like `check_prefix`, for one key that is not an argument of the command."""
         user = self._caller.user
-        if not (user.is_unrestricted or user.allows_key(self._command, self._args, self.database, name, write=write)):
+        if user.is_unrestricted:
+            return
+        if not user.allows_keys(self._command, self._args, self.database, name, is_prefix=False, write=write):
             self._services.users.log.add(self._caller, self._command, Reason.KEY, name, self.user)
             raise CommandError("No permissions to access a key", "NOPERM")
 

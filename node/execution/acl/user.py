@@ -153,21 +153,19 @@ class User:
             for selector in self.selectors
         )
 
-    def allows_prefix(
-        self, command: Command, args: list[bytes], database: int, prefix: bytes | None, *, write: bool
+    def allows_keys(
+        self, command: Command, args: list[bytes], database: int, name: bytes | None, *, is_prefix: bool, write: bool
     ) -> bool:
-        """Return whether one selector allows both the command and reading, or also writing, all keys with a prefix."""
-        wanted = _FULL if write else Permission.READ
-        return any(each.allows_prefix(prefix, wanted) for each in self._find_selectors(command, args, database))
+        """Return whether one selector allows both the command and reading, or also writing, a key or a whole prefix.
 
-    def allows_key(self, command: Command, args: list[bytes], database: int, key: bytes, *, write: bool) -> bool:
-        """Like `allows_prefix`, for one key."""
+        None stands for all non-empty keys.
+        """
         wanted = _FULL if write else Permission.READ
-        return any(each.allows_key(key, wanted) for each in self._find_selectors(command, args, database))
-
-    def _find_selectors(self, command: Command, args: list[bytes], database: int) -> list[Selector]:
-        """Return the selectors that allow the command, whatever its keys."""
-        return [each for each in self.selectors if each.denial(command, args, (), database) is None]
+        return any(
+            each.allows_prefix(name, wanted) if is_prefix or name is None else each.allows_key(name, wanted)
+            for each in self.selectors
+            if each.denial(command, args, (), database) is None
+        )
 
     def allows_any_command(self, *names: bytes) -> bool:
         """Return whether a selector allows one of these commands, whatever its keys, channels and databases."""
