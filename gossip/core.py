@@ -142,7 +142,7 @@ class ClusterCore:
         self.replay_protection = ReplayProtection(config, rng, clock, view, outbox, records, detector, self.blacklist)
         self.unsharded_databases = UnshardedDatabases(config, view, outbox, saved)
         self.membership = Membership(
-            config, rng, clock, view, outbox, registry, records, detector, health, self.blacklist, self.merger,
+            config, rng, clock, view, outbox, registry, records, health, self.blacklist, self.merger,
             self.replay_protection, self.unsharded_databases,
         )  # fmt: skip
         self.rediscovery = Rediscovery(config, clock, view, outbox, records, detector, health)

@@ -29,7 +29,6 @@ from ..model.config import ClusterConfig
 from ..model.interfaces import Rng
 from ..model.member import NEVER, Address, ClusterNode
 from ..model.messages import PING_PADDING, Evidence, Kind, Message, Rumor, RumorKind
-from ..model.prng import sample
 from ..model.view import SMALL_CLUSTER_MAX, ClusterView
 from ..state.broadcast import EAGER_ALL_MAX
 from ..state.clock import Clock
@@ -248,7 +247,7 @@ class Detector:
         """Probe one member, or all of them at the first sign of trouble."""
         self._begin_period(self._config.probe_period_ms)
         suspects = self._overdue(2 * self._config.probe_timeout_ms)
-        for node in sample(self._rng, [*suspects, *self._view.failed.values()], SUSPECT_PROBES_MAX):
+        for node in _sample(self._rng, [*suspects, *self._view.failed.values()], SUSPECT_PROBES_MAX):
             self.probe(node)
         if suspects or catch_up is not None:
             self.probe_voters()
@@ -261,10 +260,10 @@ class Detector:
         """Probe samples, which bounds both a suspect's incoming traffic and the cost of dead members."""
         self._begin_period(self.period_ms())
         suspects, failed = self._overdue(self._timeout_ms(2)), self._view.failed
-        for node in sample(self._rng, suspects, SUSPECT_PROBES_MAX):
+        for node in _sample(self._rng, suspects, SUSPECT_PROBES_MAX):
             self.probe(node)
         if failed and self._rng.random() < SMALL_CLUSTER_MAX * len(failed) / len(self._view.nodes):
-            self.probe(sample(self._rng, [*failed.values()], 1)[0])
+            self.probe(_sample(self._rng, [*failed.values()], 1)[0])
         if catch_up is not None:
             catch_up()
         elif suspects and any(node.failed for node in self._view.member_index.replicas_of(self._myself.id)):
@@ -290,7 +289,7 @@ class Detector:
     def probe_some(self, asked: list[ClusterNode], count: int = CATCH_UP_PROBES_MAX) -> None:
         """Probe up to `count` of those that have no outstanding probe."""
         others = [node for node in asked if node.id not in self.unanswered and node is not self._myself]
-        for node in sample(self._rng, others, min(count, CATCH_UP_PROBES_MAX)):
+        for node in _sample(self._rng, others, min(count, CATCH_UP_PROBES_MAX)):
             self.probe(node)
 
     def _overdue(self, silence_ms: float) -> list[ClusterNode]:
@@ -629,3 +628,11 @@ class Detector:
 
     def _relay(self, requester: ClusterNode, sequence: int, subject: ClusterNode, *, answered: bool) -> None:
         self._outbox.send_to(requester, Kind.RELAY, (sequence, bytes.fromhex(subject.id), answered))
+
+
+def _sample(rng: Rng, items: list[ClusterNode], count: int) -> list[ClusterNode]:
+    """Return `count` random items, or the list itself if it has no more than that."""
+    if len(items) <= count:
+        return items
+    pool = list(items)
+    return [pool.pop(rng.randrange(len(pool))) for _ in range(count)]

@@ -13,7 +13,6 @@ from struct import Struct
 from typing import Any
 
 from ..detection.cluster_state import Health
-from ..detection.detector import Detector
 from ..model import slot_set
 from ..model.config import ClusterConfig
 from ..model.errors import Dropped
@@ -61,7 +60,7 @@ class Membership:
 
     def __init__(
         self, config: ClusterConfig, rng: Rng, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry,
-        records: Records, detector: Detector, health: Health, blacklist: Blacklist, merger: Merger,
+        records: Records, health: Health, blacklist: Blacklist, merger: Merger,
         replay_protection: ReplayProtection, unsharded_databases: UnshardedDatabases,
     ) -> None:  # fmt: skip
         self._config = config
@@ -71,7 +70,6 @@ class Membership:
         self._outbox = outbox
         self._registry = registry
         self._records = records
-        self._detector = detector
         self._health = health
         self._blacklist = blacklist
         self._merger = merger

@@ -15,9 +15,9 @@ from pyredis_cluster.gossip.model.effects import Persist, Send, Sync
 from pyredis_cluster.gossip.model.errors import ClusterError, Dropped
 from pyredis_cluster.gossip.model.member import Address, unpack_record
 from pyredis_cluster.gossip.model.messages import Keyring, decode, encode
-from pyredis_cluster.gossip.model.prng import Prng
 from pyredis_cluster.gossip.model.slot_set import range_mask
 
+from tests.simulator.prng import Prng
 from tests.support.cores import FakeReplication, address, record
 from tests.support.senseless import Forger
 

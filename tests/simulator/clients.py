@@ -5,9 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from pyredis_cluster.gossip.model.prng import Prng
-
 from .journal import KEY_SLOTS, MISSING, Entry, Value, keys_in
+from .prng import Prng
 
 if TYPE_CHECKING:
     from pyredis_cluster.gossip.core import ClusterCore

@@ -19,7 +19,6 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import Effect, Send
 from pyredis_cluster.gossip.model.messages import KIND_NAMES, Kind, Message
-from pyredis_cluster.gossip.model.prng import Prng, mixed
 
 from .assembly import assemble
 from .audits import Audits
@@ -33,6 +32,7 @@ from .ledger import Ledger
 from .moves import STEP_MS, SlotMove
 from .network import Network
 from .operator import Operator
+from .prng import Prng, mixed
 from .replication import FULL_SYNC_MS, LAGS_MS
 
 RECOVERY_MAX_MS = 45_000.0

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from pyredis_cluster.gossip.model.effects import Persist
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.nodes_conf import load
-from pyredis_cluster.gossip.model.prng import Prng
 
 from .journal import Entry
+from .prng import Prng
 
 
 class DataFiles(NamedTuple):

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 
-from pyredis_cluster.gossip.model.prng import Prng
+from .prng import Prng
 
 DATAGRAM_FAULTS = ("loss", "duplication", "reordering", "delay")
 """The faults whose rate is a probability per datagram."""

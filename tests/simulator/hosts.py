@@ -14,13 +14,13 @@ from pyredis_cluster.gossip.model.interfaces import LocalReplication, OpenSlot
 from pyredis_cluster.gossip.model.member import Address, NodeRecord, random_id
 from pyredis_cluster.gossip.model.messages import Message
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
-from pyredis_cluster.gossip.model.prng import Prng
 from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS, mask_of
 
 from .clients import Clients
 from .cpu import Process
 from .disk import DataFiles, NodesFile
 from .journal import KEY_SLOTS, MISSING, Entry, Value
+from .prng import Prng
 from .purge import Purge
 from .replication import Replication
 

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from pyredis_cluster.gossip.model.effects import Persist
-from pyredis_cluster.gossip.model.prng import Prng
 
 from . import key_moves
 from .faults import ScheduledFault
 from .journal import KEY_SLOTS, KEYS
 from .moves import SlotMove
+from .prng import Prng
 
 if TYPE_CHECKING:
     from pyredis_cluster.gossip.core import ClusterCore

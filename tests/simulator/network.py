@@ -27,10 +27,10 @@ from pyredis_cluster.gossip.model.messages import (
     encode,
     rumor_size,
 )
-from pyredis_cluster.gossip.model.prng import WORD_BITS, Prng
 
 from .cpu import RECEIVE_MS, RUMOR_MS, SEND_MS
 from .faults import DATAGRAM_FAULTS, Faults
+from .prng import WORD_BITS, Prng
 
 if TYPE_CHECKING:
     from .cluster import Simulation

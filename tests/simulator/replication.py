@@ -6,9 +6,9 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from pyredis_cluster.gossip.model.member import NodeRecord
-from pyredis_cluster.gossip.model.prng import Prng
 
 from .journal import Entry
+from .prng import Prng
 
 if TYPE_CHECKING:
     from pyredis_cluster.gossip.core import ClusterCore

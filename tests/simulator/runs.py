@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from pyredis_cluster.gossip.model.config import ClusterConfig
-from pyredis_cluster.gossip.model.prng import Prng
 
 from .cluster import Report, Simulation
 from .faults import Faults, ScheduledFault, draw_schedule, parse
+from .prng import Prng
 from .shrinking import shrink
 
 MINUTE_MS = 60_000.0

@@ -13,8 +13,9 @@ from pyredis_cluster.gossip.model.member import Address, NodeRecord
 from pyredis_cluster.gossip.model.messages import Kind, Message, Rumor
 from pyredis_cluster.gossip.model.nodes_conf import SavedState
 from pyredis_cluster.gossip.model.position import CAN_LEAD, INTACT, CopyStatus, shard_tag
-from pyredis_cluster.gossip.model.prng import Prng
 from pyredis_cluster.gossip.state.outbox import FIRST_SEQUENCE
+
+from tests.simulator.prng import Prng
 
 T = TypeVar("T")
 

@@ -15,8 +15,8 @@ from pyredis_cluster.gossip.model.effects import Resolve, Send, Sync
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.messages import Keyring, Kind, RumorKind, decode, encode
 from pyredis_cluster.gossip.model.nodes_conf import initial_text, load
-from pyredis_cluster.gossip.model.prng import Prng
 
+from tests.simulator.prng import Prng
 from tests.support.cores import Bench, FakeReplication, record
 
 STEP_MS = 20

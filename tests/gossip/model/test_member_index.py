@@ -7,8 +7,8 @@ from typing import Any
 
 from pyredis_cluster.gossip.model.member import LEARNER, ClusterNode
 from pyredis_cluster.gossip.model.member_index import MemberIndex
-from pyredis_cluster.gossip.model.prng import Prng
 
+from tests.simulator.prng import Prng
 from tests.support.cores import address, record
 
 

@@ -15,8 +15,8 @@ from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.member import LEARNER, WITNESS
 from pyredis_cluster.gossip.model.nodes_conf import load
 from pyredis_cluster.gossip.model.position import Position
-from pyredis_cluster.gossip.model.prng import Prng
 
+from tests.simulator.prng import Prng
 from tests.support.cores import Bench, FakeReplication, record
 
 REDIS_FILE = """\

@@ -17,8 +17,8 @@ from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import Send
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.messages import Keyring, Kind, decode, encode
-from pyredis_cluster.gossip.model.prng import Prng
 
+from tests.simulator.prng import Prng
 from tests.support.cores import FakeReplication, of_type, record
 from tests.support.processes import Processes, wait_until
 from tests.support.senseless import Forger

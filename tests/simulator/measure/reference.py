@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from math import ceil, log, log10
 
-from pyredis_cluster.gossip.model.prng import Prng
+from ..prng import Prng
 
 REDIS_NODE_TIMEOUT_S = 15.0
 REDIS_HEADER_BYTES = 2256

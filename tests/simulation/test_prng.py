@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from itertools import pairwise
 
-from pyredis_cluster.gossip.model.prng import WORD_BITS, Prng
+from tests.simulator.prng import WORD_BITS, Prng
 
 
 def test_seed_gives_a_fixed_sequence() -> None:

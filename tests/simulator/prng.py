@@ -8,12 +8,7 @@ from __future__ import annotations
 
 from collections.abc import MutableSequence
 from hashlib import shake_128
-from typing import TYPE_CHECKING, Any, Final, TypeVar
-
-if TYPE_CHECKING:
-    from .interfaces import Rng
-
-T = TypeVar("T")
+from typing import Any, Final
 
 WORD_BITS: Final = 30
 _MASK: Final = (1 << WORD_BITS) - 1
@@ -64,11 +59,3 @@ class Prng:
         for last in range(len(items) - 1, 0, -1):
             other = self.randrange(last + 1)
             items[last], items[other] = items[other], items[last]
-
-
-def sample(rng: Rng, items: list[T], count: int) -> list[T]:
-    """Return `count` random items, or the list itself if it has no more than that."""
-    if len(items) <= count:
-        return items
-    pool = list(items)
-    return [pool.pop(rng.randrange(len(pool))) for _ in range(count)]
