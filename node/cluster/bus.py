@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import trio
 from pyredis_cluster.gossip.core import BATCH_MAX, LATE_MS, ClusterCore
@@ -64,7 +64,6 @@ from .streams import BusStreams
 
 log = logging.getLogger("pyredis")
 
-T = TypeVar("T")
 STALE_EPOCH = "STALEEPOCH"
 """The error code for a claim under an epoch that is no longer the highest. The source can retry with a later one."""
 NODE_TIMEOUT_MIN_MS = 20
@@ -386,11 +385,6 @@ class Bus(LocalReplication):
             raise CommandError(str(error), STALE_EPOCH if isinstance(error, StaleEpoch) else None) from None
         finally:
             self.apply_effects()
-
-    def operate(self, operation: Callable[[], T]) -> T:
-        """Run an operation on the core. See `changing`."""
-        with self.changing():
-            return operation()
 
     def _update_halt(self) -> None:
         """Freeze the data and the journal while this primary cannot commit writes, or may lack some."""

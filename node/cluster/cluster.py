@@ -151,7 +151,8 @@ class Cluster:
         """Keep this node from replacing its primary while it is shutting down."""
         self.core.copies.is_shutting_down = is_shutting_down
         if is_shutting_down:
-            self.bus.operate(self.core.election.cancel_manual)
+            with self.bus.changing() as core:
+                core.election.cancel_manual()
 
     def set_stopped(self, *, is_stopped: bool) -> None:
         """Announce that this node is about to exit. On a primary, a complete copy of its data must remain."""
@@ -205,11 +206,13 @@ class Cluster:
         """
         if not self.can_hand_off():
             return 0
-        return self.bus.operate(lambda: admin.reserve_epoch(self.core, node_id, self.bus.now_ms()))
+        with self.bus.changing() as core:
+            return admin.reserve_epoch(core, node_id, self.bus.now_ms())
 
     def claim_slots(self, slots: Iterable[int], epoch: int) -> None:
         """Claim `slots` under `epoch`, or raise CommandError. The code STALE_EPOCH asks for a later epoch."""
-        self.bus.operate(lambda: admin.claim_slots(self.core, slot_set.mask_of(slots), epoch, self.bus.now_ms()))
+        with self.bus.changing() as core:
+            admin.claim_slots(core, slot_set.mask_of(slots), epoch, self.bus.now_ms())
 
     def my_record(self) -> bytes:
         """Return this node's packed bus record."""
@@ -223,7 +226,8 @@ class Cluster:
             return False
         if record.id != node_id:
             return False
-        self.bus.operate(lambda: admin.apply_claim(self.core, record, self.bus.now_ms()))
+        with self.bus.changing() as core:
+            admin.apply_claim(core, record, self.bus.now_ms())
         return self.is_owned_by(slots, node_id)
 
     def apply_release(self, data: bytes) -> None:
@@ -232,8 +236,10 @@ class Cluster:
             record = unpack_record(data)
         except Dropped:
             raise CommandError("Invalid node record") from None
-        self.bus.operate(lambda: admin.apply_release(self.core, record, self.bus.now_ms()))
+        with self.bus.changing() as core:
+            admin.apply_release(core, record, self.bus.now_ms())
 
     def take_back_slots(self) -> bool:
         """Try to override any unannounced claim on this node's slots. Repeat the call until it returns True."""
-        return self.bus.operate(lambda: admin.take_back_slots(self.core, self.bus.now_ms()))
+        with self.bus.changing() as core:
+            return admin.take_back_slots(core, self.bus.now_ms())

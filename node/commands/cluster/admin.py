@@ -79,7 +79,8 @@ def meet(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         if bus_port is None:
             raise CommandError(f"Invalid bus port specified: {as_text(args[4])}")
     host = as_text(args[2])
-    cluster.bus.operate(lambda: admin.meet(cluster.core, host, port, bus_port, cluster.bus.now_ms()))
+    with cluster.bus.changing() as core:
+        admin.meet(core, host, port, bus_port, cluster.bus.now_ms())
     return OK
 
 
@@ -115,9 +116,8 @@ def replicate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     has_keys = _has_keys(client)
-    cluster.bus.operate(
-        lambda: admin.replicate(cluster.core, as_text(args[2]), has_keys=has_keys, now_ms=cluster.bus.now_ms())
-    )
+    with cluster.bus.changing() as core:
+        admin.replicate(core, as_text(args[2]), has_keys=has_keys, now_ms=cluster.bus.now_ms())
     return OK
 
 
@@ -136,7 +136,8 @@ def failover(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         raise SyntaxError_
     if not mode and server.state.is_replica and (rejection := server.append_only.rejection) is not None:
         raise rejection
-    cluster.bus.operate(lambda: admin.failover(cluster.core, mode.decode(), cluster.bus.now_ms()))
+    with cluster.bus.changing() as core:
+        admin.failover(core, mode.decode(), cluster.bus.now_ms())
     return OK
 
 
@@ -154,8 +155,9 @@ def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if mode not in (b"hard", b"soft"):
         raise SyntaxError_
     hard, has_keys = mode == b"hard", _has_keys(client)
-    cluster.bus.operate(lambda: admin.require_spare_replica(cluster.core))
-    cluster.bus.operate(lambda: admin.reset(cluster.core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
+    with cluster.bus.changing() as core:
+        admin.require_spare_replica(core)
+        admin.reset(core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms())
     for database in server.keyspace.databases:
         if database.metadata.version:  # The next cluster would otherwise adopt it, unless it has its own.
             metadata.replace(database, metadata.Metadata(), server.journal)
@@ -170,7 +172,8 @@ def bump_epoch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     cluster = server.cluster
-    bumped = cluster.bus.operate(lambda: admin.bump_epoch(cluster.core, cluster.bus.now_ms()))
+    with cluster.bus.changing() as core:
+        bumped = admin.bump_epoch(core, cluster.bus.now_ms())
     return simple(b"%b %d" % (b"BUMPED" if bumped else b"STILL", cluster.core.myself.config_epoch))
 
 
@@ -183,7 +186,8 @@ def set_config_epoch(server: DataNode, client: Client, args: list[bytes]) -> byt
     """
     cluster = server.cluster
     epoch = parse_integer(args[2])
-    cluster.bus.operate(lambda: admin.set_config_epoch(cluster.core, epoch, cluster.bus.now_ms()))
+    with cluster.bus.changing() as core:
+        admin.set_config_epoch(core, epoch, cluster.bus.now_ms())
     return OK
 
 
@@ -205,12 +209,14 @@ def save_config(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
 
 def _add(cluster: Cluster, slots: list[int]) -> bytes:
-    cluster.bus.operate(lambda: admin.add_slots(cluster.core, slots, cluster.bus.now_ms()))
+    with cluster.bus.changing() as core:
+        admin.add_slots(core, slots, cluster.bus.now_ms())
     return OK
 
 
 def _delete(cluster: Cluster, slots: list[int]) -> bytes:
-    cluster.bus.operate(lambda: admin.del_slots(cluster.core, slots, cluster.bus.now_ms()))
+    with cluster.bus.changing() as core:
+        admin.del_slots(core, slots, cluster.bus.now_ms())
     return OK
 
 
@@ -263,7 +269,8 @@ def flush_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     has_keys = _has_keys(client)
-    cluster.bus.operate(lambda: admin.flush_slots(cluster.core, has_keys=has_keys, now_ms=cluster.bus.now_ms()))
+    with cluster.bus.changing() as core:
+        admin.flush_slots(core, has_keys=has_keys, now_ms=cluster.bus.now_ms())
     for database in server.keyspace.databases:
         if database.metadata.version:  # The next cluster would otherwise adopt it, unless it has its own.
             metadata.replace(database, metadata.Metadata(), server.journal)
@@ -281,19 +288,22 @@ def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     core = cluster.core
-    cluster.bus.operate(lambda: admin.require_primary(core))
+    with cluster.bus.changing():
+        admin.require_primary(core)
     slot = parse_slot(args[2])
     action = args[3].lower()
     node_id = as_text(args[4]) if len(args) == 5 else ""
     if action == b"stable" and len(args) == 4:
         if slot in core.slot_map.importing:
             _require_no_keys_in_other_databases(client, slot)
-        cluster.bus.operate(lambda: admin.set_slot_stable(core, slot))
+        with cluster.bus.changing():
+            admin.set_slot_stable(core, slot)
     elif action == b"migrating" and len(args) == 5:
         return cluster.run_when_answered(client, args, lambda: _start_migrating(server, slot, node_id))
     elif action == b"importing" and len(args) == 5:
         server.migrations.require_no_leftovers(slot)
-        cluster.bus.operate(lambda: admin.set_slot_importing(core, slot, node_id))
+        with cluster.bus.changing():
+            admin.set_slot_importing(core, slot, node_id)
     elif action == b"node" and len(args) == 5:
         # Without a live owner, the leftover keys are the only copy, and adopting them is what the operator wants.
         if node_id == core.myself.id and cluster.is_foreign(slot):

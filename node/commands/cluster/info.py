@@ -55,7 +55,8 @@ def nodes(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
 def _replicas(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     cluster = server.cluster
-    node = cluster.bus.operate(lambda: admin.require_node(cluster.core, as_text(args[2])))
+    with cluster.bus.changing() as core:
+        node = admin.require_node(core, as_text(args[2]))
     if not node.is_primary:
         raise CommandError("The specified node is not a master")
     replicas = cluster.core.member_index.replicas_of(node.id)
@@ -93,7 +94,8 @@ def count_failure_reports(server: DataNode, client: Client, args: list[bytes]) -
     Complexity: O(N) where N is the number of failure reports
     """
     cluster = server.cluster
-    node = cluster.bus.operate(lambda: admin.require_node(cluster.core, as_text(args[2])))
+    with cluster.bus.changing() as core:
+        node = admin.require_node(core, as_text(args[2]))
     return integer(cluster.core.detector.report_count(node))
 
 
