@@ -205,19 +205,19 @@ class AsyncioBackend:
             except ClientError as error:
                 batch.error, batch.replies = error, wire.replies
 
-    async def listen(self, links: list[PushConnection], timeout_ms: float) -> None:
-        for link in links:
-            link.send()
-        if not any(link.wire.closed for link in links):
+    async def listen(self, connections: list[PushConnection], timeout_ms: float) -> None:
+        for connection in connections:
+            connection.send()
+        if not any(connection.wire.closed for connection in connections):
             ready = asyncio.get_running_loop().create_future()
             with ExitStack() as watches:
-                for link in links:
-                    assert isinstance(link.wire, AsyncioWire)
-                    watches.enter_context(link.wire.watch(ready))
+                for connection in connections:
+                    assert isinstance(connection.wire, AsyncioWire)
+                    watches.enter_context(connection.wire.watch(ready))
                 await asyncio.wait([ready], timeout=None if timeout_ms == inf else timeout_ms / 1000)
-        for link in links:
-            if link.error is None:
-                link.receive()
+        for connection in connections:
+            if connection.error is None:
+                connection.receive()
 
 
 async def _connect(host: str, port: int, options: ClientOptions) -> socket.socket | TlsSocket:

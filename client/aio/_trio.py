@@ -94,19 +94,19 @@ class TrioBackend:
             for wire, batch in exchanges:
                 nursery.start_soon(finish_one, wire, batch)
 
-    async def listen(self, links: list[PushConnection], timeout_ms: float) -> None:
-        for link in links:
-            link.send()
-        if not any(link.wire.closed for link in links):
+    async def listen(self, connections: list[PushConnection], timeout_ms: float) -> None:
+        for connection in connections:
+            connection.send()
+        if not any(connection.wire.closed for connection in connections):
             with trio.move_on_after(timeout_ms / 1000):
                 async with trio.open_nursery() as nursery:
-                    for link in links:
-                        nursery.start_soon(_wait, trio.lowlevel.wait_readable, link, nursery.cancel_scope)
-                        if link.wire.wants_write:
-                            nursery.start_soon(_wait, trio.lowlevel.wait_writable, link, nursery.cancel_scope)
-        for link in links:
-            if link.error is None:
-                link.receive()
+                    for connection in connections:
+                        nursery.start_soon(_wait, trio.lowlevel.wait_readable, connection, nursery.cancel_scope)
+                        if connection.wire.wants_write:
+                            nursery.start_soon(_wait, trio.lowlevel.wait_writable, connection, nursery.cancel_scope)
+        for connection in connections:
+            if connection.error is None:
+                connection.receive()
 
 
 async def _detach_socket(stream: trio.SocketStream, host: str, tls: ssl.SSLContext | None) -> socket.socket | TlsSocket:
@@ -158,9 +158,9 @@ async def _send_and_receive(wire: Wire) -> None:
         raise failures[0]
 
 
-async def _wait(until: Callable[[Any], Awaitable[None]], link: PushConnection, others: trio.CancelScope) -> None:
+async def _wait(until: Callable[[Any], Awaitable[None]], connection: PushConnection, others: trio.CancelScope) -> None:
     with suppress(trio.ClosedResourceError):  # closed by another task; `receive` reports it
-        await until(link.wire.sock)
+        await until(connection.wire.sock)
     others.cancel()
 
 

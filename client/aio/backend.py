@@ -43,5 +43,5 @@ class Backend(Protocol):
     async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
         """Complete several exchanges concurrently, and store the replies or error in each batch."""
 
-    async def listen(self, links: list[PushConnection], timeout_ms: float) -> None:
+    async def listen(self, connections: list[PushConnection], timeout_ms: float) -> None:
         """Perform the `Listen` effect. Cancellation loses no data."""

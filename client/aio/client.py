@@ -137,7 +137,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
                 yield key
 
     async def _close(self) -> None:
-        await self.run(self.operations.close_links())
+        await self.run(self.operations.close_connections())
         self._pools.close()
 
     async def aclose(self) -> None:
@@ -191,17 +191,17 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
         elif isinstance(effect, Retain):
             self._pools.retain(effect.addresses)
         elif isinstance(effect, Listen):
-            await self._backend.listen(effect.links, effect.timeout_ms)
+            await self._backend.listen(effect.connections, effect.timeout_ms)
         elif isinstance(effect, Send):
-            for link in effect.links:
-                link.send()
+            for connection in effect.connections:
+                connection.send()
         elif isinstance(effect, Open):
             try:
-                effect.link = await self._pools.open_link(effect.address)
+                effect.connection = await self._pools.open_push_connection(effect.address)
             except ClientError as error:
                 effect.error = error
         elif isinstance(effect, Close):
-            effect.link.wire.close()
+            effect.connection.wire.close()
 
     async def _exchange_one(self, batch: Batch) -> None:
         connection = batch.lease
@@ -322,8 +322,8 @@ class AsyncPubSub(SubscriberCore):
     async def aclose(self) -> None:
         """Close the subscriber. In another task, `listen` ends and `get_message` returns None."""
         self._listener.closed = True
-        for link in self._listener.links():
-            link.wire.close()
+        for connection in self._listener.connections():
+            connection.wire.close()
         await self._client._backend.checkpoint()
 
     async def __aenter__(self) -> Self:

@@ -48,7 +48,7 @@ class TaskPools(Pools[Semaphore]):
             raise
         return True
 
-    async def open_link(self, address: Address) -> PushConnection:
+    async def open_push_connection(self, address: Address) -> PushConnection:
         """Open a push connection outside the pools."""
         return PushConnection(address, await self._open(address))
 

@@ -1,7 +1,7 @@
 """Client-side caching of single-key reads.
 
-Each node sends invalidations on a dedicated link (CLIENT TRACKING with REDIRECT). A cached reply is served only after
-that link has been drained, and is stored only if its key was not invalidated while the read was in flight.
+Each node sends invalidations on a dedicated connection (CLIENT TRACKING with REDIRECT). A cached reply is served
+only after that has been drained, and is stored only if its key was not invalidated while the read was in flight.
 """
 
 from __future__ import annotations
@@ -114,13 +114,13 @@ class ReplyCache:
 
 
 class Tracker:
-    """A cache and the links that keep it valid. Call its methods while holding `lock`."""
+    """A cache and the connections that keep it valid. Call its methods while holding `lock`."""
 
     def __init__(self, router: Router, clock_ms: Callable[[], float], settings: CacheSettings) -> None:
         self.lock = Lock()
         self.cache = ReplyCache(settings)
-        self.links: dict[Address, tuple[PushConnection, bytes]] = {}
-        """Each node's invalidation link, and the CLIENT TRACKING command that redirects to it."""
+        self.connections: dict[Address, tuple[PushConnection, bytes]] = {}
+        """Each node's invalidation connection, and the CLIENT TRACKING command that redirects to it."""
         self._router = router
         self._clock_ms = clock_ms
         self._trusted_until_ms: dict[Address, float] = {}
@@ -148,13 +148,13 @@ class Tracker:
         return entry if self.cache.get(name) is entry else None
 
     def _apply_invalidations(self, address: Address) -> None:
-        link, _ = self.links[address]
+        connection, _ = self.connections[address]
         try:
-            link.has_activity = True
-            while link.has_activity:  # This ends, because the node invalidates a key only once per read.
-                link.has_activity = False
-                link.receive()
-            replies, link.incoming = link.incoming, []
+            connection.has_activity = True
+            while connection.has_activity:  # This ends, because the node invalidates a key only once per read.
+                connection.has_activity = False
+                connection.receive()
+            replies, connection.incoming = connection.incoming, []
             for reply in replies:
                 keys = _parse_invalidation(reply)
                 if keys is None:
@@ -162,19 +162,21 @@ class Tracker:
                 else:
                     self.cache.drop_keys(keys)
         except BaseException:  # A signal handler has raised it, and invalidations may have been lost.
-            self._drop_link(address)
-            link.wire.close()
+            self._drop_connection(address)
+            connection.wire.close()
             raise
-        if link.error is not None:
-            self._drop_link(address)
+        if connection.error is not None:
+            self._drop_connection(address)
 
-    def _drop_link(self, address: Address) -> None:
+    def _drop_connection(self, address: Address) -> None:
         self.cache.drop_node(address)
-        del self.links[address]
+        del self.connections[address]
 
     def add_pending(self, name: tuple[bytes, ...], entry: Entry, tracking: bytes) -> None:
         """Add a placeholder for a read that is about to be sent."""
-        if (known := self.links.get(entry.address)) is not None and known[1] is tracking:  # The link is still open.
+        if (known := self.connections.get(entry.address)) is not None and known[
+            1
+        ] is tracking:  # The connection is still open.
             self.cache.add(name, entry)
 
     def complete_pending(self, name: tuple[bytes, ...], entry: Entry, request: Request, sent_ms: float) -> None:
@@ -194,11 +196,11 @@ class Tracker:
                 self.cache.flush()
             self.cache.drop_keys(command.args[1:])
 
-    def take_links(self) -> list[PushConnection]:
-        """Empty the cache, and return the links for the caller to close."""
+    def take_connections(self) -> list[PushConnection]:
+        """Empty the cache, and return the connections for the caller to close."""
         self.cache.flush()
-        links, self.links = self.links, {}
-        return [link for link, _ in links.values()]
+        connections, self.connections = self.connections, {}
+        return [connection for connection, _ in connections.values()]
 
 
 class CachingOperations(Operations):
@@ -265,38 +267,38 @@ class CachingOperations(Operations):
         return command.result(request.reply)
 
     def _ensure_tracking(self, address: Address) -> Operation[bytes | None]:
-        """Return the CLIENT TRACKING command for a node, opening its invalidation link if needed."""
+        """Return the CLIENT TRACKING command for a node, opening its invalidation connection if needed."""
         tracker = self._trackers.get()
-        known = tracker.links.get(address)
+        known = tracker.connections.get(address)
         if known is not None:
             return known[1]
         opening = Open(address)
         yield opening
-        link = opening.link
-        if link is None:
+        connection = opening.connection
+        if connection is None:
             return None
-        link.outgoing = encode_command([b"CLIENT", b"ID"]) + encode_command([b"SUBSCRIBE", INVALIDATIONS])
-        while link.error is None and len(link.incoming) < 2:
-            yield Listen([link], self.router.options.request_timeout_ms)
-            if not link.has_activity:
+        connection.outgoing = encode_command([b"CLIENT", b"ID"]) + encode_command([b"SUBSCRIBE", INVALIDATIONS])
+        while connection.error is None and len(connection.incoming) < 2:
+            yield Listen([connection], self.router.options.request_timeout_ms)
+            if not connection.has_activity:
                 break
-            link.has_activity = False
-        if link.error is not None or len(link.incoming) < 2 or not isinstance(link.incoming[0], int):
-            yield Close(link)
+            connection.has_activity = False
+        if connection.error is not None or len(connection.incoming) < 2 or not isinstance(connection.incoming[0], int):
+            yield Close(connection)
             return None
-        client_id = b"%d" % link.incoming[0]
-        link.incoming = link.incoming[2:]
+        client_id = b"%d" % connection.incoming[0]
+        connection.incoming = connection.incoming[2:]
         tracking = encode_command([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", client_id])
-        other = call_locked(tracker.lock, lambda: tracker.links.setdefault(address, (link, tracking)))
-        if other[0] is not link:  # another thread or task was faster
-            yield Close(link)
+        other = call_locked(tracker.lock, lambda: tracker.connections.setdefault(address, (connection, tracking)))
+        if other[0] is not connection:  # another thread or task was faster
+            yield Close(connection)
         return other[1]
 
-    def close_links(self) -> Operation[None]:
-        """Close the invalidation links and empty the cache."""
+    def close_connections(self) -> Operation[None]:
+        """Close the invalidation connections and empty the cache."""
         tracker = self._trackers.get()
-        for link in call_locked(tracker.lock, tracker.take_links):
-            yield Close(link)
+        for connection in call_locked(tracker.lock, tracker.take_connections):
+            yield Close(connection)
 
 
 def _is_single_key_read(spec: CommandSpec) -> bool:

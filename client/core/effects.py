@@ -80,33 +80,33 @@ class Retain:
 
 @dataclass(slots=True)
 class Open:
-    """Open a push connection outside the pool, and store it in `link`."""
+    """Open a push connection outside the pool, and store it in `connection`."""
 
     address: Address
-    link: PushConnection | None = None
+    connection: PushConnection | None = None
     error: ClientError | None = None
 
 
 @dataclass(slots=True)
 class Listen:
-    """Flush the links, and wait until one of them receives data or fails."""
+    """Flush the connections, and wait until one of them receives data or fails."""
 
-    links: list[PushConnection]
+    connections: list[PushConnection]
     timeout_ms: float
 
 
 @dataclass(slots=True)
 class Send:
-    """Flush the links as far as possible without blocking."""
+    """Flush the connections as far as possible without blocking."""
 
-    links: list[PushConnection]
+    connections: list[PushConnection]
 
 
 @dataclass(slots=True)
 class Close:
-    """Close the link."""
+    """Close the connection."""
 
-    link: PushConnection
+    connection: PushConnection
 
 
 Effect = Exchange | Sleep | Lease | Release | Retain | Open | Listen | Send | Close

@@ -78,8 +78,8 @@ class Operations:
     def invalidate(self, commands: Iterable[Command]) -> None:
         """Drop cached replies for the keys of commands that have run. Does nothing without a cache."""
 
-    def close_links(self) -> Operation[None]:
-        """Close the cache's invalidation links. Does nothing without a cache."""
+    def close_connections(self) -> Operation[None]:
+        """Close the cache's invalidation connections. Does nothing without a cache."""
         yield from ()
 
     # Topology

@@ -52,9 +52,9 @@ class Listener:
         copy.state, copy.closed = self.state.copy_topics(), self.closed
         return copy
 
-    def links(self) -> list[PushConnection]:
+    def connections(self) -> list[PushConnection]:
         """Return the open connections."""
-        return [connection.link for connection in [*self.state.connections.values()]]
+        return [connection.push for connection in [*self.state.connections.values()]]
 
     def subscribe(self, topics: Sequence[Topic]) -> Operation[None]:
         """Subscribe and wait for the confirmations, unless MESSAGES_WAITING_MAX messages are unread.
@@ -77,7 +77,7 @@ class Listener:
     def unsubscribe(self, topics: Sequence[Topic], *prefixes: bytes) -> Operation[None]:
         """Unsubscribe from `topics`, or if that is empty, from all topics with one of `prefixes`."""
         self.state.drop(topics or [topic for prefix in prefixes for topic in self.state.topics(prefix)])
-        yield Send(self.links())
+        yield Send(self.connections())
 
     def next_message(self, timeout_ms: float) -> Operation[Message | None]:
         """Return the next message, or None on timeout or without subscriptions."""
@@ -101,7 +101,7 @@ class Listener:
         for connection in [*state.connections.values()]:
             if not connection.groups and not connection.pending:
                 state.remove_connection(connection)
-                yield Close(connection.link)
+                yield Close(connection.push)
         connections = [*state.connections.values()]
         waits_ms = [until_ms, *[group.retry_at_ms for group in state.unassigned]]
         for connection in connections:
@@ -110,7 +110,7 @@ class Listener:
             waits_ms.append(connection.due_ms)
         pause_ms = 0.0 if self._failures or self.closed else max(min(waits_ms) - clock_ms(), 0.0)
         if connections:
-            yield Listen([connection.link for connection in connections], pause_ms)
+            yield Listen([connection.push for connection in connections], pause_ms)
         elif pause_ms:
             yield Sleep(pause_ms)
         for connection in connections:
@@ -120,7 +120,7 @@ class Listener:
             raise failures[0]
 
     def _silence_max_ms(self, connection: NodeConnection) -> float:
-        """Return how long to wait for a pending reply, or before an idle link gets a PING."""
+        """Return how long to wait for a pending reply, or before an idle connection gets a PING."""
         options = self._router.options
         if connection.pending or not options.health_check_interval:
             return options.request_timeout_ms
@@ -129,7 +129,7 @@ class Listener:
     # Choosing nodes
 
     def _assign_node(self, group: Group) -> Operation[None]:
-        """Subscribe a group on its node, reusing an open link if there is one."""
+        """Subscribe a group on its node, reusing an open connection if there is one."""
         state, router, clock_ms = self.state, self._router, self._operations.clock_ms
         if router.has_slot_map:
             yield from self._operations.refresh_if_due()
@@ -143,13 +143,13 @@ class Listener:
         if connection is None:
             opening = Open(address)
             yield opening
-            if opening.link is None:
-                assert opening.error is not None, "the driver must return a link or an error"
+            if opening.connection is None:
+                assert opening.error is not None, "the driver must return a connection or an error"
                 self._retry_or_fail(group, opening.error)
                 return
-            connection = NodeConnection(opening.link)
+            connection = NodeConnection(opening.connection)
             if self.closed:
-                yield Close(connection.link)
+                yield Close(connection.push)
                 return
             state.connections[address] = connection
         request.target = address
@@ -158,7 +158,7 @@ class Listener:
     def _request(self, group: Group) -> Request:
         """Return the request that tracks a group's redirects and retries, creating it if needed."""
         if group.request is None:
-            target: Address | None = None if group.connection is None else group.connection.link.address
+            target: Address | None = None if group.connection is None else group.connection.push.address
             slot = key_slot(CHANNELS_KEY) if group.slot is None and self._router.is_ring else group.slot
             group.request = Request(b"", slot=slot, fixed=self._node, replica=True, repeatable=True)
             group.request.target = target
@@ -182,12 +182,12 @@ class Listener:
     # Receiving
 
     def _process_input(self, connection: NodeConnection) -> Operation[None]:
-        """Process a link's input. A silent link gets a PING, and is dropped if it stays silent."""
-        link = connection.link
+        """Process a connection's input. A silent one gets a PING, and is dropped if it stays silent."""
+        push = connection.push
         limit_ms = self._router.options.request_timeout_ms
         now_ms = self._operations.clock_ms()
-        replies, link.incoming = link.incoming, []
-        error = link.error
+        replies, push.incoming = push.incoming, []
+        error = push.error
         try:
             for reply in replies:
                 rejection = self.state.on_reply(connection, reply)
@@ -195,14 +195,14 @@ class Listener:
                     self._on_rejection(connection, rejection)
         except ClientError as ended:
             error = ended
-        if link.has_activity:
-            link.has_activity = False
+        if push.has_activity:
+            push.has_activity = False
             connection.due_ms = None
         elif error is None and connection.due_ms is not None and now_ms >= connection.due_ms:
-            host, port = link.address
+            host, port = push.address
             if connection.pending:
                 error = RequestTimeoutError(f"no reply from {host}:{port} within {limit_ms:.0f} ms")
-            elif not (yield from self._is_member(link.address)):
+            elif not (yield from self._is_member(push.address)):
                 error = ConnectionLostError(f"{host}:{port} no longer serves any slots")
             else:
                 connection.send_command(b"PING")
@@ -220,7 +220,7 @@ class Listener:
         """Reroute a group after a routing error, or drop its topics after any other error.
 
         Raises:
-            ResponseError: If the link must be closed, because the node would keep the group's other subscriptions.
+            ResponseError: If the connection must close, because the node would keep the group's other subscriptions.
         """
         state = self.state
         group = state.group_of(rejection.topics[0]) if rejection.topics else None
@@ -236,10 +236,10 @@ class Listener:
             self._retry_or_fail(group, rejection.error)
 
     def _drop_connection(self, connection: NodeConnection, error: ClientError) -> Operation[None]:
-        """Close a failed link and reroute its groups."""
+        """Close a failed connection and reroute its groups."""
         for group in connection.groups:
             self._request(group)  # record the failed node before the group is detached
         groups = self.state.remove_connection(connection)
-        yield Close(connection.link)
+        yield Close(connection.push)
         for group in groups:
             self._retry_or_fail(group, error)

@@ -70,15 +70,15 @@ class Group:
 
 
 class NodeConnection:
-    """A link with the groups that it carries and its unanswered commands.
+    """A push connection with the groups that it carries and its unanswered commands.
 
     The node must send something by `due_ms`. None means that the timeout starts with the next wait.
     """
 
-    __slots__ = ("due_ms", "groups", "link", "pending")
+    __slots__ = ("due_ms", "groups", "pending", "push")
 
-    def __init__(self, link: PushConnection) -> None:
-        self.link = link
+    def __init__(self, push: PushConnection) -> None:
+        self.push = push
         self.due_ms: float | None = None
         self.groups: set[Group] = set()
         self.pending: deque[tuple[bytes, deque[Topic]]] = deque()
@@ -88,7 +88,7 @@ class NodeConnection:
         if not self.pending:
             self.due_ms = None
         named = deque(topics)
-        self.link.outgoing += encode_command([command, *[name for _, name in named]])
+        self.push.outgoing += encode_command([command, *[name for _, name in named]])
         self.pending.append((command, named))
 
     def consume_reply(self, command: bytes, topic: Topic) -> bool:
@@ -217,7 +217,7 @@ class SubscriptionState:
 
     def remove_connection(self, connection: NodeConnection) -> list[Group]:
         """Forget a closed connection and return the groups that it carried."""
-        self.connections.pop(connection.link.address, None)
+        self.connections.pop(connection.push.address, None)
         groups = [*connection.groups]
         for group in groups:
             self.detach(group)
@@ -243,7 +243,7 @@ class SubscriptionState:
         if isinstance(reply, ResponseError):
             if not connection.pending:
                 raise ConnectionLostError(
-                    f"{connection.link.address[0]}:{connection.link.address[1]} closed the connection: {reply}"
+                    f"{connection.push.address[0]}:{connection.push.address[1]} closed the connection: {reply}"
                 )
             topics = connection.pending.popleft()[1]
             return Rejection([topic for topic in topics if self._status_of(topic) is not None], reply)

@@ -223,7 +223,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
 
     def close(self) -> None:
         """Close all connections. The client reconnects if it is used again."""
-        self.run(self.operations.close_links())
+        self.run(self.operations.close_connections())
         self._pools.close()
 
     def __enter__(self) -> Self:
@@ -272,17 +272,17 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         elif isinstance(effect, Retain):
             self._pools.retain(effect.addresses)
         elif isinstance(effect, Listen):
-            listen(effect.links, effect.timeout_ms)
+            listen(effect.connections, effect.timeout_ms)
         elif isinstance(effect, Send):
-            for link in effect.links:
-                link.send()
+            for connection in effect.connections:
+                connection.send()
         elif isinstance(effect, Open):
             try:
-                effect.link = self._pools.open_link(effect.address)
+                effect.connection = self._pools.open_push_connection(effect.address)
             except ClientError as error:
                 effect.error = error
         elif isinstance(effect, Close):
-            effect.link.wire.close()
+            effect.connection.wire.close()
 
     def _exchange_one(self, batch: Batch) -> None:
         connection = batch.lease

@@ -83,7 +83,7 @@ class BlockingPools(Pools[SimpleQueue[_Permit]]):
             raise
         return True
 
-    def open_link(self, address: Address) -> PushConnection:
+    def open_push_connection(self, address: Address) -> PushConnection:
         """Open a push connection outside the pools."""
         return PushConnection(address, self._open(address))
 
@@ -107,19 +107,19 @@ class BlockingPools(Pools[SimpleQueue[_Permit]]):
             raise
 
 
-def listen(links: list[PushConnection], timeout_ms: float) -> None:
+def listen(connections: list[PushConnection], timeout_ms: float) -> None:
     """Perform the `Listen` effect on this thread."""
     poll = create_poller()
-    for link in links:
-        link.send()
-        if link.error is None:
-            poll.register(link.wire.sock.fileno(), READABLE | (WRITABLE if link.wire.wants_write else 0))
+    for connection in connections:
+        connection.send()
+        if connection.error is None:
+            poll.register(connection.wire.sock.fileno(), READABLE | (WRITABLE if connection.wire.wants_write else 0))
         else:
             timeout_ms = 0.0
     poll.poll(poll_timeout(timeout_ms))
-    for link in links:
-        if link.error is None:
-            link.receive()
+    for connection in connections:
+        if connection.error is None:
+            connection.receive()
 
 
 def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:

@@ -35,7 +35,7 @@ class PubSub(SubscriberCore):
             return call_locked(self._listener.in_use, run, if_busy=_reject_concurrent_use)
         finally:
             if self._listener.closed:
-                self._close_links_if_idle()
+                self._close_connections_if_idle()
 
     def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
@@ -90,17 +90,17 @@ class PubSub(SubscriberCore):
     def close(self) -> None:
         """Close the subscriber. In another thread, `listen` ends and `get_message` returns None."""
         self._listener.closed = True
-        for link in self._listener.links():
-            link.wire.hang_up()
-        self._close_links_if_idle()
+        for connection in self._listener.connections():
+            connection.wire.hang_up()
+        self._close_connections_if_idle()
 
-    def _close_links_if_idle(self) -> None:
+    def _close_connections_if_idle(self) -> None:
         # A call in progress may be polling the sockets, so it closes them itself when it returns.
-        call_locked(self._listener.in_use, self._close_links, if_busy=lambda: None)
+        call_locked(self._listener.in_use, self._close_connections, if_busy=lambda: None)
 
-    def _close_links(self) -> None:
-        for link in self._listener.links():
-            link.wire.close()
+    def _close_connections(self) -> None:
+        for connection in self._listener.connections():
+            connection.wire.close()
 
     def __enter__(self) -> Self:
         return self

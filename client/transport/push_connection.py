@@ -16,7 +16,7 @@ class PushConnection:
         outgoing: Bytes waiting to be sent.
         incoming: Unprocessed messages. Each `receive` reads once, so a slow consumer leaves its backlog on the node.
         has_activity: Whether any bytes have arrived, even less than a message.
-        error: Why the link closed.
+        error: Why the connection closed.
     """
 
     __slots__ = ("address", "error", "has_activity", "incoming", "outgoing", "wire")

@@ -20,18 +20,18 @@ Login = Mapping[str, str]
 """The values of `requirepass`, `masteruser` and `masterauth`."""
 
 
-def read_login(link: AdminConnection) -> Login | None:
+def read_login(connection: AdminConnection) -> Login | None:
     """Return the passwords that a new node needs in order to log in to this node and accept the same clients.
 
-    Returns None if the link's user may not read them.
+    Returns None if the connection's user may not read them.
     """
     names = ("requirepass", "masteruser", "masterauth")
-    replies = link.pipeline(("CONFIG", "GET", name) for name in names)
+    replies = connection.pipeline(("CONFIG", "GET", name) for name in names)
     if not all(isinstance(reply, list) and reply for reply in replies):
         return None
     login = {name: os.fsdecode(reply[1]) for name, reply in zip(names, replies, strict=True)}
-    if link.access.username == DEFAULT_USER:  # ACL SETUSER changes the password without changing `requirepass`.
-        login["requirepass"] = link.access.password or ""
+    if connection.access.username == DEFAULT_USER:  # ACL SETUSER changes the password without changing `requirepass`.
+        login["requirepass"] = connection.access.password or ""
     if login["masteruser"] in ("", DEFAULT_USER):
         login["masterauth"] = login["requirepass"] or login["masterauth"]
     return login
@@ -74,22 +74,22 @@ def plan_changes(wanted: Mapping[str, list[bytes]], present: UserLines, operator
     return commands + [("ACL", "SETUSER", name, "reset", *wanted[name]) for name in names]
 
 
-def list_users(link: AdminConnection) -> dict[str, bytes]:
-    return user_lines(link.call("ACL", "LIST"))
+def list_users(connection: AdminConnection) -> dict[str, bytes]:
+    return user_lines(connection.call("ACL", "LIST"))
 
 
-def apply_users(link: AdminConnection, wanted: Mapping[str, list[bytes]]) -> None:
+def apply_users(connection: AdminConnection, wanted: Mapping[str, list[bytes]]) -> None:
     """Give a node the `wanted` users as in `plan_changes`, and save them so that they survive a restart."""
-    for command in plan_changes(wanted, list_users(link), link.access.username):
-        link.call(*command)
+    for command in plan_changes(wanted, list_users(connection), connection.access.username):
+        connection.call(*command)
     try:
-        link.call("ACL", "SAVE")
+        connection.call("ACL", "SAVE")
     except NodeRefused:  # It has no ACL file.
-        link.call("CONFIG", "REWRITE")
+        connection.call("CONFIG", "REWRITE")
     else:
         if b"nopass" in wanted.get(DEFAULT_USER, ()):
             with suppress(NodeRefused):  # A `requirepass` that stayed in the file would keep the node from starting.
-                link.call("CONFIG", "REWRITE")
+                connection.call("CONFIG", "REWRITE")
 
 
 def copy_users(sources: Sequence[AdminConnection], new_node: AdminConnection) -> bool:

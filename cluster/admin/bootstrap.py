@@ -57,10 +57,10 @@ def create_cluster(
         OperatorError: If a node is unreachable, holds data or belongs to another cluster, or the cluster is not ready
             within READY_TIMEOUT_S.
     """
-    links = {address: AdminConnection(address, access) for address in addresses}
+    connections = {address: AdminConnection(address, access) for address in addresses}
     try:
         report("contacting the nodes")
-        members = dict(zip(links, _read_members(list(links.values()), answer_timeout_s), strict=True))
+        members = dict(zip(connections, _read_members(list(connections.values()), answer_timeout_s), strict=True))
         zones = {at: member.location.zone for at, member in members.items() if not member.myself.is_witness}
         shards = plan_layout(list(zones), replicas, zones)
         conflict = _find_conflict(members, shards)
@@ -71,18 +71,18 @@ def create_cluster(
             _require_sync_support(members, is_running=conflict is not None)
             if not (_is_complete(members) and all(member.is_sync for member in members.values())):
                 report("enabling the append-only file")
-                unsaved_aof = [address for address in zones if not enable_aof(links[address])]
+                unsaved_aof = [address for address in zones if not enable_aof(connections[address])]
         if conflict is None:
             _apply_layout(members, shards, report)
         report("waiting for the nodes to agree and the replicas to sync")
-        ready = wait_until_members(list(links.values()), describe_unready, READY_TIMEOUT_S)
+        ready = wait_until_members(list(connections.values()), describe_unready, READY_TIMEOUT_S)
         unsaved: list[Address] = []
         if durability == "sync" and conflict is None:
             report("enabling synchronous replication")
             ready, unsaved = _enable_sync(ready, durability_settings(durability, replicas)[MIN_REPLICAS])
     finally:
-        for link in links.values():
-            link.close()
+        for connection in connections.values():
+            connection.close()
     return CreateResult(None if conflict else shards, ready, unsaved, unsaved_aof)
 
 
@@ -99,18 +99,20 @@ def _require_sync_support(members: Members, *, is_running: bool) -> None:
 
 def _enable_sync(members: Sequence[Member], minimum: str) -> tuple[list[Member], list[Address]]:
     """Switch a ready cluster to sync mode. Return its members, and those that could not save `min-sync-replicas`."""
-    links = [member.link for member in members]
-    links[0].call("CONFIG", "SET", "cluster-durability", "sync")  # It spreads by gossip, and is kept in nodes.conf.
-    wait_until_members(links, describe_unready)
+    connections = [member.connection for member in members]
+    connections[0].call(
+        "CONFIG", "SET", "cluster-durability", "sync"
+    )  # It spreads by gossip, and is kept in nodes.conf.
+    wait_until_members(connections, describe_unready)
     unset = [member for member in members if not member.min_sync_replicas]
-    unsaved = [member.address for member in unset if not set_min_replicas(member.link, int(minimum))]
-    return wait_until_members(links, describe_unready), unsaved
+    unsaved = [member.address for member in unset if not set_min_replicas(member.connection, int(minimum))]
+    return wait_until_members(connections, describe_unready), unsaved
 
 
-def _read_members(links: Sequence[AdminConnection], answer_timeout_s: float) -> list[Member]:
+def _read_members(connections: Sequence[AdminConnection], answer_timeout_s: float) -> list[Member]:
     if answer_timeout_s:
-        return wait_until_members(links, lambda _members: None, answer_timeout_s)
-    return in_parallel(read_member, links)
+        return wait_until_members(connections, lambda _members: None, answer_timeout_s)
+    return in_parallel(read_member, connections)
 
 
 def _is_complete(members: Members) -> bool:
@@ -159,25 +161,27 @@ def _apply_layout(members: Members, shards: Sequence[ShardLayout], report: Repor
     in_parallel(lambda shard: _assign_slots(members[shard.primary], shard), shards)
     # Distinct initial epochs avoid a series of epoch collisions. A node that already has an epoch or peers rejects
     # the command, which is harmless.
-    epochs = {member.link: epoch for epoch, member in enumerate(members.values(), start=1)}
-    in_parallel(lambda link: link.pipeline([("CLUSTER", "SET-CONFIG-EPOCH", epochs[link])]), [*epochs])
+    epochs = {member.connection: epoch for epoch, member in enumerate(members.values(), start=1)}
+    in_parallel(
+        lambda connection: connection.pipeline([("CLUSTER", "SET-CONFIG-EPOCH", epochs[connection])]), [*epochs]
+    )
     report("introducing the nodes to each other")
     first, *others = members.values()
-    meet(first.link, *(other for other in others if other.node_id not in first.views))
+    meet(first.connection, *(other for other in others if other.node_id not in first.views))
     wait_until_members([*epochs], describe_unjoined)
     report("attaching replicas")
     primary_ids = {
-        members[replica].link: members[shard.primary].node_id
+        members[replica].connection: members[shard.primary].node_id
         for shard in shards
         for replica in shard.replicas
         if members[replica].myself.primary_id is None
     }
-    in_parallel(lambda link: link.call("CLUSTER", "REPLICATE", primary_ids[link]), [*primary_ids])
+    in_parallel(lambda connection: connection.call("CLUSTER", "REPLICATE", primary_ids[connection]), [*primary_ids])
 
 
 def _assign_slots(primary: Member, shard: ShardLayout) -> None:
     if missing := set(range(shard.first_slot, shard.last_slot + 1)).difference(primary.myself.slots):
-        primary.link.call("CLUSTER", "ADDSLOTSRANGE", *(bound for pair in slot_ranges(missing) for bound in pair))
+        primary.connection.call("CLUSTER", "ADDSLOTSRANGE", *(bound for pair in slot_ranges(missing) for bound in pair))
 
 
 def _holds_keys(member: Member) -> bool:
@@ -194,11 +198,11 @@ def require_empty(member: Member) -> None:
         raise OperatorError(f"{member.address} holds keys. If you do not need them, run `FLUSHALL` on it first.")
 
 
-def meet(link: AdminConnection, *others: Member) -> None:
-    """Send CLUSTER MEET for each of `others` to the node at `link`."""
-    for reply in link.pipeline([_meet_command(other) for other in others]):
+def meet(connection: AdminConnection, *others: Member) -> None:
+    """Send CLUSTER MEET for each of `others` to the node at `connection`."""
+    for reply in connection.pipeline([_meet_command(other) for other in others]):
         if isinstance(reply, ResponseError):
-            raise NodeRefused(link.address, "CLUSTER MEET", reply.message)
+            raise NodeRefused(connection.address, "CLUSTER MEET", reply.message)
 
 
 def _meet_command(other: Member) -> list[str | int]:

@@ -30,40 +30,40 @@ def durability_settings(durability: Durability, replicas: int) -> dict[str, str]
     return {"cluster-durability": "sync", MIN_REPLICAS: "1" if replicas > 1 else "0", **AOF_SETTINGS}
 
 
-def set_min_replicas(link: AdminConnection, minimum: int) -> bool:
+def set_min_replicas(connection: AdminConnection, minimum: int) -> bool:
     """Set `min-sync-replicas` and try to save it in the config file. Return whether it will survive a restart."""
-    if int(link.call("CONFIG", "GET", MIN_REPLICAS)[1]) == minimum:
+    if int(connection.call("CONFIG", "GET", MIN_REPLICAS)[1]) == minimum:
         return True
-    return _set_and_save(link, {MIN_REPLICAS: str(minimum)})
+    return _set_and_save(connection, {MIN_REPLICAS: str(minimum)})
 
 
-def enable_aof(link: AdminConnection) -> bool:
+def enable_aof(connection: AdminConnection) -> bool:
     """Apply `AOF_SETTINGS`, unless the node already has an AOF. Return whether that will survive a restart."""
-    is_saved = link.call("CONFIG", "GET", "appendonly")[1] == b"yes" or _set_and_save(link, AOF_SETTINGS)
-    wait_for_aof(link)
+    is_saved = connection.call("CONFIG", "GET", "appendonly")[1] == b"yes" or _set_and_save(connection, AOF_SETTINGS)
+    wait_for_aof(connection)
     return is_saved
 
 
-def wait_for_aof(link: AdminConnection) -> None:
+def wait_for_aof(connection: AdminConnection) -> None:
     """Wait until a node's AOF, if it has one, holds its data: after it was enabled, a full sync or a disk error."""
 
     def describe_problem() -> str | None:
-        info = parse_info(link.text("INFO", "persistence"))
+        info = parse_info(connection.text("INFO", "persistence"))
         is_ready = info.get("aof_initial_rewrite_pending") != "1" and info["aof_last_write_status"] == "ok"
-        return None if is_ready else f"{link.address} has not written its append-only file. Check its log."
+        return None if is_ready else f"{connection.address} has not written its append-only file. Check its log."
 
     wait_for(describe_problem, READY_TIMEOUT_S)
 
 
-def _set_and_save(link: AdminConnection, values: Mapping[str, str]) -> bool:
-    link.call("CONFIG", "SET", *chain.from_iterable(values.items()))
-    return link.pipeline([("CONFIG", "REWRITE")]) == [b"OK"]
+def _set_and_save(connection: AdminConnection, values: Mapping[str, str]) -> bool:
+    connection.call("CONFIG", "SET", *chain.from_iterable(values.items()))
+    return connection.pipeline([("CONFIG", "REWRITE")]) == [b"OK"]
 
 
-def copy_min_replicas(topology: Topology, link: AdminConnection) -> bool:
+def copy_min_replicas(topology: Topology, connection: AdminConnection) -> bool:
     """Give a new node the `min-sync-replicas` of the cluster. Return whether it will survive a restart."""
     minimum = max(member.min_sync_replicas for member in topology.members.values())
-    return not topology.is_sync or set_min_replicas(link, minimum)
+    return not topology.is_sync or set_min_replicas(connection, minimum)
 
 
 def describe_replica_shortage(primary: Member) -> str | None:
@@ -104,11 +104,11 @@ def allowing_data_loss(members: Iterable[Member]) -> Iterator[None]:
     with ExitStack() as stack:
         for member in members:
             if member.is_sync and not member.allows_data_loss:
-                stack.callback(_forbid_data_loss, member.link)
-                member.link.call("CONFIG", "SET", ALLOW_DATA_LOSS, "yes")
+                stack.callback(_forbid_data_loss, member.connection)
+                member.connection.call("CONFIG", "SET", ALLOW_DATA_LOSS, "yes")
         yield
 
 
-def _forbid_data_loss(link: AdminConnection) -> None:
+def _forbid_data_loss(connection: AdminConnection) -> None:
     with suppress(OperatorError):  # A node that has died restarts without it, and `check` reports any other.
-        link.call("CONFIG", "SET", ALLOW_DATA_LOSS, "no")
+        connection.call("CONFIG", "SET", ALLOW_DATA_LOSS, "no")

@@ -23,7 +23,7 @@ def require_no_evictions(primaries: Iterable[Member], *, waits_for_indexes: bool
 
 def _check(primary: Member, timeout_s: float) -> None:
     def describe_growth() -> str | None:
-        info = parse_info(link.call("INFO").decode(errors="replace"))
+        info = parse_info(connection.call("INFO").decode(errors="replace"))
         if (count := int(info["evicted_keys"]) - int(primary.info["evicted_keys"])) > 0:
             raise OperatorError(
                 f"{primary.address} evicted keys ({count:,} so far). Raise its maxmemory or add shards."
@@ -33,5 +33,5 @@ def _check(primary: Member, timeout_s: float) -> None:
         return "indexing" if int(info.get("module_indexing_tasks", 0)) else None
 
     # Under constant writes, the indexing may never end.
-    with AdminConnection(primary.address, primary.link.access) as link, suppress(ClusterUnready):
+    with AdminConnection(primary.address, primary.connection.access) as connection, suppress(ClusterUnready):
         wait_for(describe_growth, timeout_s)

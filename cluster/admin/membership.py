@@ -34,9 +34,9 @@ def prepare_node(topology: Topology, new_node: AdminConnection, primary: Member 
     if not topology.members:
         raise OperatorError("no node of the cluster is reachable")
     if owner := next((each for each in topology.primaries if each.myself.slot_count), None):
-        _require_enough_databases(owner.link, new_node)
+        _require_enough_databases(owner.connection, new_node)
         if primary is None:
-            _copy_functions(owner.link, new_node)
+            _copy_functions(owner.connection, new_node)
 
 
 def add_node(topology: Topology, new_node: AdminConnection, primary: Member | None) -> Member:
@@ -47,18 +47,20 @@ def add_node(topology: Topology, new_node: AdminConnection, primary: Member | No
     Raises:
         OperatorError: If the node does not join in time. It may still do so later.
     """
-    member, links = read_member(new_node), [known.link for known in topology.members.values()]
-    for link in links:  # Each member bans a removed node for a minute, unless it invites that node itself.
-        meet(link, member)
-    links.append(new_node)
-    wait_until_members(links, describe_unjoined, JOIN_TIMEOUT_S)
+    member, connections = read_member(new_node), [known.connection for known in topology.members.values()]
+    for connection in connections:  # Each member bans a removed node for a minute, unless it invites that node itself.
+        meet(connection, member)
+    connections.append(new_node)
+    wait_until_members(connections, describe_unjoined, JOIN_TIMEOUT_S)
     if primary is not None:
         new_node.call("CLUSTER", "REPLICATE", primary.node_id)
-    return wait_until_members(links, describe_unready)[-1]
+    return wait_until_members(connections, describe_unready)[-1]
 
 
 def _require_enough_databases(member: AdminConnection, new_node: AdminConnection) -> None:
-    needed, found = (int((link.call("CONFIG", "GET", "cluster-databases") or [1])[-1]) for link in (member, new_node))
+    needed, found = (
+        int((connection.call("CONFIG", "GET", "cluster-databases") or [1])[-1]) for connection in (member, new_node)
+    )
     if found < needed:
         raise OperatorError(f"{new_node.address} has {counted(found, 'database')}. Set `cluster-databases {needed}`.")
 
@@ -104,19 +106,19 @@ def forget_node(topology: Topology, node_id: str, *, allow_data_loss: bool = Fal
         _keep_copy_on_disk(topology, view)
     for orphan in topology.replicas_of(node_id):
         remaining = with_changes(topology, members={other.node_id: other for other in others})
-        orphan.link.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.location).node_id)
+        orphan.connection.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.location).node_id)
     with allowing_data_loss(others if allow_data_loss else ()):
         for other in others:
-            other.link.call("CLUSTER", "FORGET", node_id)
+            other.connection.call("CLUSTER", "FORGET", node_id)
     if member is not None:
         with allowing_data_loss([member]):  # Its own safety check would use a stale view. Ours has passed.
-            member.link.call("CLUSTER", "RESET", "SOFT")
+            member.connection.call("CLUSTER", "RESET", "SOFT")
 
     def describe_still_known(members: list[Member]) -> str | None:
         knowing = [other for other in members if node_id in other.views]
         return f"{knowing[0].address} still knows the node" if knowing else None
 
-    wait_until_members([other.link for other in others], describe_still_known, FORGET_TIMEOUT_S)
+    wait_until_members([other.connection for other in others], describe_still_known, FORGET_TIMEOUT_S)
     return view.address
 
 
@@ -176,9 +178,12 @@ def _take_snapshot(member: Member) -> bool:
     def describe_saving(members: list[Member]) -> str | None:
         return f"{member.address} is still saving" if members[0].info["rdb_bgsave_in_progress"] == "1" else None
 
-    wait_until_members([member.link], describe_saving, SAVE_TIMEOUT_S)
-    member.link.call("BGSAVE")
-    return wait_until_members([member.link], describe_saving, SAVE_TIMEOUT_S)[0].info["rdb_last_bgsave_status"] == "ok"
+    wait_until_members([member.connection], describe_saving, SAVE_TIMEOUT_S)
+    member.connection.call("BGSAVE")
+    return (
+        wait_until_members([member.connection], describe_saving, SAVE_TIMEOUT_S)[0].info["rdb_last_bgsave_status"]
+        == "ok"
+    )
 
 
 def fail_over(topology: Topology, node_id: str, mode: str | None, *, allow_data_loss: bool = False) -> Member:
@@ -198,7 +203,7 @@ def fail_over(topology: Topology, node_id: str, mode: str | None, *, allow_data_
 def _promote(replica: Member, mode: str | None) -> Member:
     command = ("CLUSTER", "FAILOVER", *([mode] if mode else []))
     try:
-        replica.link.call(*command)
+        replica.connection.call(*command)
     except NodeUnreachable:
         # In sync mode the new primary holds its reply, and closes the connection if it cannot become the leader.
         if not (replica.is_sync and mode == "TAKEOVER"):
@@ -213,8 +218,8 @@ def _promote(replica: Member, mode: str | None) -> Member:
             return f"{replica.address} is not the leader of its shard yet" if is_starting else None
         if time.monotonic() - asked_s > FAILOVER_REPEAT_S:
             # The attempt timed out, for example because the voters had just voted in another election.
-            replica.link.call(*command)
+            replica.connection.call(*command)
             asked_s = time.monotonic()
         return f"{replica.address} is still a replica"
 
-    return wait_until_members([replica.link], describe_unpromoted, FAILOVER_TIMEOUT_S)[0]
+    return wait_until_members([replica.connection], describe_unpromoted, FAILOVER_TIMEOUT_S)[0]

@@ -77,12 +77,12 @@ def read_group(addresses: Sequence[Address], access: Access) -> GroupStatus:
 
 
 def _read_process(address: Address, access: Access, expected: Sequence[Address]) -> ProcessStatus:
-    with AdminConnection(address, access) as link:
+    with AdminConnection(address, access) as connection:
         try:
-            link.call("PING")
-            info = parse_info(link.text("INFO"))
+            connection.call("PING")
+            info = parse_info(connection.text("INFO"))
             if "sentinel_masters" in info:
-                return _read_sentinel(link, info, expected)
+                return _read_sentinel(connection, info, expected)
         except NodeUnreachable:
             return ProcessStatus(address, "unknown", problem="is unreachable")
         except NodeRefused as error:
@@ -96,12 +96,12 @@ def _read_process(address: Address, access: Access, expected: Sequence[Address])
     return ProcessStatus(address, "replica", upstream, offset=offset, problem=problem)
 
 
-def _read_sentinel(link: AdminConnection, info: dict[str, str], expected: Sequence[Address]) -> ProcessStatus:
+def _read_sentinel(connection: AdminConnection, info: dict[str, str], expected: Sequence[Address]) -> ProcessStatus:
     def address_of(view: dict[str, str]) -> Address:
         return Address(view["ip"], int(view["port"]))
 
-    primary = parse_fields(link.call("SENTINEL", "MASTER", SERVICE_NAME))
-    others = [each for kind in ("REPLICAS", "SENTINELS") for each in link.call("SENTINEL", kind, SERVICE_NAME)]
+    primary = parse_fields(connection.call("SENTINEL", "MASTER", SERVICE_NAME))
+    others = [each for kind in ("REPLICAS", "SENTINELS") for each in connection.call("SENTINEL", kind, SERVICE_NAME)]
     problems = ["is in TILT mode"] if info["sentinel_tilt"] != "0" else []
     for view in (primary, *map(parse_fields, others)):
         if address_of(view) in expected and _NOT_READY_FLAGS.intersection(view["flags"].split(",")):
@@ -109,7 +109,7 @@ def _read_sentinel(link: AdminConnection, info: dict[str, str], expected: Sequen
         elif address_of(view) in expected and view.get("master-link-status") == "err":
             problems.append(f"has not seen {address_of(view)} in sync")
     epoch = int(primary["config-epoch"])
-    return ProcessStatus(link.address, "sentinel", address_of(primary), epoch, problem=next(iter(problems), None))
+    return ProcessStatus(connection.address, "sentinel", address_of(primary), epoch, problem=next(iter(problems), None))
 
 
 def wait_for_group(addresses: Sequence[Address], access: Access, timeout_s: float = READY_TIMEOUT_S) -> None:
@@ -122,13 +122,13 @@ def fail_over_group(addresses: Sequence[Address], access: Access) -> Address:
     before = read_group(addresses, access)
     old = before.require_primary()
     leader = min(before.with_role("sentinel"), key=lambda each: (each.primary != old, each.problem is not None))
-    with AdminConnection(leader.address, access) as link:
+    with AdminConnection(leader.address, access) as connection:
 
         def describe_progress() -> str | None:
-            state = parse_fields(link.call("SENTINEL", "MASTER", SERVICE_NAME)).get("failover-state")
+            state = parse_fields(connection.call("SENTINEL", "MASTER", SERVICE_NAME)).get("failover-state")
             return state and f"the failover is in the state {state}"
 
-        link.call("SENTINEL", "FAILOVER", SERVICE_NAME)
+        connection.call("SENTINEL", "FAILOVER", SERVICE_NAME)
         wait_for(describe_progress, READY_TIMEOUT_S)
     if (new := read_group([leader.address], access).require_primary()) == old:
         raise OperatorError(f"the failover was aborted. The log of Sentinel {leader.address} says why.")

@@ -39,15 +39,15 @@ def canonical_name(name: str) -> str:
     return _TABLE[name].name if name in _TABLE else name
 
 
-def read_settings(link: AdminConnection, patterns: Iterable[str]) -> dict[str, str]:
+def read_settings(connection: AdminConnection, patterns: Iterable[str]) -> dict[str, str]:
     """Return a node's values for names or glob patterns."""
-    words = [*map(os.fsdecode, link.call("CONFIG", "GET", *map(os.fsencode, patterns)))]
+    words = [*map(os.fsdecode, connection.call("CONFIG", "GET", *map(os.fsencode, patterns)))]
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
-def with_replication_password(link: AdminConnection, values: Mapping[str, str]) -> dict[str, str]:
+def with_replication_password(connection: AdminConnection, values: Mapping[str, str]) -> dict[str, str]:
     """Add `masterauth` to a change of `requirepass`, if nodes log in to each other as the default user."""
-    if "requirepass" in values and {**read_settings(link, ["masteruser"]), **values}["masteruser"] in (
+    if "requirepass" in values and {**read_settings(connection, ["masteruser"]), **values}["masteruser"] in (
         "",
         DEFAULT_USER,
     ):
@@ -55,26 +55,28 @@ def with_replication_password(link: AdminConnection, values: Mapping[str, str]) 
     return dict(values)
 
 
-def apply_settings(link: AdminConnection, values: Mapping[str, str]) -> None:
+def apply_settings(connection: AdminConnection, values: Mapping[str, str]) -> None:
     """Set all of the values on a node, or none of them and raise NodeRefused."""
     try:
-        link.call("CONFIG", "SET", *map(os.fsencode, chain.from_iterable(values.items())))
+        connection.call("CONFIG", "SET", *map(os.fsencode, chain.from_iterable(values.items())))
     except NodeRefused as error:
-        raise NodeRefused(link.address, "CONFIG SET", error.message) from None
+        raise NodeRefused(connection.address, "CONFIG SET", error.message) from None
 
 
-def persist_settings(link: AdminConnection, values: Mapping[str, str]) -> None:
+def persist_settings(connection: AdminConnection, values: Mapping[str, str]) -> None:
     """Make applied values survive a node's restart, or raise OperatorError."""
-    link.call("CONFIG", "REWRITE")
-    if "requirepass" in values and read_settings(link, ["aclfile"])["aclfile"]:  # That file overrides the password.
-        link.call("ACL", "SAVE")
+    connection.call("CONFIG", "REWRITE")
+    if (
+        "requirepass" in values and read_settings(connection, ["aclfile"])["aclfile"]
+    ):  # That file overrides the password.
+        connection.call("ACL", "SAVE")
 
 
 def find_missing_settings(topology: Topology, new_node: AdminConnection, *, with_defaults: bool) -> dict[str, str]:
     """Return the values that most nodes have and a new node lacks. Default values count only `with_defaults`."""
-    links = [member.link for member in topology.members.values() if not member.myself.is_witness]
+    connections = [member.connection for member in topology.members.values() if not member.myself.is_witness]
     patterns = [*_COPIED_DEFAULTS, _MODULE_DIRECTIVES]
-    own, *others = in_parallel(lambda link: read_settings(link, patterns), [new_node, *links])
+    own, *others = in_parallel(lambda connection: read_settings(connection, patterns), [new_node, *connections])
     return {
         name: value
         for (name, value), count in Counter(item for values in others for item in values.items()).items()
@@ -88,14 +90,14 @@ def find_missing_settings(topology: Topology, new_node: AdminConnection, *, with
 def temporary_setting(members: Iterable[Member], name: str, usual: str, value: str) -> Iterator[None]:
     """Set a directive for the duration of a block, on those nodes where it has the `usual` value."""
 
-    def restore(link: AdminConnection) -> None:
-        link.close()  # An interrupt may have left a reply unread. The link reconnects.
+    def restore(connection: AdminConnection) -> None:
+        connection.close()  # An interrupt may have left a reply unread. The connection reconnects.
         with suppress(OperatorError):  # A node that has died restarts without the change.
-            link.call("CONFIG", "SET", name, usual)
+            connection.call("CONFIG", "SET", name, usual)
 
     with ExitStack() as stack:
         for member in members:
-            if member.link.call("CONFIG", "GET", name)[1:] == [usual.encode()]:
-                stack.callback(restore, member.link)
-                member.link.call("CONFIG", "SET", name, value)
+            if member.connection.call("CONFIG", "GET", name)[1:] == [usual.encode()]:
+                stack.callback(restore, member.connection)
+                member.connection.call("CONFIG", "SET", name, value)
         yield

@@ -48,8 +48,8 @@ def read_losses(members: Sequence[Member]) -> dict[str, str]:
     by_node = []
     for member in members:
         if not member.myself.is_witness:
-            with closing(member.link):
+            with closing(member.connection):
                 # Redis 6 takes only one pattern, and lacks `shutdown-on-sigterm`.
-                settings = {name: read_settings(member.link, [name]).get(name, "") for name in _DIRECTIVES}
+                settings = {name: read_settings(member.connection, [name]).get(name, "") for name in _DIRECTIVES}
             by_node.append(predict_losses(settings))
     return {event: max(losses, key=list(Loss).index).value for event, *losses in zip(EVENTS, *by_node, strict=True)}

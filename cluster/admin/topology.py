@@ -139,7 +139,7 @@ class MemoryUse:
 class Member:
     """A reachable node, with its CLUSTER NODES, CLUSTER INFO and INFO at the time it was read."""
 
-    link: AdminConnection
+    connection: AdminConnection
     views: Mapping[str, NodeView]
     cluster_info: Mapping[str, str]
     info: Mapping[str, str]
@@ -196,7 +196,7 @@ class Member:
 
     @property
     def address(self) -> Address:
-        return self.link.address
+        return self.connection.address
 
     @property
     def location(self) -> Location:
@@ -292,7 +292,7 @@ class UnreachableNode:
 
 @dataclass
 class Topology(Closeable):
-    """The reachable and unreachable nodes of a cluster, by ID. Leaving a `with` block closes its links."""
+    """The reachable and unreachable nodes of a cluster, by ID. Leaving a `with` block closes its connections."""
 
     members: dict[str, Member] = field(default_factory=dict)
     unreachable: dict[str, UnreachableNode] = field(default_factory=dict)
@@ -401,9 +401,9 @@ class Topology(Closeable):
         return matches[0] if matches else self.find(name).node_id
 
     def close(self) -> None:
-        """Close the links to all members."""
+        """Close the connections to all members."""
         for member in self.members.values():
-            member.link.close()
+            member.connection.close()
 
 
 def _ambiguity_error(name: str, count: int) -> OperatorError:
@@ -440,7 +440,7 @@ class ClusterIdentity:
         self._node_ids.update(node_ids)
 
 
-def read_member(link: AdminConnection) -> Member:
+def read_member(connection: AdminConnection) -> Member:
     """Read one node's state.
 
     Raises:
@@ -448,16 +448,16 @@ def read_member(link: AdminConnection) -> Member:
         NodeRefused: If it rejects a command, for example because cluster mode is off.
     """
     commands = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), ("INFO",))
-    replies = link.pipeline(commands)
+    replies = connection.pipeline(commands)
     for command, reply in zip(commands, replies, strict=True):
         if isinstance(reply, ResponseError):
             if reply.message.startswith("LOADING"):
-                raise NodeUnreachable(f"{link.address} is still loading its data")
-            raise NodeRefused(link.address, " ".join(command), reply.message)
+                raise NodeUnreachable(f"{connection.address} is still loading its data")
+            raise NodeRefused(connection.address, " ".join(command), reply.message)
     nodes, cluster_info, info = (reply.decode(errors="replace") for reply in replies)
     views = {view.node_id: view for view in parse_cluster_nodes(nodes)}
     modules = dict(re.findall(r"^module:name=([^,]+),ver=(-?\d+)", info, re.MULTILINE))
-    return Member(link, views, parse_info(cluster_info), parse_info(info), modules)
+    return Member(connection, views, parse_info(cluster_info), parse_info(info), modules)
 
 
 def read_topology(seeds: Sequence[Address], access: Access, identity: ClusterIdentity | None = None) -> Topology:
@@ -483,20 +483,20 @@ def read_topology(seeds: Sequence[Address], access: Access, identity: ClusterIde
 def _first_member(seeds: Sequence[Address], access: Access, identity: ClusterIdentity) -> Member:
     failures: list[str] = []
     for seed in seeds:
-        link = AdminConnection(seed, access)
+        connection = AdminConnection(seed, access)
         try:
-            member = read_member(link)
+            member = read_member(connection)
             identity.verify(seed, member.views)
             if len(member.views) == 1 < len(identity.addresses) and not member.myself.slot_count:
                 raise NodeUnreachable(f"{seed} has left the cluster")
             return member
         except (NodeUnreachable, NodeRefused) as error:
-            link.close()
+            connection.close()
             if isinstance(error, NodeRefused) and not identity.addresses:
                 raise
             failures.append(str(error))
         except BaseException:
-            link.close()
+            connection.close()
             raise
     raise NodeUnreachable("no node of the cluster is reachable: " + "; ".join(failures))
 
@@ -523,15 +523,15 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
 def _try_read(view: NodeView, access: Access) -> Member | UnreachableNode:
     if view.address is None:
         return UnreachableNode(view, "its address is unknown")
-    link = AdminConnection(view.address, access)
+    connection = AdminConnection(view.address, access)
     try:
-        member = read_member(link)
+        member = read_member(connection)
     except OperatorError as error:
-        link.close()
+        connection.close()
         return UnreachableNode(view, str(error))
     if member.node_id == view.node_id:
         return member
-    link.close()
+    connection.close()
     return UnreachableNode(view, f"a different node is listening on {view.address}")
 
 

@@ -32,7 +32,7 @@ def wait_for(check: Callable[[], str | None], timeout_s: float) -> None:
 
 
 def wait_until_members(
-    links: Sequence[AdminConnection],
+    connections: Sequence[AdminConnection],
     check: Callable[[list[Member]], str | None],
     timeout_s: float = READY_TIMEOUT_S,
 ) -> list[Member]:
@@ -41,7 +41,7 @@ def wait_until_members(
 
     def read_and_check() -> str | None:
         try:
-            members[:] = in_parallel(read_member, links)
+            members[:] = in_parallel(read_member, connections)
         except OperatorError as error:
             return str(error)
         return check(members)

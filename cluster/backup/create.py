@@ -129,10 +129,10 @@ def take_backup(
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
         unfinished.mkdir(parents=True)
-        with ExitStack() as links:
-            started = _start_snapshots(seeds, access, identity or ClusterIdentity(), links, diskless=diskless)
-            with AdminConnection(started[0][0].address, access) as link:
-                unsharded = tuple(sorted(unsharded_databases(link)))
+        with ExitStack() as connections:
+            started = _start_snapshots(seeds, access, identity or ClusterIdentity(), connections, diskless=diskless)
+            with AdminConnection(started[0][0].address, access) as connection:
+                unsharded = tuple(sorted(unsharded_databases(connection)))
             sequence = 1 + max(map(_read_sequence, _find_backups(directory.parent)), default=0)
             manifest = Manifest(time.time(), _save(started, unfinished, on_progress), unsharded, sequence)
         with open(unfinished / MANIFEST, "x") as file:
@@ -154,14 +154,14 @@ ShardSnapshot = tuple[Member, ReplicationConnection]
 
 
 def _start_snapshots(
-    seeds: Sequence[Address], access: Access, identity: ClusterIdentity, links: ExitStack, *, diskless: bool
+    seeds: Sequence[Address], access: Access, identity: ClusterIdentity, connections: ExitStack, *, diskless: bool
 ) -> list[ShardSnapshot]:
     """Start a snapshot of every shard at the same time. Retry while a migration or another fork prevents it."""
     reason = ""
     for attempt in range(ATTEMPTS_MAX):
         if attempt:
             time.sleep(RETRY_S)
-        with ExitStack() as attempt_links, read_topology(seeds, access, identity) as topology:
+        with ExitStack() as attempt_connections, read_topology(seeds, access, identity) as topology:
             reject_unfinished_import(topology.primaries)
             previous_reason, reason = reason, _find_obstacle(topology)
             if reason:
@@ -171,9 +171,9 @@ def _start_snapshots(
                 raise OperatorError(f"{reason}. A backup would miss these keys. Run `fix`, then try again.")
             if reason:
                 continue
-            started, reason = _try_start_snapshots(topology, attempt_links, diskless=diskless)
+            started, reason = _try_start_snapshots(topology, attempt_connections, diskless=diskless)
             if not reason:
-                links.enter_context(attempt_links.pop_all())
+                connections.enter_context(attempt_connections.pop_all())
                 return started
     raise OperatorError(f"the backup failed after {ATTEMPTS_MAX} attempts: {reason}")
 
@@ -196,10 +196,12 @@ def _find_stray_keys(topology: Topology) -> str:
     return "; ".join(filter(None, found))
 
 
-def _try_start_snapshots(topology: Topology, links: ExitStack, *, diskless: bool) -> tuple[list[ShardSnapshot], str]:
+def _try_start_snapshots(
+    topology: Topology, connections: ExitStack, *, diskless: bool
+) -> tuple[list[ShardSnapshot], str]:
     primaries = [member for member in topology.primaries if topology.owned.get(member.node_id)]
     sources = [_choose_source(topology, primary) for primary in primaries]
-    snapshots = [links.enter_context(ReplicationConnection(source.link)) for source in sources]
+    snapshots = [connections.enter_context(ReplicationConnection(source.connection)) for source in sources]
     with _writes_paused(primaries) as deadline:
         if not _wait_for_replicas(primaries, sources, deadline):
             return [], "a replica did not catch up in time"
@@ -209,7 +211,7 @@ def _try_start_snapshots(topology: Topology, links: ExitStack, *, diskless: bool
             return [], f"a node was busy with another snapshot{hint}"
         # A slot may have moved since the topology was read.
         for primary in primaries:
-            current = read_member(primary.link).myself
+            current = read_member(primary.connection).myself
             if current.ranges != primary.myself.ranges or current.migrating:
                 return [], "slots were moved"
     return list(zip(primaries, snapshots, strict=True)), ""
@@ -228,7 +230,7 @@ def _writes_paused(primaries: Sequence[Member]) -> Iterator[float]:
     not_paused = [primary for primary, was_paused in zip(primaries, were_paused, strict=True) if not was_paused]
     deadline = time.monotonic() + PAUSE_MAX_MS / 1000
     try:
-        in_parallel(lambda primary: primary.link.call("CLIENT", "PAUSE", PAUSE_MAX_MS, "WRITE"), primaries)
+        in_parallel(lambda primary: primary.connection.call("CLIENT", "PAUSE", PAUSE_MAX_MS, "WRITE"), primaries)
         yield deadline
     finally:
         with suppress(OperatorError):
@@ -237,12 +239,12 @@ def _writes_paused(primaries: Sequence[Member]) -> Iterator[float]:
 
 def _end_own_pause(primary: Member) -> None:
     if _read_pause_ms(primary) <= PAUSE_MAX_MS:
-        primary.link.call("CLIENT", "UNPAUSE")
+        primary.connection.call("CLIENT", "UNPAUSE")
 
 
 def _read_pause_ms(primary: Member) -> int:
     """Return how much longer CLIENT PAUSE lasts on a node. Redis does not report that, so there it is 0."""
-    info = parse_info(primary.link.call("INFO", "clients").decode())
+    info = parse_info(primary.connection.call("INFO", "clients").decode())
     return int(info["paused_timeout_milliseconds"]) if info.get("paused_reason") == "client_pause" else 0
 
 
@@ -251,8 +253,8 @@ def _wait_for_replicas(primaries: Sequence[Member], sources: Sequence[Member], d
     for primary, source in zip(primaries, sources, strict=True):
         if source is primary:
             continue
-        wanted = read_member(primary.link).replication_offset
-        while read_member(source.link).replication_offset < wanted:
+        wanted = read_member(primary.connection).replication_offset
+        while read_member(source.connection).replication_offset < wanted:
             if time.monotonic() > deadline:
                 return False
             time.sleep(_POLL_S)

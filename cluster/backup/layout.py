@@ -24,7 +24,7 @@ def reject_unfinished_import(primaries: Iterable[Member]) -> None:
 
 
 class Layout(Closeable):
-    """A topology in which every slot is served. Leaving a `with` block closes the links of its members.
+    """A topology in which every slot is served. Leaving a `with` block closes the connections of its members.
 
     Attributes:
         primaries: All reachable primaries apart from witnesses.
@@ -64,10 +64,10 @@ class Layout(Closeable):
         """Whether slots are being moved key by key."""
         return any(primary.myself.migrating or primary.myself.importing for primary in self.primaries)
 
-    def open_links(self, stack: ExitStack) -> dict[str, AdminConnection]:
-        """Return a new link to each primary by ID, closed with the stack."""
+    def open_connections(self, stack: ExitStack) -> dict[str, AdminConnection]:
+        """Return a new connection to each primary by ID, closed with the stack."""
         return {
-            primary.node_id: stack.enter_context(AdminConnection(primary.address, primary.link.access))
+            primary.node_id: stack.enter_context(AdminConnection(primary.address, primary.connection.access))
             for primary in self.primaries
         }
 
@@ -95,18 +95,18 @@ class Servers:
             on_failure.enter_context(topology)
             # Redis has no unsharded databases, and hosted services often forbid CONFIG.
             ours = next((member for member in topology.primaries if member.is_pyredis), None)
-            layout = Layout(topology, unsharded_databases(ours.link) if ours else frozenset())
+            layout = Layout(topology, unsharded_databases(ours.connection) if ours else frozenset())
             on_failure.pop_all()
         return layout
 
     def _read_standalone(self) -> Member | None:
-        with AdminConnection(self._seeds[0], self._access) as link:
-            info = parse_info(link.call("INFO").decode(errors="replace"))
+        with AdminConnection(self._seeds[0], self._access) as connection:
+            info = parse_info(connection.call("INFO").decode(errors="replace"))
         if info.get("cluster_enabled") == "1":
             return None
         view = NodeView(
-            node_id=str(link.address),
-            address=link.address,
+            node_id=str(connection.address),
+            address=connection.address,
             bus_port=None,
             flags=frozenset({"myself", "master"}),
             primary_id=None,
@@ -116,4 +116,4 @@ class Servers:
             migrating={},
             importing={},
         )
-        return Member(link, {view.node_id: view}, {}, info)
+        return Member(connection, {view.node_id: view}, {}, info)

@@ -128,8 +128,8 @@ def _restore_metadata(snapshots: Sequence[Snapshot], primary: Member, *, replace
             for name in entries
         ]
     for database, each in merged.items():
-        primary.link.call("SELECT", database)
-        primary.link.call(
+        primary.connection.call("SELECT", database)
+        primary.connection.call(
             "METADATA", "RESTORE", msgpack.packb(each.entries), *["REPLACE"] * replace, timeout_ms=CALL_TIMEOUT_MS
         )
     return []
@@ -211,20 +211,20 @@ def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
         for group in chunk.groups:
             survey.add(group)
     with ExitStack() as stack:
-        links = layout.open_links(stack)
+        connections = layout.open_connections(stack)
         for (owner, database, _), (key, value) in survey.samples.items():
-            try_restore(links[owner], layout, database, key, value)
+            try_restore(connections[owner], layout, database, key, value)
     return survey.estimate_memory()
 
 
-def try_restore(link: AdminConnection, layout: Layout, database: int, key: bytes, value: AnyValue) -> None:
+def try_restore(connection: AdminConnection, layout: Layout, database: int, key: bytes, value: AnyValue) -> None:
     """Restore a value under an unused name with an expired TTL: the server checks everything and keeps nothing.
 
     Raises:
         OperatorError: If the server rejects it. Its cause is the `NodeRefused`.
     """
     try:
-        link.call("SELECT", database)
+        connection.call("SELECT", database)
     except NodeRefused as error:
         raise OperatorError(
             f"the data has keys in database {database}, but {error}. "
@@ -235,28 +235,33 @@ def try_restore(link: AdminConnection, layout: Layout, database: int, key: bytes
     names = (b"%b%d" % (prefix, number) for number in itertools.count())
     unused = next(name for name in names if layout.find_owner(database, name) == owner)
     # During an import, keys do not expire.
-    reply, _ = link.pipeline([("RESTORE", unused, 1, to_payload(value), "ABSTTL"), ("UNLINK", unused)], CALL_TIMEOUT_MS)
+    reply, _ = connection.pipeline(
+        [("RESTORE", unused, 1, to_payload(value), "ABSTTL"), ("UNLINK", unused)], CALL_TIMEOUT_MS
+    )
     if isinstance(reply, ResponseError):
         raise OperatorError(
-            f"{link.address} cannot restore key {key.decode(errors='replace')!r}: {reply.message}. Nothing was written."
-        ) from NodeRefused(link.address, "RESTORE", reply.message)
+            f"{connection.address} cannot restore key {key.decode(errors='replace')!r}: {reply.message}. "
+            "Nothing was written."
+        ) from NodeRefused(connection.address, "RESTORE", reply.message)
 
 
 class _Writer:
     """Sends keys to one primary, which stores them while the caller prepares the next ones."""
 
-    def __init__(self, primary: Member, link: AdminConnection) -> None:
-        self._link = link
+    def __init__(self, primary: Member, connection: AdminConnection) -> None:
+        self._connection = connection
         self._selected = 0
         self._unanswered: list[list[bytes]] = []
         if "keyspace_listeners" in primary.info:  # The snapshot has their effects already.
             self.call("CLIENT", "NO-LISTENERS", "ON")
         # Redis and standalone nodes take no batches, and the user may lack the permission.
-        self._takes_batches = not isinstance(link.pipeline([batch_command(b"")], CALL_TIMEOUT_MS)[0], ResponseError)
+        self._takes_batches = not isinstance(
+            connection.pipeline([batch_command(b"")], CALL_TIMEOUT_MS)[0], ResponseError
+        )
 
     def call(self, *args: str | bytes | int) -> None:
         self.wait()
-        self._link.call(*args)
+        self._connection.call(*args)
 
     def send(self, group: KeyGroup) -> None:
         if group.database != self._selected:
@@ -266,21 +271,21 @@ class _Writer:
         commands = group.to_commands(in_batches=self._takes_batches)
         while pipeline := [*itertools.islice(commands, PIPELINE_COMMANDS_MAX)]:
             self.wait()
-            self._link.begin(pipeline)
+            self._connection.begin(pipeline)
             self._unanswered = pipeline
 
     def wait(self) -> None:
         """Wait for the outstanding replies, and raise NodeRefused if one is an error."""
         commands, self._unanswered = self._unanswered, []
-        for command, reply in zip(commands, self._link.finish(CALL_TIMEOUT_MS) if commands else (), strict=True):
+        for command, reply in zip(commands, self._connection.finish(CALL_TIMEOUT_MS) if commands else (), strict=True):
             if isinstance(reply, ResponseError):
-                raise NodeRefused(self._link.address, command_text(command[:2]), reply.message)
+                raise NodeRefused(self._connection.address, command_text(command[:2]), reply.message)
 
 
 def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback) -> None:
     with ExitStack() as stack:
-        links = layout.open_links(stack)
-        writers = {primary.node_id: _Writer(primary, links[primary.node_id]) for primary in layout.primaries}
+        connections = layout.open_connections(stack)
+        writers = {primary.node_id: _Writer(primary, connections[primary.node_id]) for primary in layout.primaries}
         for chunk in snapshot.read():
             for code, writer in itertools.product(chunk.functions, writers.values()):
                 writer.call("FUNCTION", "LOAD", "REPLACE", code)

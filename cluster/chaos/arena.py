@@ -56,7 +56,7 @@ class Shard:
             count = sum(member.is_primary for member in members)
             return describe_unready(members) if count == 1 else f"a shard has {count} primaries"
 
-        members = wait_until_members([member.link for member in self.members], describe_problem, HEAL_TIMEOUT_S)
+        members = wait_until_members([member.connection for member in self.members], describe_problem, HEAL_TIMEOUT_S)
         *replicas, primary = sorted(members, key=lambda member: member.is_primary)
         return Shard(primary, replicas)
 
@@ -68,11 +68,11 @@ class Shard:
         Raises:
             OperatorError: If a member does not answer, or a replica does not catch up.
         """
-        target = parse_info(self.primary.link.text("INFO", "replication"))
+        target = parse_info(self.primary.connection.text("INFO", "replication"))
 
         def describe_lag() -> str | None:
             for replica in self.replicas:
-                info = parse_info(replica.link.text("INFO"))
+                info = parse_info(replica.connection.text("INFO"))
                 if (
                     info.get("master_link_status") != "up"
                     or info.get("cluster_sync_state") == "out_of_sync"
@@ -196,9 +196,9 @@ class Arena:
             ClusterUnready: After `HEAL_TIMEOUT_S`.
         """
         with ExitStack() as stack:
-            links = [stack.enter_context(AdminConnection(each, self.access)) for each in self.cluster.addresses]
+            connections = [stack.enter_context(AdminConnection(each, self.access)) for each in self.cluster.addresses]
             wait_until_members(
-                links, lambda members: describe_unready(members) or _describe_suspicion(members), HEAL_TIMEOUT_S
+                connections, lambda members: describe_unready(members) or _describe_suspicion(members), HEAL_TIMEOUT_S
             )
 
 
@@ -271,7 +271,7 @@ class Injection:
     def terminate(self, *members: Member) -> None:
         """Send SIGTERM and wait for the nodes to exit."""
         for member in members:
-            wait_for_aof(member.link)  # Until then it refuses to exit.
+            wait_for_aof(member.connection)  # Until then it refuses to exit.
         self.hit(*members)
         self.arena.stopped.update(member.address.port for member in members)
         history = self.arena.history
@@ -284,7 +284,7 @@ class Injection:
 
     def start(self, *members: Member) -> None:
         for member in members:
-            member.link.close()  # It reconnects to the new process.
+            member.connection.close()  # It reconnects to the new process.
         self.arena.start([self.local(member) for member in members])
 
     def set_frozen(self, member: Member, *, frozen: bool) -> None:

@@ -48,7 +48,7 @@ class CpuLoad:
                 continue
             (tag,) = find_tags({address: member.myself.slots}, 1)[address]
             command = [self._program, "-h", member.address.host, "-p", str(member.address.port), "-q"]
-            access = member.link.access
+            access = member.connection.access
             if access.password is not None:
                 command += ["--user", access.username, "-a", access.password]
             if access.tls is not None:

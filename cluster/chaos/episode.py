@@ -59,7 +59,7 @@ def run_episode(
     with ExitStack() as stack:
         injections = []
         for scheduled in episode:
-            topology = stack.enter_context(arena.read())  # One each, since a link can be used by only one thread.
+            topology = stack.enter_context(arena.read())  # One each, since a connection can be used by only one thread.
             usable = {shard.primary.node_id: shard for shard in list_shards(topology) if shard.replicas}
             own = [shard for index in scheduled.shards if (shard := usable.get(shards[index].primary.node_id))]
             injections.append(

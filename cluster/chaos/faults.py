@@ -112,7 +112,7 @@ def _fault(name: str, impact: Impact, **traits: Any) -> Callable[[Callable[[Inje
 
 
 def _read_node_timeout_ms(member: Member) -> int:
-    return int(member.link.call("CONFIG", "GET", "cluster-node-timeout")[1])
+    return int(member.connection.call("CONFIG", "GET", "cluster-node-timeout")[1])
 
 
 # Processes
@@ -190,7 +190,7 @@ def _restart(run: Injection) -> Steps:
 def _restart_failover(run: Injection) -> Steps:
     """Stop a primary with SIGTERM under `shutdown-on-sigterm failover`."""
     primary = run.shards[0].primary
-    primary.link.call("CONFIG", "SET", "shutdown-on-sigterm", "failover")
+    primary.connection.call("CONFIG", "SET", "shutdown-on-sigterm", "failover")
     run.terminate(primary)
     yield
     run.start(primary)
@@ -304,7 +304,7 @@ def _full_disk(run: Injection) -> Steps:
     member = run.rng.choice(run.shards[0].members)
     with _disk_filled(run, member):
         yield
-    wait_for_aof(member.link)
+    wait_for_aof(member.connection)
 
 
 @_fault("full-disk-kill", Impact.LOSSY, nodes_down=1, failovers=1, verify_only=True, needs_linux=True)
@@ -318,7 +318,7 @@ def _full_disk_kill(run: Injection) -> Steps:
         run.kill(primary)
         yield
     run.start(primary)
-    wait_for_aof(member.link)
+    wait_for_aof(member.connection)
 
 
 @contextmanager
@@ -333,13 +333,13 @@ def _disk_filled(run: Injection, member: Member) -> Iterator[None]:
 
     def fill() -> str | None:
         with suppress(NodeUnreachable):  # The first error can close the connection.
-            if "aof_last_write_status:err" in member.link.text("INFO", "persistence"):
+            if "aof_last_write_status:err" in member.connection.text("INFO", "persistence"):
                 return None
         with run.arena.connect(run.shards[0].primary, timeout_ms=200) as driver:
             driver.execute([filler])
         return f"{member.address} reports no AOF error"
 
-    wait_for_aof(member.link)
+    wait_for_aof(member.connection)
     run.detail = f"{member.myself.role} {member.address}"
     run.hit(member)
     platform.limit_file_size(process.pid, limit_bytes)
@@ -355,7 +355,7 @@ def _disk_filled(run: Injection, member: Member) -> Iterator[None]:
 def _slow_save(run: Injection) -> Steps:
     """Stop a node with SIGTERM, with a final save that takes about the node timeout."""
     member = run.rng.choice(run.shards[0].members)
-    member.link.call("CONFIG", "SET", "shutdown-on-sigterm", "save")
+    member.connection.call("CONFIG", "SET", "shutdown-on-sigterm", "save")
     _slow_down_saves(run, member)
     run.terminate(member)
     yield
@@ -368,7 +368,7 @@ def _slow_save_kill(run: Injection) -> Steps:
     member, command = run.rng.choice(run.shards[0].members), run.rng.choice(["BGSAVE", "BGREWRITEAOF"])
     duration_s = _slow_down_saves(run, member)
     run.detail += f" in {command}"
-    member.link.pipeline([(command,)])  # An error means that it is saving already.
+    member.connection.pipeline([(command,)])  # An error means that it is saving already.
     time.sleep(run.rng.uniform(0, duration_s / 2))
     try:
         run.checkpoint()
@@ -382,9 +382,9 @@ def _slow_down_saves(run: Injection, member: Member) -> float:
     """Delay a node's saves until it restarts, and return by how many seconds."""
     run.detail = f"{member.myself.role} {member.address}"
     duration_s = min(run.rng.uniform(0.5, 1.5) * _read_node_timeout_ms(member) / 1000, STOP_TIMEOUT_S / 3)
-    wait_for_aof(member.link)
-    delay_us = math.ceil(1e6 * duration_s / max(1, member.link.call("DBSIZE")))
-    member.link.call("CONFIG", "SET", "rdb-key-save-delay", delay_us)
+    wait_for_aof(member.connection)
+    delay_us = math.ceil(1e6 * duration_s / max(1, member.connection.call("DBSIZE")))
+    member.connection.call("CONFIG", "SET", "rdb-key-save-delay", delay_us)
     return duration_s
 
 
@@ -395,7 +395,7 @@ def _rewrite_aof(run: Injection) -> Steps:
     run.hit(*members)
     for member in members:
         with suppress(OperatorError):  # Another fault may have stopped it.
-            member.link.call("BGREWRITEAOF")
+            member.connection.call("BGREWRITEAOF")
     yield
 
 
@@ -440,7 +440,7 @@ def _kill_shard_and_disk(run: Injection) -> Steps:
     """Kill all nodes of a shard, and restart one of them first and without its data (sync)."""
     emptied, *others = run.rng.sample(run.shards[0].members, len(run.shards[0].members))
     for member in others:
-        wait_for_aof(member.link)
+        wait_for_aof(member.connection)
     run.checkpoint()
     run.kill(emptied, *others)  # In this order, so that it cannot commit anything alone.
     _erase_data(run.directory(emptied))
@@ -483,17 +483,17 @@ def _cut_off(
     try:
         # A node silences only the TCP connections that it opened, and it is the replica that opens the link.
         for replica in shard.replicas:
-            replica.link.call("DEBUG", "CUT-OFF", *reverse, shard.primary.address.port)
+            replica.connection.call("DEBUG", "CUT-OFF", *reverse, shard.primary.address.port)
         ports = [peer.address.port for peer in peers if peer is not shard.primary]
         with suppress(NodeUnreachable):  # In sync mode the command runs, but its reply may be held and discarded.
-            shard.primary.link.call("DEBUG", "CUT-OFF", *direction, *ports)
+            shard.primary.connection.call("DEBUG", "CUT-OFF", *direction, *ports)
         yield
     finally:
         for member in (*shard.replicas, shard.primary):
             try:
-                member.link.call("DEBUG", "CUT-OFF", timeout_ms=SLOW_CALL_TIMEOUT_MS)
+                member.connection.call("DEBUG", "CUT-OFF", timeout_ms=SLOW_CALL_TIMEOUT_MS)
             except NodeUnreachable:
-                member.link.call("DEBUG", "CUT-OFF", timeout_ms=SLOW_CALL_TIMEOUT_MS)
+                member.connection.call("DEBUG", "CUT-OFF", timeout_ms=SLOW_CALL_TIMEOUT_MS)
 
 
 _FIREWALL_TRAITS = {"nodes_down": 1, "failovers": 1, "hold_s": _SILENCE_S, "verify_only": True, "needs_firewall": True}
@@ -529,12 +529,12 @@ def _lost_replies(run: Injection) -> Steps:
         for primary in run.topology.primaries:
             # Another fault may have stopped the node.
             with suppress(OperatorError), AdminConnection(primary.address, run.arena.access) as sleeper:
-                primary.link.call("PING", timeout_ms=200)
+                primary.connection.call("PING", timeout_ms=200)
                 # Requests pile up during the sleep. They run in the same event-loop iteration as the kill, which
                 # arrives last and so discards their replies.
                 sleeper.begin([("DEBUG", "SLEEP", 0.06)])
                 time.sleep(0.05)
-                primary.link.call("CLIENT", "KILL", "USER", LOAD_USER, timeout_ms=200)
+                primary.connection.call("CLIENT", "KILL", "USER", LOAD_USER, timeout_ms=200)
     yield
 
 
@@ -546,16 +546,16 @@ def _memory_pressure(run: Injection) -> Steps:
     """Lower a primary's maxmemory, so that it evicts the keys with a TTL and rejects writes."""
     primary = run.shards[0].primary
     run.hit(primary)
-    _limit_memory(primary.link, "volatile-lru", run.rng.randint(-200_000, 50_000))
+    _limit_memory(primary.connection, "volatile-lru", run.rng.randint(-200_000, 50_000))
     try:
         yield
     finally:
-        primary.link.call("CONFIG", "SET", "maxmemory", 0)
+        primary.connection.call("CONFIG", "SET", "maxmemory", 0)
 
 
-def _limit_memory(link: AdminConnection, policy: str, free_bytes: int) -> None:
-    used_bytes = int(parse_info(link.text("INFO", "memory"))["used_memory"])
-    link.call("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", used_bytes + free_bytes)
+def _limit_memory(connection: AdminConnection, policy: str, free_bytes: int) -> None:
+    used_bytes = int(parse_info(connection.text("INFO", "memory"))["used_memory"])
+    connection.call("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", used_bytes + free_bytes)
 
 
 @_fault("slow-command", Impact.LOSSY, nodes_down=1, failovers=1, hold_s=(0.0, 0.1), verify_only=True)
@@ -572,7 +572,7 @@ def _slow_command(run: Injection) -> Steps:
     busy_timeout_ms = run.rng.choice([0, 10 * timeout_ms])
     with (
         run.arena.connect(primary, timeout_ms=SLOW_CALL_TIMEOUT_MS + 2 * timeout_ms) as recorder,
-        _temporary_setting(primary.link, "cluster-busy-timeout", busy_timeout_ms),
+        _temporary_setting(primary.connection, "cluster-busy-timeout", busy_timeout_ms),
     ):
         slow_write = replace(write, commands=[("DEBUG", "SLEEP", 2 * timeout_ms / 1000), *write.commands])
         recorder.execute([slow_write], durable=True)
@@ -580,13 +580,13 @@ def _slow_command(run: Injection) -> Steps:
 
 
 @contextmanager
-def _temporary_setting(link: AdminConnection, name: str, value: int) -> Iterator[None]:
-    _, before = link.call("CONFIG", "GET", name)
-    link.call("CONFIG", "SET", name, value)
+def _temporary_setting(connection: AdminConnection, name: str, value: int) -> Iterator[None]:
+    _, before = connection.call("CONFIG", "GET", name)
+    connection.call("CONFIG", "SET", name, value)
     try:
         yield
     finally:
-        link.call("CONFIG", "SET", name, before, timeout_ms=SLOW_CALL_TIMEOUT_MS)
+        connection.call("CONFIG", "SET", name, before, timeout_ms=SLOW_CALL_TIMEOUT_MS)
 
 
 def _unused_tag(run: Injection) -> str:
@@ -697,14 +697,14 @@ def _slots_opened(run: Injection, source: Shard, target: Shard, slots: frozenset
             move_keys(slot, source.primary, target.primary, False, lambda _: None)
     yield
     source, target = source.wait_until_ready(), target.wait_until_ready()
-    wait_until_members([source.primary.link, target.primary.link], describe_unready)
+    wait_until_members([source.primary.connection, target.primary.connection], describe_unready)
     for slot in sorted(slots):
         finish_slot(slot, source.primary, target.primary, [], False, lambda _: None)
 
 
 def _choose_sigterm_action(run: Injection, member: Member) -> None:
     if run.rng.random() < 0.5:
-        member.link.call("CONFIG", "SET", "shutdown-on-sigterm", "failover")
+        member.connection.call("CONFIG", "SET", "shutdown-on-sigterm", "failover")
         run.detail += " with a failover"
 
 
@@ -768,9 +768,9 @@ def _join(run: Injection, primary: Member | None) -> Member:
     arena = run.arena
     node = arena.cluster.add_node(arena.spare_ports.popleft())
     arena.start_new([node])
-    with AdminConnection(Address(arena.cluster.host, node.port), arena.access) as link:
-        prepare_node(run.topology, link, primary)
-        return add_node(run.topology, link, primary)
+    with AdminConnection(Address(arena.cluster.host, node.port), arena.access) as connection:
+        prepare_node(run.topology, connection, primary)
+        return add_node(run.topology, connection, primary)
 
 
 def _remove(run: Injection, member: Member) -> None:
@@ -800,10 +800,10 @@ def _reshard_to_full_node(run: Injection) -> Steps:
         for request in large.fill():
             recorder.execute_until_ok(request)
         target = _join(run, None)
-        with closing(target.link):
+        with closing(target.connection):
             run.detail = f"slot {slot} from {source.address} to {target.address}"
             run.hit()
-            _limit_memory(target.link, "allkeys-lru", FREE_MEMORY_BYTES)
+            _limit_memory(target.connection, "allkeys-lru", FREE_MEMORY_BYTES)
             started_s = history.now()
             if has_moved := _try_migration(source, target, slot):
                 # Once the target owns the list it may evict it, but only as a whole.
@@ -811,7 +811,7 @@ def _reshard_to_full_node(run: Injection) -> Steps:
                 history.add(Operation(0, "eviction", "register", key, "write", (None,), *times_s, Outcome.UNKNOWN))
             yield
             recorder.execute_until_ok(large.read())
-            target.link.call("CONFIG", "SET", "maxmemory", 0)
+            target.connection.call("CONFIG", "SET", "maxmemory", 0)
         recorder.execute_until_ok(replace(write_register(large.key, 0), args=(None,), commands=[("UNLINK", large.key)]))
     if has_moved:
         _resharder(run, target, source, frozenset({slot}), lambda _: None).run()
@@ -820,7 +820,9 @@ def _reshard_to_full_node(run: Injection) -> Steps:
 
 def _try_migration(source: Member, target: Member, slot: int) -> bool:
     """Run one migration job to its end, and return whether it succeeded."""
-    earlier = {job.name for job in list_jobs(source.link)}
-    start_job(source.link, [slot], target.node_id)
-    wait_for(lambda: "still migrating" if any(job.active for job in list_jobs(source.link)) else None, HEAL_TIMEOUT_S)
-    return any(job.succeeded for job in list_jobs(source.link) if job.name not in earlier)
+    earlier = {job.name for job in list_jobs(source.connection)}
+    start_job(source.connection, [slot], target.node_id)
+    wait_for(
+        lambda: "still migrating" if any(job.active for job in list_jobs(source.connection)) else None, HEAL_TIMEOUT_S
+    )
+    return any(job.succeeded for job in list_jobs(source.connection) if job.name not in earlier)

@@ -210,7 +210,7 @@ def _remove_keys(arena: Arena, keys: Collection[str]) -> None:
     with arena.read() as topology:
         for shard in list_shards(topology):
             slots = shard.slots
-            shard.primary.link.pipeline(("UNLINK", key) for key in keys if tag_slot(key) in slots)
+            shard.primary.connection.pipeline(("UNLINK", key) for key in keys if tag_slot(key) in slots)
 
 
 class _Counters:

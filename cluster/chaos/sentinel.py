@@ -172,6 +172,6 @@ class _Run:
         time.sleep(2 * SHORT_TTL_MAX_MS / 1000)
         status = self._wait_for_replicas()
         for server in (*status.with_role("primary"), *status.with_role("replica")):
-            with AdminConnection(server.address, self._arena.access) as link:
-                keys = snapshots.fingerprint_keys(link, "*")
+            with AdminConnection(server.address, self._arena.access) as connection:
+                keys = snapshots.fingerprint_keys(connection, "*")
             self._history.add(Snapshot("the end", f"{server.role} {server.address.port}", self._history.now(), keys))

@@ -17,31 +17,33 @@ _KEYS_MAX = 1 << 30
 _LOCAL_STREAM_FIELDS = frozenset({"seen-time", "active-time", "radix-tree-keys", "radix-tree-nodes", "entries"})
 
 
-def fingerprint_keys(link: AdminConnection, pattern: str) -> dict[str, str]:
+def fingerprint_keys(connection: AdminConnection, pattern: str) -> dict[str, str]:
     """Return the type, digest and expiry time of each matching key, plus the metadata of streams."""
-    link.pipeline([("READONLY",)])  # A standalone server rejects it.
-    keys = _list_keys(link, pattern)
+    connection.pipeline([("READONLY",)])  # A standalone server rejects it.
+    keys = _list_keys(connection, pattern)
     commands = [each for key in keys for each in (("TYPE", key), ("DEBUG", "DIGEST-VALUE", key), ("PEXPIRETIME", key))]
-    replies = iter(link.pipeline(commands, TIMEOUT_MS))
+    replies = iter(connection.pipeline(commands, TIMEOUT_MS))
     fingerprints = {}
     for key, kind, digest, expiry_ms in zip(keys, replies, replies, replies, strict=True):
         text = f"{_to_comparable(kind)} {_to_comparable(digest[0][:_DIGEST_LENGTH])}"
         if expiry_ms != -1:
             text += f" expires {expiry_ms}"
         if kind == b"stream":
-            (info,) = link.pipeline([("XINFO", "STREAM", key, "FULL", "COUNT", 0)], TIMEOUT_MS)
+            (info,) = connection.pipeline([("XINFO", "STREAM", key, "FULL", "COUNT", 0)], TIMEOUT_MS)
             text += " " + json.dumps(_stream_metadata(info), separators=(",", ":"))
         fingerprints[key.decode()] = text
     return fingerprints
 
 
-def _list_keys(link: AdminConnection, pattern: str) -> list[bytes]:
+def _list_keys(connection: AdminConnection, pattern: str) -> list[bytes]:
     """Like KEYS, but include the keys of other shards' slots, which a replica hides."""
-    size, info, keys = link.pipeline([("DBSIZE",), ("INFO", "keyspace"), ("KEYS", pattern)], TIMEOUT_MS)
+    size, info, keys = connection.pipeline([("DBSIZE",), ("INFO", "keyspace"), ("KEYS", pattern)], TIMEOUT_MS)
     hides_keys = b"db0:" in info and b"db0:keys=%d," % size not in info
-    if not hides_keys or b"cluster_enabled:1" not in link.call("INFO", "cluster"):
+    if not hides_keys or b"cluster_enabled:1" not in connection.call("INFO", "cluster"):
         return list(keys)
-    by_slot = link.pipeline([("CLUSTER", "GETKEYSINSLOT", slot, _KEYS_MAX) for slot in range(SLOT_COUNT)], TIMEOUT_MS)
+    by_slot = connection.pipeline(
+        [("CLUSTER", "GETKEYSINSLOT", slot, _KEYS_MAX) for slot in range(SLOT_COUNT)], TIMEOUT_MS
+    )
     return [key for found in by_slot for key in found if fnmatchcase(key.decode(), pattern)]
 
 

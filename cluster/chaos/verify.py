@@ -156,7 +156,7 @@ class _Run:
         self._replicated_s = 0.0
         with arena.read() as topology:
             shard_slots = {shard.primary.node_id: shard.slots for shard in list_shards(topology)}
-            _, timeout_ms = topology.primaries[0].link.call("CONFIG", "GET", "cluster-node-timeout")
+            _, timeout_ms = topology.primaries[0].connection.call("CONFIG", "GET", "cluster-node-timeout")
         self._hold_scale = min(1.0, int(timeout_ms) / _DEFAULT_NODE_TIMEOUT_MS)
         found = find_tags(shard_slots, TAGS_PER_SHARD)
         tags = [found[node_id] for node_id in shard_slots]
@@ -219,7 +219,7 @@ class _Run:
         arena.check_slots()
         with arena.read() as topology:
             for member in topology.members.values():  # An AOF reload stalls a node, but must cause no failover.
-                member.link.call("CONFIG", "SET", "cluster-node-timeout", int(snapshots.TIMEOUT_MS))
+                member.connection.call("CONFIG", "SET", "cluster-node-timeout", int(snapshots.TIMEOUT_MS))
         self._compare_copies("*", reload=True)
         self._arena.report_failures()
 
@@ -266,7 +266,7 @@ class _Run:
                 for snapshot in self._snapshot_shard(shard, group, pattern):
                     self._history.add(snapshot)
                 for member in shard.members if reload else ():
-                    member.link.call("DEBUG", "LOADAOF", timeout_ms=snapshots.TIMEOUT_MS)
+                    member.connection.call("DEBUG", "LOADAOF", timeout_ms=snapshots.TIMEOUT_MS)
                     self._history.add(self._snapshot(member, group, pattern, " after an AOF reload"))
         self._replicated_s = now_s
 
@@ -283,4 +283,4 @@ class _Run:
 
     def _snapshot(self, member: Member, group: str, pattern: str, stage: str = "") -> Snapshot:
         copy = f"{member.myself.role} {member.address.port}{stage}"
-        return Snapshot(group, copy, self._history.now(), snapshots.fingerprint_keys(member.link, pattern))
+        return Snapshot(group, copy, self._history.now(), snapshots.fingerprint_keys(member.connection, pattern))

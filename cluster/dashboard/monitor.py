@@ -29,7 +29,7 @@ EVENTS_MAX = 5_000
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """The result of a poll. Only the polling thread may use the member's link."""
+    """The result of a poll. Only the polling thread may use the member's connection."""
 
     member: Member
     ping_ms: float
@@ -92,10 +92,12 @@ class Monitor:
             nursery.start_soon(self._watch, address, self._watched[address])
 
     async def _watch(self, address: Address, watched: WatchedNode) -> None:
-        with watched.scope, AdminConnection(address, self.access) as link:
+        with watched.scope, AdminConnection(address, self.access) as connection:
             while True:
                 try:
-                    reading, events = await trio.to_thread.run_sync(_poll, link, watched.reading, limiter=self._threads)
+                    reading, events = await trio.to_thread.run_sync(
+                        _poll, connection, watched.reading, limiter=self._threads
+                    )
                     self._identity.verify(address, reading.member.views)
                 except OperatorError as error:
                     watched.error = str(error)
@@ -112,7 +114,7 @@ class Monitor:
         return {reading.member.node_id: reading for reading in sorted(found, key=lambda reading: reading.at_s)}
 
     def topology(self) -> Topology:
-        """Return the topology according to the last polls, without I/O. Do not use its links: see `connect`."""
+        """Return the topology according to the last polls, without I/O. Do not use its connections: see `connect`."""
         fresh = [each.reading.member for each in self._watched.values() if each.reading and each.is_fresh]
         last_seen = [reading.member for reading in self.readings().values()]
         # A node that has been removed and reset still answers, but has no slots and knows only itself.
@@ -146,25 +148,25 @@ def responding_addresses(topology: Topology) -> Sequence[Address]:
 
 @contextmanager
 def connect(topology: Topology, access: Access) -> Iterator[Topology]:
-    """Yield a copy of the monitor's topology with new links that log in with `access`."""
+    """Yield a copy of the monitor's topology with new connections that log in with `access`."""
     members = {
-        name: replace(each, link=AdminConnection(each.address, access)) for name, each in topology.members.items()
+        name: replace(each, connection=AdminConnection(each.address, access)) for name, each in topology.members.items()
     }
     with Topology(members, topology.unreachable) as connected:
         yield connected
 
 
-def _poll(link: AdminConnection, previous: Reading | None) -> tuple[Reading, list[Event]]:
-    member = read_member(link)
+def _poll(connection: AdminConnection, previous: Reading | None) -> tuple[Reading, list[Event]]:
+    member = read_member(connection)
     started_s = time.monotonic()
-    link.pipeline([("PING",)])  # MISCONF is an answer too.
+    connection.pipeline([("PING",)])  # MISCONF is an answer too.
     ping_ms = (time.monotonic() - started_s) * 1000
     if previous is None or previous.member.info["run_id"] != member.info["run_id"]:
         previous = Reading(member, ping_ms, 0, [])
     events: list[Event] = []
     last_event_id, migrations = previous.last_event_id, []
     with suppress(NodeRefused):  # Redis has neither command.
-        events, last_event_id = read_events(link, last_event_id)
+        events, last_event_id = read_events(connection, last_event_id)
         if events or previous.migrations:  # A migration starts with an event, and listing finished ones is costly.
-            migrations = [job for job in list_jobs(link) if job.active and job.exporting]
+            migrations = [job for job in list_jobs(connection) if job.active and job.exporting]
     return Reading(member, ping_ms, last_event_id, migrations), events

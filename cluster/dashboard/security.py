@@ -128,15 +128,15 @@ def verify_user(address: Address, user: Access, own: Access) -> None:
 
     `own` is the dashboard's login, which needs the permission for ACL GETUSER.
     """
-    with AdminConnection(address, user) as link:
-        read_member(link)
+    with AdminConnection(address, user) as connection:
+        read_member(connection)
         try:
-            read_events(link, after_id=1 << 62)
+            read_events(connection, after_id=1 << 62)
         except NodeRefused as error:
             if error.message.startswith("NOPERM"):
                 raise
-    with AdminConnection(address, own) as link:
-        fields = link.call("ACL", "GETUSER", user.username)
+    with AdminConnection(address, own) as connection:
+        fields = connection.call("ACL", "GETUSER", user.username)
     if not fields or b"nopass" in fields[fields.index(b"flags") + 1]:
         raise NodeRefused(address, "AUTH", "a user without a password cannot log in to the dashboard")
 
@@ -148,7 +148,7 @@ def authorize(address: Address, job: Job, own: Access) -> None:
     """
     verify_user(address, job.access, own)
     command = _REQUIRED_COMMANDS[job.words[0]]
-    with AdminConnection(address, own) as link:
-        verdict = link.text("ACL", "DRYRUN", job.access.username, *command.split())
+    with AdminConnection(address, own) as connection:
+        verdict = connection.text("ACL", "DRYRUN", job.access.username, *command.split())
     if verdict != "OK":
         raise NodeRefused(address, job.words[0], verdict)

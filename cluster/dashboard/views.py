@@ -95,7 +95,7 @@ def list_big_keys(topology: Topology) -> Json:
 
 def list_hot_keys(topology: Topology) -> Json:
     def read(member: Member) -> list[Any]:
-        member.link.call("HOTKEYS", "GET")  # `find_hot_keys` would hide that the user lacks the permission.
+        member.connection.call("HOTKEYS", "GET")  # `find_hot_keys` would hide that the user lacks the permission.
         return [*find_hot_keys([member])]
 
     rows, missing = _collect(topology, [*topology.members.values()], read)

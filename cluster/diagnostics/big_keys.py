@@ -31,13 +31,13 @@ class BigKey:
 
 def find_big_keys(primary: Member) -> list[BigKey]:
     """Return the largest of the first keys that SCAN finds. Keys that the user may not read are left out."""
-    link = primary.link
+    connection = primary.connection
     largest: list[BigKey] = []
-    for database in each_database(link):
+    for database in each_database(connection):
         cursor = b"0"
         for _ in range(SCANS_MAX):
-            cursor, keys = link.call("SCAN", cursor, "COUNT", KEYS_PER_SCAN)
-            found = _measure(link, database, keys)
+            cursor, keys = connection.call("SCAN", cursor, "COUNT", KEYS_PER_SCAN)
+            found = _measure(connection, database, keys)
             largest = heapq.nlargest(SHOWN, dict.fromkeys(largest + found), key=lambda big: big.size_bytes)
             if cursor == b"0":
                 break
@@ -46,19 +46,19 @@ def find_big_keys(primary: Member) -> list[BigKey]:
 
 def find_biggest_key(owner: Member, slot: int) -> BigKey | None:
     """Return the largest of the first keys of a slot that the user may read."""
-    link = owner.link
+    connection = owner.connection
     found: list[BigKey] = []
-    for database in each_database(link):
-        (keys,) = link.pipeline([("CLUSTER", "GETKEYSINSLOT", slot, KEYS_PER_SCAN * SCANS_MAX)])
+    for database in each_database(connection):
+        (keys,) = connection.pipeline([("CLUSTER", "GETKEYSINSLOT", slot, KEYS_PER_SCAN * SCANS_MAX)])
         if keys and not isinstance(keys, ResponseError):
-            found += _measure(link, database, keys)
+            found += _measure(connection, database, keys)
     return max(found, key=lambda big: big.size_bytes, default=None)
 
 
-def _measure(link: AdminConnection, database: int, keys: list[bytes]) -> list[BigKey]:
-    sizes = link.pipeline(("MEMORY", "USAGE", key) for key in keys)
+def _measure(connection: AdminConnection, database: int, keys: list[bytes]) -> list[BigKey]:
+    sizes = connection.pipeline(("MEMORY", "USAGE", key) for key in keys)
     return [
-        BigKey(quote(key[:KEY_SHOWN_MAX_BYTES]).decode(), str(link.address), database, size)
+        BigKey(quote(key[:KEY_SHOWN_MAX_BYTES]).decode(), str(connection.address), database, size)
         for key, size in zip(keys, sizes, strict=True)
         if size is not None and not isinstance(size, ResponseError)
     ]

@@ -189,7 +189,7 @@ def find_stranded_replica(topology: Topology, slots: Sequence[int]) -> Member | 
     """Return a replica that has keys in `slots` but no reachable primary. Reassigning them would discard its keys."""
     primary_ids = {primary.node_id for primary in topology.primaries}
     orphans = (each for each in topology.members.values() if each.myself.primary_id not in (None, *primary_ids))
-    return next((orphan for orphan in orphans if any(count_keys(orphan.link, slots))), None)
+    return next((orphan for orphan in orphans if any(count_keys(orphan.connection, slots))), None)
 
 
 def read_primary_state(member: Member) -> PrimaryState:
@@ -200,7 +200,9 @@ def read_primary_state(member: Member) -> PrimaryState:
         owned=frozenset(member.myself.slots),
         migrating=member.myself.migrating,
         importing=member.myself.importing,
-        key_counts={slot: count for slot, count in enumerate(count_keys(member.link, range(SLOT_COUNT))) if count},
+        key_counts={
+            slot: count for slot, count in enumerate(count_keys(member.connection, range(SLOT_COUNT))) if count
+        },
     )
 
 

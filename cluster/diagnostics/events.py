@@ -28,10 +28,10 @@ class Event:
     failover: FailoverStatus | None = None
 
 
-def read_events(link: AdminConnection, after_id: int = 0) -> tuple[list[Event], int]:
+def read_events(connection: AdminConnection, after_id: int = 0) -> tuple[list[Event], int]:
     """Return a node's events after an ID, and the ID to continue from."""
-    rows = link.call("CLUSTER", "EVENTS", after_id)
-    address = str(link.address)
+    rows = connection.call("CLUSTER", "EVENTS", after_id)
+    address = str(connection.address)
     events = []
     for _, unix_us, kind, data in rows:
         text = _UNPRINTABLE.sub("?", data.decode(errors="replace"))

@@ -44,10 +44,10 @@ def find_hot_keys(members: Iterable[Member]) -> tuple[HotKey, ...]:
 
 def _read_hot_keys(member: Member) -> list[HotKey]:
     try:
-        session = _session(member.link)
+        session = _session(member.connection)
         ended_ms = session.get(b"collection-start-time-unix-ms", 0) + session.get(b"collection-duration-ms", 0)
         if int(member.info["server_time_usec"]) // 1000 - ended_ms > SESSION_KEPT_MS:
-            session = _sample(member.link)
+            session = _sample(member.connection)
     except OperatorError:
         return []
     top, duration_ms = session.get(b"by-cpu-time-us", []), session.get(b"collection-duration-ms") or 1
@@ -57,18 +57,18 @@ def _read_hot_keys(member: Member) -> list[HotKey]:
     ]
 
 
-def _session(link: AdminConnection) -> dict[bytes, Any]:
+def _session(connection: AdminConnection) -> dict[bytes, Any]:
     """Return the fields of the node's HOTKEYS session, or an empty dict."""
-    fields = (link.call("HOTKEYS", "GET") or [[]])[0]
+    fields = (connection.call("HOTKEYS", "GET") or [[]])[0]
     return dict(zip(fields[::2], fields[1::2], strict=True))
 
 
-def _sample(link: AdminConnection) -> dict[bytes, Any]:
+def _sample(connection: AdminConnection) -> dict[bytes, Any]:
     """Run a short session. DURATION ends it even if this process is killed."""
-    link.call("HOTKEYS", "START", "METRICS", 1, "CPU", "COUNT", SHOWN, "DURATION", 1)
+    connection.call("HOTKEYS", "START", "METRICS", 1, "CPU", "COUNT", SHOWN, "DURATION", 1)
     try:
         time.sleep(SAMPLE_S)
-        return _session(link)
+        return _session(connection)
     finally:
-        link.call("HOTKEYS", "STOP")
-        link.call("HOTKEYS", "RESET")
+        connection.call("HOTKEYS", "STOP")
+        connection.call("HOTKEYS", "RESET")

@@ -68,9 +68,9 @@ def measure_slots(topology: Topology, metric: Metric, sample_s: float = CPU_SAMP
 
     with ExitStack() as stack:
         for owner in owners:
-            stack.callback(owner.link.close)  # That ends the measurement. The link reconnects.
+            stack.callback(owner.connection.close)  # That ends the measurement. The connection reconnects.
             with suppress(NodeRefused):  # Redis and Valkey have only the directive.
-                owner.link.call("CLUSTER", "MEASURESLOTS")
+                owner.connection.call("CLUSTER", "MEASURESLOTS")
         if metric is CPU:
             rounds = [read_all(SLOTS_PER_CALL)]
             for _ in range(CPU_INTERVALS):

@@ -26,7 +26,7 @@ def slots_bytes(owner: Member, slots: Sequence[int]) -> int:
     reported = _read_slot_stats_bytes(owner, set(slots))
     if reported is not None:
         return reported
-    return int(owner.info.get("used_memory_dataset", 0)) * sum(count_keys(owner.link, slots)) // owner.key_count
+    return int(owner.info.get("used_memory_dataset", 0)) * sum(count_keys(owner.connection, slots)) // owner.key_count
 
 
 def read_slot_stats(
@@ -34,7 +34,7 @@ def read_slot_stats(
 ) -> Iterator[tuple[int, dict[bytes, int]]]:
     """Yield each of these slots with its CLUSTER SLOT-STATS, or raise NodeRefused."""
     for first in {slot - slot % per_call for slot in slots}:
-        for slot, fields in owner.link.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", first, first + per_call - 1):
+        for slot, fields in owner.connection.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", first, first + per_call - 1):
             if slot in slots:
                 yield slot, dict(zip(fields[::2], fields[1::2], strict=True))
 

@@ -29,7 +29,7 @@ def read_slow_commands(member: Member) -> list[SlowCommand]:
     """Return a node's entries, newest first."""
     return [
         SlowCommand(str(member.address), at_s, duration_us, b" ".join(map(quote, args)).decode())
-        for _, at_s, duration_us, args, *_ in member.link.call("SLOWLOG", "GET", -1)
+        for _, at_s, duration_us, args, *_ in member.connection.call("SLOWLOG", "GET", -1)
         if args[0].upper() not in _HOUSEKEEPING
     ]
 

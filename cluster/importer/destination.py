@@ -69,7 +69,7 @@ class Lane:
         checkpoint: The key's value: a nonce, the fingerprint and, if the lane is a complete copy, its position.
     """
 
-    link: AdminConnection
+    connection: AdminConnection
     database: int
     key: bytes
     fingerprint: str
@@ -81,8 +81,8 @@ class Lane:
     is_committing: bool = False
 
     def read_checkpoint(self) -> None:
-        self.link.call("SELECT", self.database)
-        self.checkpoint = self.link.call("GET", self.key) or b""
+        self.connection.call("SELECT", self.database)
+        self.checkpoint = self.connection.call("GET", self.key) or b""
         match self.checkpoint.decode(errors="replace").split():
             case [_, self.fingerprint, replid, offset, database]:
                 self.position = Position(replid, int(offset), int(database))
@@ -100,7 +100,7 @@ class Lane:
         self.finish_commit()
         saved = position if position is not None and is_resumable else ()
         new = " ".join(map(str, (secrets.token_hex(8), self.fingerprint, *saved))).encode()
-        self.link.begin([("CLUSTER", "IMPORTBATCH", self.key, self.checkpoint, new, b"".join(self.batch))])
+        self.connection.begin([("CLUSTER", "IMPORTBATCH", self.key, self.checkpoint, new, b"".join(self.batch))])
         self.checkpoint, self.position, self.batch, self.selected = new, position, [], None
         self.is_committing = True
 
@@ -108,25 +108,25 @@ class Lane:
         if not self.is_committing:
             return
         self.is_committing = False
-        (reply,) = self.link.finish(BATCH_TIMEOUT_MS)
+        (reply,) = self.connection.finish(BATCH_TIMEOUT_MS)
         if isinstance(reply, ResponseError):
-            raise NodeRefused(self.link.address, "a batch", reply.message)
+            raise NodeRefused(self.connection.address, "a batch", reply.message)
 
 
 class Destination:
     """The lanes of the source shard with `slots`. After any error, discard it and read the checkpoints again.
 
     Args:
-        stack: Closes the links.
+        stack: Closes the connections.
     """
 
     def __init__(self, slots: Collection[int], target: Layout, stack: ExitStack) -> None:
         self.unsharded = target.unsharded
-        self.database_count = int(target.shards[0].link.call("CONFIG", "GET", "cluster-databases")[1])
+        self.database_count = int(target.shards[0].connection.call("CONFIG", "GET", "cluster-databases")[1])
         self.lanes: list[Lane] = []
         self.queued_bytes = 0
         self._by_slot: list[Lane | None] = [None] * SLOT_COUNT
-        links, shard_ranges = target.open_links(stack), [*slot_ranges(slots)]
+        connections, shard_ranges = target.open_connections(stack), [*slot_ranges(slots)]
         for primary in target.shards:
             common = [slot for slot in target.slots_of(primary) if slot in slots]
             if (place := next(self._places_for_keys(common), None)) is None:
@@ -134,7 +134,7 @@ class Destination:
             database, slot = place
             shape = repr((shard_ranges, [*slot_ranges(common)], sorted(self.unsharded)))
             fingerprint = hashlib.sha256(shape.encode()).hexdigest()[:16]
-            lane = Lane(links[primary.node_id], database, _checkpoint_key(slot), fingerprint)
+            lane = Lane(connections[primary.node_id], database, _checkpoint_key(slot), fingerprint)
             lane.read_checkpoint()
             self.lanes.append(lane)
             for slot in common:
@@ -190,9 +190,9 @@ class Destination:
         for lane in self.lanes:
             if offset is not None and lane.has_applied(offset):
                 continue
-            with AdminConnection(lane.link.address, lane.link.access) as link:
-                for database in each_database(link):
-                    for keys in scan_keys(link) if only_database in (None, database) else ():
+            with AdminConnection(lane.connection.address, lane.connection.access) as connection:
+                for database in each_database(connection):
+                    for keys in scan_keys(connection) if only_database in (None, database) else ():
                         self._delete(lane, database, keys)
 
     def _delete(self, lane: Lane, database: int, keys: list[bytes]) -> None:

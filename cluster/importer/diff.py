@@ -79,7 +79,9 @@ class Comparison:
             yield from compare(databases[database], keys)
         for database, keys in self._scan_target():
             if (origin := databases.find_source(database)) is not None:
-                exists = _ask_owners(source, origin, keys, lambda link, owned: ask_each(link, "EXISTS", owned))
+                exists = _ask_owners(
+                    source, origin, keys, lambda connection, owned: ask_each(connection, "EXISTS", owned)
+                )
                 keys = [key for key, is_there in zip(keys, exists, strict=True) if not is_there]
             yield from compare(database, keys)
         yield from self._compare_libraries(merge_libraries(source))
@@ -118,11 +120,11 @@ class Comparison:
 
 
 def _scan_all(layout: Layout) -> Iterator[tuple[int, list[bytes]]]:
-    """Yield batches of keys with their database, over links of its own."""
+    """Yield batches of keys with their database, over connections of its own."""
     with ExitStack() as stack:
-        for link in layout.open_links(stack).values():
-            for database in each_database(link):
-                yield from ((database, keys) for keys in scan_keys(link) if keys)
+        for connection in layout.open_connections(stack).values():
+            for database in each_database(connection):
+                yield from ((database, keys) for keys in scan_keys(connection) if keys)
 
 
 def _ask_owners(
@@ -134,13 +136,13 @@ def _ask_owners(
         by_owner[layout.find_owner(database, key)].append(key)
     results: dict[bytes, Any] = {}
     for owner, owned in by_owner.items():
-        link = layout.topology.members[owner].link
-        (selected,) = link.pipeline([("SELECT", database)])
+        connection = layout.topology.members[owner].connection
+        (selected,) = connection.pipeline([("SELECT", database)])
         if isinstance(selected, ResponseError):
             if "out of range" in selected.message or "not allowed in cluster mode" in selected.message:
                 continue  # A database that does not exist has no keys.
-            raise NodeRefused(link.address, f"SELECT {database}", selected.message)
-        results.update(zip(owned, ask(link, owned), strict=True))
+            raise NodeRefused(connection.address, f"SELECT {database}", selected.message)
+        results.update(zip(owned, ask(connection, owned), strict=True))
     return [results.get(key) for key in keys]
 
 

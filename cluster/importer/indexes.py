@@ -135,7 +135,7 @@ class IndexCopier:
     def copy(self) -> None:
         """Raise OperatorError only if it is transient."""
         with self._source.read() as source, self._target.read() as target:
-            for message in self._copy_all(source.shards[0], target.shards[0].link):
+            for message in self._copy_all(source.shards[0], target.shards[0].connection):
                 if message not in self._reported:
                     self._reported.add(message)
                     self._report(message)
@@ -150,9 +150,9 @@ class IndexCopier:
             return
         for database, name in indexes:
             try:
-                source.link.call("SELECT", database)
+                source.connection.call("SELECT", database)
                 target.call("SELECT", self._databases[database])
-                outcome = _copy_index(source.link, target, name)
+                outcome = _copy_index(source.connection, target, name)
             except OperatorError as error:
                 if is_transient(error):
                     raise
@@ -163,10 +163,10 @@ class IndexCopier:
 def _list_indexes(source: Member) -> Iterator[tuple[int, bytes]]:
     has_databases = source.is_pyredis or "valkey_version" in source.info  # Redis indexes only database 0.
     for database in itertools.count():
-        if (names := _call_if_known(source.link, "FT._LIST")) is None:
+        if (names := _call_if_known(source.connection, "FT._LIST")) is None:
             return
         yield from ((database, name) for name in sorted(names))
-        if not has_databases or isinstance(source.link.pipeline([("SELECT", database + 1)])[0], Exception):
+        if not has_databases or isinstance(source.connection.pipeline([("SELECT", database + 1)])[0], Exception):
             return
 
 
@@ -191,8 +191,8 @@ def _copy_index(source: AdminConnection, target: AdminConnection, name: bytes) -
     return "was recreated"
 
 
-def _read_synonyms(link: AdminConnection, index: bytes) -> dict[bytes, set[bytes]]:
-    reply = _call_if_known(link, "FT.SYNDUMP", index) or []
+def _read_synonyms(connection: AdminConnection, index: bytes) -> dict[bytes, set[bytes]]:
+    reply = _call_if_known(connection, "FT.SYNDUMP", index) or []
     groups: dict[bytes, set[bytes]] = {}
     for term, names in zip(reply[::2], reply[1::2], strict=True):
         for name in names:
@@ -200,10 +200,10 @@ def _read_synonyms(link: AdminConnection, index: bytes) -> dict[bytes, set[bytes
     return groups
 
 
-def _call_if_known(link: AdminConnection, name: str, *args: bytes) -> Any:
+def _call_if_known(connection: AdminConnection, name: str, *args: bytes) -> Any:
     """Return a command's reply, or None if the server lacks the command."""
     try:
-        return link.call(name, *args)
+        return connection.call(name, *args)
     except NodeRefused as error:
         if "unknown command" not in error.message:
             raise

@@ -40,19 +40,19 @@ class Marker:
         ) % (IMPORT_LIBRARY, self.run, self.options.encode(), IMPORT_LIBRARY)
 
 
-def _list_libraries(link: AdminConnection) -> dict[bytes, bytes]:
-    listed = (dict(zip(each[::2], each[1::2], strict=True)) for each in link.call("FUNCTION", "LIST", "WITHCODE"))
+def _list_libraries(connection: AdminConnection) -> dict[bytes, bytes]:
+    listed = (dict(zip(each[::2], each[1::2], strict=True)) for each in connection.call("FUNCTION", "LIST", "WITHCODE"))
     return {fields[b"library_name"]: fields[b"library_code"] for fields in listed}
 
 
 def read_marker(primary: Member) -> Marker | None:
-    found = re.search(rb"-- run (\d+), options: (.*)", _list_libraries(primary.link).get(IMPORT_LIBRARY, b""))
+    found = re.search(rb"-- run (\d+), options: (.*)", _list_libraries(primary.connection).get(IMPORT_LIBRARY, b""))
     return None if found is None else Marker(int(found[1]), found[2].decode())
 
 
 def read_libraries(primary: Member) -> dict[bytes, bytes]:
     """Return the code of each library apart from the marker, by name."""
-    return {name: code for name, code in _list_libraries(primary.link).items() if name != IMPORT_LIBRARY}
+    return {name: code for name, code in _list_libraries(primary.connection).items() if name != IMPORT_LIBRARY}
 
 
 def merge_libraries(source: Layout) -> dict[bytes, bytes]:
@@ -70,15 +70,15 @@ def copy_libraries(wanted: Mapping[bytes, bytes], target: Layout) -> None:
     for primary in target.primaries:
         present = read_libraries(primary)
         for name, _ in present.items() - wanted.items():
-            primary.link.call("FUNCTION", "DELETE", name)
+            primary.connection.call("FUNCTION", "DELETE", name)
         for _, code in wanted.items() - present.items():
-            primary.link.call("FUNCTION", "LOAD", code)
+            primary.connection.call("FUNCTION", "LOAD", code)
 
 
 def mark(target: Layout, marker: Marker) -> None:
     """Load the marker on every primary, and wait until the replicas have it and all earlier writes."""
     for primary in target.primaries:
-        primary.link.call("FUNCTION", "LOAD", "REPLACE", marker.code)
+        primary.connection.call("FUNCTION", "LOAD", "REPLACE", marker.code)
     _wait_for_replicas(target)
 
 
@@ -86,18 +86,18 @@ def unmark(target: Layout, checkpoints: Iterable[tuple[int, bytes]]) -> None:
     """Delete the marker, which stops any importer, and then the checkpoints, given as (database, key). Idempotent."""
     for primary in target.primaries:
         if primary.is_importing:
-            primary.link.call("FUNCTION", "DELETE", IMPORT_LIBRARY)
+            primary.connection.call("FUNCTION", "DELETE", IMPORT_LIBRARY)
     for database, key in checkpoints:
-        link = target.topology.members[target.find_owner(database, key)].link
-        link.call("SELECT", database)
-        link.call("DEL", key)
+        connection = target.topology.members[target.find_owner(database, key)].connection
+        connection.call("SELECT", database)
+        connection.call("DEL", key)
     _wait_for_replicas(target)
 
 
 def _wait_for_replicas(target: Layout) -> None:
     def wait(primary: Member) -> None:
         count = sum(replica.link_up for replica in target.topology.replicas_of(primary.node_id))
-        if primary.link.call("WAIT", count, REPLICATION_TIMEOUT_MS) < count:
+        if primary.connection.call("WAIT", count, REPLICATION_TIMEOUT_MS) < count:
             raise ClusterUnready(f"a replica of {primary.address} is behind")
 
     in_parallel(wait, target.primaries)

@@ -148,7 +148,7 @@ class LiveImport:
             for primary in source.shards:
                 if primary.info["role"] != "master":
                     raise OperatorError(f"{primary.address} is a replica. To cut over, name its primary.")
-                primary.link.call("CLIENT", "PAUSE", 0, "WRITE")  # Fails now if it is not permitted.
+                primary.connection.call("CLIENT", "PAUSE", 0, "WRITE")  # Fails now if it is not permitted.
         infos = [primary.info for primary in source.shards]
         backlog_bytes = min(int(info.get("repl_backlog_size", 0)) for info in infos)
         if self._job.follows and backlog_bytes < BACKLOG_ADVISED_BYTES:
@@ -339,7 +339,7 @@ def _identify(source: Layout) -> list[tuple[object, ...]]:
 
 
 def _pause(source: Layout, seconds: int) -> None:
-    in_parallel(lambda primary: primary.link.call("CLIENT", "PAUSE", seconds * 1000, "WRITE"), source.shards)
+    in_parallel(lambda primary: primary.connection.call("CLIENT", "PAUSE", seconds * 1000, "WRITE"), source.shards)
 
 
 def _require_linked_replicas(target: Layout) -> None:
@@ -357,8 +357,8 @@ def abandon(target: Servers) -> None:
         checkpoints = [
             (database, key)
             for primary in layout.shards
-            for database in each_database(primary.link)
-            for keys in scan_keys(primary.link, CHECKPOINT_PREFIX + b"{*}")
+            for database in each_database(primary.connection)
+            for keys in scan_keys(primary.connection, CHECKPOINT_PREFIX + b"{*}")
             for key in keys
         ]
         if not checkpoints and not any(primary.is_importing for primary in layout.primaries):

@@ -22,7 +22,7 @@ def check_value_types(target: Servers, survey: KeySurvey) -> None:
         for database, key, value in samples:
             try:
                 try_restore(
-                    layout.topology.members[layout.find_owner(database, key)].link, layout, database, key, value
+                    layout.topology.members[layout.find_owner(database, key)].connection, layout, database, key, value
                 )
             except OperatorError as error:
                 if isinstance(cause := error.__cause__, NodeRefused) and is_transient(cause):
@@ -45,7 +45,7 @@ class TargetCommands:
         name = args[0].lower()
         if name not in self._fetched:
             with self._target.read() as layout:
-                (entry,) = layout.shards[0].link.call("COMMAND", "INFO", name)
+                (entry,) = layout.shards[0].connection.call("COMMAND", "INFO", name)
             if entry is None:
                 return None
             self._fetched[name] = _parse_command(entry)

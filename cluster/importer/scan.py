@@ -45,28 +45,30 @@ def check_version(layout: Layout) -> None:
             )
 
 
-def scan_keys(link: AdminConnection, pattern: bytes = b"*") -> Iterator[list[bytes]]:
+def scan_keys(connection: AdminConnection, pattern: bytes = b"*") -> Iterator[list[bytes]]:
     """Yield the keys of the selected database in batches. A key can appear more than once."""
     cursor = None
     while cursor != b"0":
-        cursor, keys = link.call("SCAN", cursor or 0, "MATCH", pattern, "COUNT", SCAN_COUNT)
+        cursor, keys = connection.call("SCAN", cursor or 0, "MATCH", pattern, "COUNT", SCAN_COUNT)
         yield keys
 
 
-def ask_each(link: AdminConnection, name: str, keys: Sequence[bytes]) -> list[Any]:
+def ask_each(connection: AdminConnection, name: str, keys: Sequence[bytes]) -> list[Any]:
     """Run a command on each key and return the replies, or raise NodeRefused."""
-    replies = link.pipeline(((name, key) for key in keys), CALL_TIMEOUT_MS)
+    replies = connection.pipeline(((name, key) for key in keys), CALL_TIMEOUT_MS)
     for key, reply in zip(keys, replies, strict=True):
         if isinstance(reply, ResponseError):
-            raise NodeRefused(link.address, command_text((name, key)), reply.message)
+            raise NodeRefused(connection.address, command_text((name, key)), reply.message)
     return replies
 
 
-def dump_keys(link: AdminConnection, keys: Sequence[bytes]) -> list[Dump | None]:
+def dump_keys(connection: AdminConnection, keys: Sequence[bytes]) -> list[Dump | None]:
     """Return the dump of each key in the selected database, or None where it is missing."""
     return [
         None if payload is None or expiry_ms == -2 else Dump(payload, None if expiry_ms == -1 else expiry_ms)
-        for payload, expiry_ms in zip(ask_each(link, "DUMP", keys), ask_each(link, "PEXPIRETIME", keys), strict=True)
+        for payload, expiry_ms in zip(
+            ask_each(connection, "DUMP", keys), ask_each(connection, "PEXPIRETIME", keys), strict=True
+        )
     ]
 
 
@@ -94,10 +96,10 @@ def _write_rdb(primary: Member, libraries: Sequence[bytes], file: IO[bytes]) -> 
     version = rdb.VERSION_WRITTEN
     file.write(_header(version))
     file.writelines(b"%c%b" % (rdb.OPCODE_FUNCTION2, rdb.encode_string(code)) for code in libraries)
-    for database in each_database(primary.link):
+    for database in each_database(primary.connection):
         file.write(b"%c%b" % (rdb.OPCODE_SELECTDB, rdb.encode_length(database)))
-        for keys in scan_keys(primary.link):
-            for key, dump in zip(keys, dump_keys(primary.link, keys), strict=True):
+        for keys in scan_keys(primary.connection):
+            for key, dump in zip(keys, dump_keys(primary.connection, keys), strict=True):
                 if dump is None:
                     continue
                 if dump.expiry_ms is not None:

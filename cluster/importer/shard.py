@@ -89,7 +89,7 @@ class ShardImport:
         self._job = job
         self._last_problem = ""
         self._failed_copies = 0
-        self._link: ReplicationConnection | None = None
+        self._connection: ReplicationConnection | None = None
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
@@ -97,14 +97,14 @@ class ShardImport:
     def stop(self) -> None:
         """End the thread and wait for it."""
         self._stopping.set()
-        if (link := self._link) is not None:
-            link.hang_up()
+        if (connection := self._connection) is not None:
+            connection.hang_up()
         self._thread.join()
 
     def notice_primary(self, address: Address) -> None:
-        """Drop a link to any other node. A primary that froze before it was replaced never closes it."""
-        if (link := self._link) is not None and link.address != address:
-            link.hang_up()
+        """Drop a connection to any other node. A primary that froze before it was replaced never closes it."""
+        if (connection := self._connection) is not None and connection.address != address:
+            connection.hang_up()
 
     def _check_stopping(self) -> None:
         if self._stopping.is_set():
@@ -153,28 +153,30 @@ class ShardImport:
             primary = find_shard(source, self.slots)
             destination = Destination(self.slots, target, stack)
         map_database = cache(partial(self._map_database, source, destination))
-        self._link = link = stack.enter_context(ReplicationConnection(primary.link))
+        self._connection = connection = stack.enter_context(ReplicationConnection(primary.connection))
         self._check_stopping()
         obstacle = _find_obstacle(destination, primary.info)
         start = None if obstacle else min(destination.positions, key=lambda position: position.offset)
-        replid, snapshot_offset = _psync(link, start)
+        replid, snapshot_offset = _psync(connection, start)
         if snapshot_offset is not None:
             if any(lane.checkpoint for lane in destination.lanes) or self.keys_copied:
                 self._report(f"copying again, because {obstacle or 'the source no longer has the backlog'}")
-            snapshot = self._download(link, source, stack)
-            stream = stack.enter_context(ReplicationStream(link, snapshot_offset))
+            snapshot = self._download(connection, source, stack)
+            stream = stack.enter_context(ReplicationStream(connection, snapshot_offset))
             self._check(snapshot, target, map_database)
             with job.target.read() as target:  # It may have failed over during the download.
                 destination = Destination(self.slots, target, stack)
             start = Position(replid, snapshot_offset, int(snapshot.aux.get(b"repl-stream-db", 0)))
             self._copy(snapshot, destination, start)
         elif start is not None and replid == primary.info["master_replid"]:
-            self._report(f"resuming from {link.address} at offset {start.offset}")
-            stream = stack.enter_context(ReplicationStream(link, start.offset))
+            self._report(f"resuming from {connection.address} at offset {start.offset}")
+            stream = stack.enter_context(ReplicationStream(connection, start.offset))
         else:
-            raise ClusterUnready(f"{link.address} has just changed its replication ID")
+            raise ClusterUnready(f"{connection.address} has just changed its replication ID")
         start = start._replace(replid=replid)
-        uncertain = UncertainKeys(stack.enter_context(AdminConnection(link.address, primary.link.access)), replid)
+        uncertain = UncertainKeys(
+            stack.enter_context(AdminConnection(connection.address, primary.connection.access)), replid
+        )
         commands = TargetCommands(job.table, job.target)
         replayer = Replayer(destination, start, self.slots, map_database, commands, uncertain)
         try:
@@ -198,12 +200,12 @@ class ShardImport:
             )
         return mapped
 
-    def _download(self, link: ReplicationConnection, source: Layout, stack: ExitStack) -> Snapshot:
+    def _download(self, connection: ReplicationConnection, source: Layout, stack: ExitStack) -> Snapshot:
         self.position = None
         self._enter(Phase.DOWNLOADING)
         file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
-        file.writelines(data for data, _ in link.download())
-        name = f"the snapshot of {link.address}"
+        file.writelines(data for data, _ in connection.download())
+        name = f"the snapshot of {connection.address}"
         return Snapshot(name, file, self._job.databases, self.slots, source.unsharded, source.is_cluster)
 
     def _check(self, snapshot: Snapshot, target: Layout, map_database: Callable[[int], int]) -> None:
@@ -281,10 +283,10 @@ def _find_obstacle(destination: Destination, info: Mapping[str, str]) -> str | N
     return None
 
 
-def _psync(link: ReplicationConnection, start: Position | None) -> tuple[str, int | None]:
+def _psync(connection: ReplicationConnection, start: Position | None) -> tuple[str, int | None]:
     try:
         # `psync` adds 1 to the offset, so -2 sends the usual `PSYNC ? -1`.
-        return link.psync("?", -2) if start is None else link.psync(start.replid, start.offset)
+        return connection.psync("?", -2) if start is None else connection.psync(start.replid, start.offset)
     except NodeRefused as error:
         if is_transient(error):
             raise

@@ -24,14 +24,14 @@ StreamEntry = tuple[list[bytes], bytes, int]
 
 
 class ReplicationStream(Closeable):
-    """The stream after `offset`. Leaving a `with` block hangs up the link.
+    """The stream after `offset`. Leaving a `with` block hangs up the connection.
 
     A thread moves it into a temporary file as fast as it arrives. Otherwise it would pile up on the source while the
     snapshot is loaded or the target is slow, until the source dropped the connection.
     """
 
-    def __init__(self, link: ReplicationConnection, offset: int) -> None:
-        self._link = link
+    def __init__(self, connection: ReplicationConnection, offset: int) -> None:
+        self._connection = connection
         self._offset = self._fed_offset = offset
         self._parser = RequestParser(_BULK_MAX_BYTES)
         self._file = tempfile.TemporaryFile()  # noqa: SIM115 - closed by __exit__
@@ -45,14 +45,14 @@ class ReplicationStream(Closeable):
         heard_at = time.monotonic()
         try:
             while time.monotonic() - heard_at < SILENCE_MAX_S:
-                # Offset 0 keeps the link alive, but never counts for the source's WAIT: the importer cannot take over.
-                self._link.acknowledge(0)
+                # Offset 0 is a keepalive that never counts for the source's WAIT: the importer cannot take over.
+                self._connection.acknowledge(0)
                 deadline = time.monotonic() + ACK_INTERVAL_S
                 with suppress(TimeoutError):
                     while time.monotonic() < deadline:
-                        self._append(self._link.read(deadline))
+                        self._append(self._connection.read(deadline))
                         heard_at = time.monotonic()
-            raise NodeUnreachable(f"{self._link.address} was silent for {SILENCE_MAX_S:.0f} s")
+            raise NodeUnreachable(f"{self._connection.address} was silent for {SILENCE_MAX_S:.0f} s")
         except (OperatorError, OSError) as error:
             with self._changed:
                 self._error = error
@@ -74,7 +74,7 @@ class ReplicationStream(Closeable):
         return self._read_bytes == self._written_bytes
 
     def read(self) -> list[StreamEntry]:
-        """Wait for data and return the commands that it completes. Raise the link's error after its last data."""
+        """Wait for data and return the commands that it completes. Raise the connection's error after its last data."""
         with self._changed:
             while self.is_drained:
                 if self._error is not None:
@@ -90,10 +90,10 @@ class ReplicationStream(Closeable):
             self._offset += len(encoded)
             entries.append((args, encoded, self._offset))
         if self._parser.error is not None or self._offset + self._parser.tail_bytes != self._fed_offset:
-            raise OperatorError(f"the replication stream of {self._link.address} is invalid near {self._offset}")
+            raise OperatorError(f"the replication stream of {self._connection.address} is invalid near {self._offset}")
         return entries
 
     def close(self) -> None:
-        self._link.hang_up()
+        self._connection.hang_up()
         self._receiver.join()
         self._file.close()

@@ -15,7 +15,7 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
@@ -478,9 +478,11 @@ class LaunchedCluster:
         for node in self.nodes:
             if node.process is None or node.alive:
                 continue
-            link = AdminConnection(Address(self.host, node.port), replace(access, timeout_ms=_START_CALL_TIMEOUT_MS))
-            with closing(link), suppress(NodeUnreachable, NodeRefused):
-                if link.text("CLUSTER", "MYID") == self._read_node_id(node):
+            connection = AdminConnection(
+                Address(self.host, node.port), replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
+            )
+            with connection, suppress(NodeUnreachable, NodeRefused):
+                if connection.text("CLUSTER", "MYID") == self._read_node_id(node):
                     raise LaunchError(
                         f"another copy of the cluster in {self.directory} is running on port {node.port}. "
                         f"Stop it first. Run `{format_command('list')}` to find it."
@@ -512,15 +514,15 @@ class LaunchedCluster:
         started = answered = time.monotonic()
         short = replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
         while True:
-            link = AdminConnection(Address(self.host, node.port), short)
+            connection = AdminConnection(Address(self.host, node.port), short)
             try:
-                if self._is_serving(node, link):
+                if self._is_serving(node, connection):
                     return
                 answered = time.monotonic()
             except NodeUnreachable:
                 pass
             finally:
-                link.close()
+                connection.close()
             if not node.alive:
                 raise LaunchError(self._describe_failed_start(node.port))
             if answered - started >= LOAD_TIMEOUT_S:
@@ -534,20 +536,20 @@ class LaunchedCluster:
 
     def wait_until_ready(self, access: Access, timeout_s: float = READY_TIMEOUT_S) -> list[Member]:
         """Wait until all nodes are healthy, agree and are in sync. Return them, or raise ClusterUnready."""
-        links = [AdminConnection(address, access) for address in self.addresses]
+        connections = [AdminConnection(address, access) for address in self.addresses]
         try:
-            return wait_until_members(links, describe_unready, timeout_s)
+            return wait_until_members(connections, describe_unready, timeout_s)
         finally:
-            for link in links:
-                link.close()
+            for connection in connections:
+                connection.close()
 
-    def _is_serving(self, node: LaunchedNode, link: AdminConnection) -> bool:
+    def _is_serving(self, node: LaunchedNode, connection: AdminConnection) -> bool:
         """Return whether the node's own process answers and has loaded its data."""
-        pong, server = link.pipeline([("PING",), ("INFO", "server")])
+        pong, server = connection.pipeline([("PING",), ("INFO", "server")])
         if isinstance(pong, ResponseError) and pong.code == "BEHIND":  # Sentinel is about to make it a replica.
             return True
         if isinstance(pong, ResponseError) and not pong.message.startswith("LOADING"):
-            raise NodeRefused(link.address, "PING", pong.message)
+            raise NodeRefused(connection.address, "PING", pong.message)
         if isinstance(pong, ResponseError) or node.process is None:
             return False
         # Another process may have just taken the port, in which case ours is about to exit.

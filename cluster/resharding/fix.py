@@ -60,8 +60,8 @@ def _protect_stray_keys(topology: Topology, repair: SlotRepair) -> None:
     for node_id, source_id in sources.items():
         holder = topology.members[node_id]
         if repair.slot in holder.myself.slots:  # A node cannot import its own slot.
-            holder.link.pipeline([("CLUSTER", "DELSLOTS", repair.slot)])
-        holder.link.call("CLUSTER", "SETSLOT", repair.slot, "IMPORTING", source_id)
+            holder.connection.pipeline([("CLUSTER", "DELSLOTS", repair.slot)])
+        holder.connection.call("CLUSTER", "SETSLOT", repair.slot, "IMPORTING", source_id)
 
 
 def _assignments(repairs: Sequence[SlotRepair]) -> Iterator[tuple[str, list[SlotRepair]]]:
@@ -84,7 +84,7 @@ def _fix_slot(topology: Topology, repair: SlotRepair, replace: bool, outcome: Fi
     for node_id in repair.collect_from:
         collect_keys(slot, topology.members[node_id], owner, replace, outcome.count_keys)
     for node_id in repair.close:
-        topology.members[node_id].link.call("CLUSTER", "SETSLOT", slot, "STABLE")
+        topology.members[node_id].connection.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
 
 def _assign(slots: Sequence[int], owner: Member) -> None:
@@ -92,7 +92,7 @@ def _assign(slots: Sequence[int], owner: Member) -> None:
 
     As in redis-cli this is one transaction, because gossip could set another owner between DELSLOTS and ADDSLOTS.
     """
-    *_, replies = owner.link.pipeline(
+    *_, replies = owner.connection.pipeline(
         [
             ("MULTI",),
             *(("CLUSTER", "DELSLOTS", slot) for slot in slots),

@@ -37,8 +37,8 @@ def move_slot(
 
 def open_slot(slot: int, source: Member, target: Member) -> None:
     """Mark a slot as IMPORTING and MIGRATING. The source then answers ASK for keys that it does not have."""
-    target.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
-    source.link.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
+    target.connection.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
+    source.connection.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
 
 
 def finish_slot(
@@ -54,7 +54,7 @@ def finish_slot(
 def _take_slot(slot: int, owner: Member) -> None:
     """Assign a slot on its owner. One of our nodes first saves the slot's keys."""
     timeout_ms = SAVE_TIMEOUT_MS if owner.is_pyredis else None
-    owner.link.call("CLUSTER", "SETSLOT", slot, "NODE", owner.node_id, timeout_ms=timeout_ms)
+    owner.connection.call("CLUSTER", "SETSLOT", slot, "NODE", owner.node_id, timeout_ms=timeout_ms)
 
 
 def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Member]) -> None:
@@ -65,7 +65,7 @@ def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Memb
     for primary in primaries:
         if primary.node_id == owner_id:
             continue
-        replies = primary.link.pipeline(
+        replies = primary.connection.pipeline(
             [("CLUSTER", "SETSLOT", slot, "NODE", owner_id) for slot in slots], CALL_TIMEOUT_MS
         )
         for slot, reply in zip(slots, replies, strict=True):
@@ -78,7 +78,7 @@ def collect_keys(slot: int, source: Member, owner: Member, replace: bool, on_key
     announce_owner([slot], owner.node_id, [source])
     move_keys(slot, source, owner, replace, on_keys_moved, is_stray=True)
     _take_slot(slot, owner)
-    source.link.call("CLUSTER", "SETSLOT", slot, "STABLE")
+    source.connection.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
 
 def move_keys(
@@ -91,8 +91,8 @@ def move_keys(
     is_stray: bool = False,
 ) -> None:
     """MIGRATE keys until the source has none left in the slot."""
-    for database in each_database(source.link, target.link):
-        while keys := source.link.call("CLUSTER", "GETKEYSINSLOT", slot, KEYS_PER_MIGRATE):
+    for database in each_database(source.connection, target.connection):
+        while keys := source.connection.call("CLUSTER", "GETKEYSINSLOT", slot, KEYS_PER_MIGRATE):
             migrate(slot, keys, database, source, target, replace, is_stray=is_stray)
             on_keys_moved(len(keys))
 
@@ -114,7 +114,7 @@ def migrate(
     """
     reply = _migrate_once(keys, database, source, target, replace)
     if isinstance(reply, ResponseError) and "BUSYKEY" in reply.message:
-        duplicates = _compare_duplicates(keys, source.link, target.link)
+        duplicates = _compare_duplicates(keys, source.connection, target.connection)
         different = [key for key, is_equal in duplicates.items() if not is_equal]
         if different:
             shown = ", ".join(repr(key) for key in different[:5])
@@ -124,7 +124,7 @@ def migrate(
                 f"{source.address}. Clients currently get those from {(target if is_stray else source).address}"
             )
         for key in duplicates if is_stray else ():
-            if isinstance(deleted := source.link.pipeline([("ASKING",), ("DEL", key)])[1], ResponseError):
+            if isinstance(deleted := source.connection.pipeline([("ASKING",), ("DEL", key)])[1], ResponseError):
                 raise NodeRefused(source.address, f"DEL of its stray copy of {key!r}", deleted.message)
         reply = _migrate_once(keys, database, source, target, replace=not is_stray)
     if isinstance(reply, ResponseError):
@@ -142,8 +142,8 @@ def _migrate_once(keys: Sequence[bytes], database: int, source: Member, target: 
     ]
     if replace:
         command.append("REPLACE")
-    command += _credentials(source.link.access)
-    return source.link.pipeline([[*command, "KEYS", *keys]], CALL_TIMEOUT_MS)[0]
+    command += _credentials(source.connection.access)
+    return source.connection.pipeline([[*command, "KEYS", *keys]], CALL_TIMEOUT_MS)[0]
 
 
 def _credentials(access: Access) -> list[str]:

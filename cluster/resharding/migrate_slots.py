@@ -43,15 +43,15 @@ class MigrationJob:
         return not self.succeeded and not self.failed
 
 
-def list_jobs(link: AdminConnection) -> list[MigrationJob]:
+def list_jobs(connection: AdminConnection) -> list[MigrationJob]:
     """Return a node's running and recent migration jobs, newest first."""
-    return [_parse_job(entry) for entry in link.call("CLUSTER", "GETSLOTMIGRATIONS")]
+    return [_parse_job(entry) for entry in connection.call("CLUSTER", "GETSLOTMIGRATIONS")]
 
 
-def supports_atomic(link: AdminConnection) -> bool:
+def supports_atomic(connection: AdminConnection) -> bool:
     """Return whether a node supports CLUSTER MIGRATESLOTS."""
     try:
-        list_jobs(link)
+        list_jobs(connection)
     except NodeRefused as error:
         if "unknown subcommand" in error.message.lower():
             return False
@@ -59,16 +59,16 @@ def supports_atomic(link: AdminConnection) -> bool:
     return True
 
 
-def start_job(link: AdminConnection, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> None:
-    """Start migrating slots. `link` is the connection to their owner."""
+def start_job(connection: AdminConnection, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> None:
+    """Start migrating slots, over a connection to their owner."""
     bounds = [bound for pair in slot_ranges(slots) for bound in pair]
     limit = ("MAXRATE", max_bytes_per_s) if max_bytes_per_s else ()
-    link.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id, *limit)
+    connection.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id, *limit)
 
 
-def cancel_jobs(link: AdminConnection) -> None:
+def cancel_jobs(connection: AdminConnection) -> None:
     """Cancel a node's running migrations. Slots that were already transferred stay on the target."""
-    link.call("CLUSTER", "CANCELSLOTMIGRATIONS")
+    connection.call("CLUSTER", "CANCELSLOTMIGRATIONS")
 
 
 def _parse_job(entry: list[Any] | dict[Any, Any]) -> MigrationJob:

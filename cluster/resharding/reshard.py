@@ -204,7 +204,7 @@ class Resharder:
         if goal in self._checked_goals:
             return
         slots = set(goal.slots)
-        if not supports_atomic(target.link):
+        if not supports_atomic(target.connection):
             # An interrupted key-by-key migration resumes with the keys that it has already moved.
             slots.difference_update(*(primary.myself.migrating for primary in topology.primaries))
         self._reject_stray_keys(target, slots)
@@ -222,7 +222,7 @@ class Resharder:
         slots = [slot for slot in goal.slots if topology.owners.get(slot) == source.node_id][:BATCH_SLOTS_MAX]
         keys_max = max(BATCH_KEYS_MAX, target.key_count)  # The target may save all of its keys for each batch.
         taken = key_count = 0
-        for count in count_keys(source.link, slots):
+        for count in count_keys(source.connection, slots):
             if taken and key_count + count > keys_max:
                 break
             taken += 1
@@ -232,14 +232,14 @@ class Resharder:
     def _move(self, topology: Topology, batch: Batch) -> None:
         if self._max_bytes_per_s and not batch.source.is_pyredis:
             raise MigrationFailed(self._summary(f"{batch.source.address} cannot limit the rate. Omit --max-rate."))
-        if supports_atomic(batch.source.link):
+        if supports_atomic(batch.source.connection):
             self._move_atomically(batch)
         else:
             self._move_by_key(topology, batch)
 
     def _move_atomically(self, batch: Batch) -> None:
-        link = batch.source.link
-        seen = list_jobs(link)
+        connection = batch.source.connection
+        seen = list_jobs(connection)
         running = [job for job in seen if job.exporting and job.active]
         if running:
             # The job may be from an interrupted run or from another operator. Either way it must finish first.
@@ -249,7 +249,7 @@ class Resharder:
             )
             self._watch(batch, job.name, set())
             return
-        start_job(link, batch.slots, batch.target.node_id, self._max_bytes_per_s)
+        start_job(connection, batch.slots, batch.target.node_id, self._max_bytes_per_s)
         self.progress.batches += 1
         self._watch(batch, None, {job.name for job in seen})
         self.progress.keys_moved += batch.key_count
@@ -258,7 +258,7 @@ class Resharder:
         """Poll the named job, or a new one that is not in `before`, until it ends. Raise NodeRefused if it fails."""
         try:
             while True:
-                job = self._find_job(list_jobs(batch.source.link), name, before, batch)
+                job = self._find_job(list_jobs(batch.source.connection), name, before, batch)
                 if job is None:
                     raise NodeRefused(batch.source.address, "CLUSTER MIGRATESLOTS", "the job has disappeared")
                 if job.succeeded:
@@ -272,7 +272,7 @@ class Resharder:
                 time.sleep(_POLL_S)
         except KeyboardInterrupt:
             if name is None:  # Otherwise the job may be another operator's.
-                cancel_jobs(batch.source.link)
+                cancel_jobs(batch.source.connection)
             raise
 
     @staticmethod

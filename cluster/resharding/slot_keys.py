@@ -17,27 +17,27 @@ from .migrate_slots import list_jobs, supports_atomic
 
 
 def each_database(source: AdminConnection, *others: AdminConnection) -> Iterator[int]:
-    """Yield database 0 and then the source's other non-empty databases, selecting each on all links.
+    """Yield database 0 and then the source's other non-empty databases, selecting each on all connections.
 
     Database 0 is selected again once the iterator is exhausted.
     """
     found = re.findall(rb"^db(\d+):", source.call("INFO", "keyspace"), re.MULTILINE)
     non_empty = [index for index in map(int, found) if index]
-    links = (source, *others)
+    connections = (source, *others)
     yield 0
     for index in non_empty:
-        for link in links:
-            link.call("SELECT", index)
+        for connection in connections:
+            connection.call("SELECT", index)
         yield index
     if non_empty:
-        for link in links:
-            link.call("SELECT", 0)
+        for connection in connections:
+            connection.call("SELECT", 0)
 
 
-def unsharded_databases(link: AdminConnection) -> frozenset[int]:
+def unsharded_databases(connection: AdminConnection) -> frozenset[int]:
     """Return the databases whose keys all share one slot. A Redis node has none."""
     name = "cluster-unsharded-databases"
-    found = link.call("CONFIG", "GET", name)
+    found = connection.call("CONFIG", "GET", name)
     return frozenset(Databases(name, ()).parse([found[1].decode()], None) if found else ())
 
 
@@ -46,13 +46,13 @@ def slot_in(database: int, key: bytes, unsharded: Collection[int]) -> int:
     return pinned_slot_of(database) if database in unsharded else key_slot(key)
 
 
-def count_keys(link: AdminConnection, slots: Sequence[int]) -> list[int]:
+def count_keys(connection: AdminConnection, slots: Sequence[int]) -> list[int]:
     """Return the number of keys in each slot, over all databases."""
     totals = [0] * len(slots)
-    for _ in each_database(link):
-        for at, reply in enumerate(link.pipeline(("CLUSTER", "COUNTKEYSINSLOT", slot) for slot in slots)):
+    for _ in each_database(connection):
+        for at, reply in enumerate(connection.pipeline(("CLUSTER", "COUNTKEYSINSLOT", slot) for slot in slots)):
             if isinstance(reply, ResponseError):
-                raise NodeRefused(link.address, "CLUSTER COUNTKEYSINSLOT", reply.message)
+                raise NodeRefused(connection.address, "CLUSTER COUNTKEYSINSLOT", reply.message)
             totals[at] += reply
     return totals
 
@@ -66,9 +66,11 @@ def describe_stray_keys(primary: Member, slots: Iterable[int]) -> str | None:
     if not primary.key_count:
         return None
     foreign = sorted(set(slots).difference(primary.myself.slots))
-    counts = {slot: count for slot, count in zip(foreign, count_keys(primary.link, foreign), strict=True) if count}
-    if counts and supports_atomic(primary.link):
-        importing = {slot for job in list_jobs(primary.link) if job.active for slot in job.slots}
+    counts = {
+        slot: count for slot, count in zip(foreign, count_keys(primary.connection, foreign), strict=True) if count
+    }
+    if counts and supports_atomic(primary.connection):
+        importing = {slot for job in list_jobs(primary.connection) if job.active for slot in job.slots}
         counts = {slot: count for slot, count in counts.items() if slot not in importing}
     if not counts:
         return None

@@ -133,7 +133,7 @@ class LocalCluster(Lifecycle):
             raise OperatorError("no node of the cluster is running")
         if database is None:
             database = _find_database(members, key, self._group.url_database)
-        return database, slot_in(database, to_bytes(key), unsharded_databases(members[0].link))
+        return database, slot_in(database, to_bytes(key), unsharded_databases(members[0].connection))
 
     def replicas_of(self, primary: Node) -> list[Node]:
         """Return the responsive replicas of a primary."""
@@ -216,7 +216,7 @@ class LocalCluster(Lifecycle):
             if source.myself.migrating.get(slot) not in (None, target.node_id):
                 raise OperatorError(f"slot {slot} of key {key!r} is already being moved to another node")
             open_slot(slot, source, target)
-            source.link.call("SELECT", database)
+            source.connection.call("SELECT", database)
             migrate(slot, [to_bytes(key)], database, source, target, replace=False)
         try:
             yield
@@ -244,14 +244,14 @@ class LocalCluster(Lifecycle):
         with self._topology() as topology:
             return describe(cluster_state(topology), self.commands_seen, self._group.local)
 
-    def _links(self) -> list[AdminConnection]:
-        """Return a new link to each responsive node."""
+    def _connections(self) -> list[AdminConnection]:
+        """Return a new connection to each responsive node."""
         access = self._group.access
         return [AdminConnection(Address(node.host, node.port), access) for node in self.nodes if node.responsive]
 
     def _topology(self) -> Topology:
         """Read the topology from the responsive nodes. The caller closes it."""
-        members = {member.node_id: member for member in map(read_member, self._links())}
+        members = {member.node_id: member for member in map(read_member, self._connections())}
         unreachable = {
             view.node_id: UnreachableNode(view, "it is not running")
             for member in members.values()
@@ -272,8 +272,8 @@ class LocalCluster(Lifecycle):
         Raises:
             ClusterUnready: On timeout. The message says what is wrong.
         """
-        links = self._links()
-        running = {link.address for link in links}
+        connections = self._connections()
+        running = {connection.address for connection in connections}
 
         def find_problem(members: list[Member]) -> str | None:
             for view in members[0].views.values():
@@ -282,10 +282,10 @@ class LocalCluster(Lifecycle):
             return describe_unready(members)
 
         try:
-            wait_until_members(links, find_problem, timeout_s)
+            wait_until_members(connections, find_problem, timeout_s)
         finally:
-            for link in links:
-                link.close()
+            for connection in connections:
+                connection.close()
 
 
 def _find_database(members: Iterable[Member], key: str | bytes, preferred: int) -> int:
@@ -293,8 +293,9 @@ def _find_database(members: Iterable[Member], key: str | bytes, preferred: int) 
     holding = {
         database
         for member in members  # including replicas, because the key's primary may be dead
-        for database in each_database(member.link)
+        for database in each_database(member.connection)
         # Unlike EXISTS, this is not redirected, listed in `commands_seen` or affected by injected faults.
-        if f"db{database}" in member.info and member.link.call("DEBUG", "DIGEST-VALUE", key) != [_MISSING_KEY_DIGEST]
+        if f"db{database}" in member.info
+        and member.connection.call("DEBUG", "DIGEST-VALUE", key) != [_MISSING_KEY_DIGEST]
     }
     return preferred if preferred in holding else min(holding, default=preferred)

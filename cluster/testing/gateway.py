@@ -49,8 +49,8 @@ class Gateway:
 
         Otherwise a test's next write could be sent to such a node, and its client would be disconnected.
         """
-        with suppress(OperatorError), AdminConnection(self.address, self._access) as link:
-            link.call("QUIT")
+        with suppress(OperatorError), AdminConnection(self.address, self._access) as connection:
+            connection.call("QUIT")
 
     def stop(self) -> None:
         """Kill the process."""

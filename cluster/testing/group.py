@@ -126,8 +126,8 @@ class NodeGroup:
         self._ports = range(0)
         self._started: LaunchedCluster | None = None
         self.lock = threading.RLock()
-        """Guards `links`."""
-        self.links: list[AdminConnection] = []
+        """Guards `connections`."""
+        self.connections: list[AdminConnection] = []
         """A connection to each node, in the order of `local.nodes`."""
         self.is_tainted = False
         """Whether a test has changed something that emptying the nodes cannot undo."""
@@ -185,7 +185,7 @@ class NodeGroup:
     def disconnect(self, index: int) -> None:
         """Close our and the gateway's connections to a node that has exited, and forget its injected failures."""
         with self.lock:
-            self.links[index].close()
+            self.connections[index].close()
             self.injected_failures = {key: count for key, count in self.injected_failures.items() if key[0] != index}
             if self._gateway is not None:
                 self._gateway.catch_up()
@@ -224,7 +224,7 @@ class NodeGroup:
         )
         self._started = local
         local.fork_server = workspace.forks
-        self.links = [AdminConnection(address, self.access) for address in local.addresses]
+        self.connections = [AdminConnection(address, self.access) for address in local.addresses]
         self.is_tainted = False
         if not self._is_standalone:
             local.lay_out(plan_layout(local.addresses, self._replicas))
@@ -242,8 +242,8 @@ class NodeGroup:
         return None if min(listed) == self.size else "not every node knows that all replicas are in sync"
 
     def _discard(self) -> None:
-        for link in self.links:
-            link.close()
+        for connection in self.connections:
+            connection.close()
         if self._started is not None:
             self._started.destroy()
         self._started = None
@@ -278,11 +278,11 @@ class NodeGroup:
             if self._gateway is not None:
                 self._gateway.catch_up()
 
-    def link(self, index: int) -> AdminConnection:
-        """Return the link to a node. Sentinel disconnects the clients of each server that it reconfigures."""
+    def connection(self, index: int) -> AdminConnection:
+        """Return the connection to a node. Sentinel disconnects the clients of each server that it reconfigures."""
         with self.lock:
-            self.links[index].drop_if_closed()
-            return self.links[index]
+            self.connections[index].drop_if_closed()
+            return self.connections[index]
 
     def responsive(self, index: int) -> bool:
         """Return whether a node is alive and not frozen."""
@@ -293,13 +293,13 @@ class NodeGroup:
         """Run a command concurrently on the responsive nodes, or on those among `indexes`, and return the replies."""
         with self.lock:
             asked = range(self.size) if indexes is None else indexes
-            links = [self.link(index) for index in asked if self.responsive(index)]
-            for link in links:
-                link.begin([args])
-            replies = [link.finish()[0] for link in links]
-        for link, reply in zip(links, replies, strict=True):
+            connections = [self.connection(index) for index in asked if self.responsive(index)]
+            for connection in connections:
+                connection.begin([args])
+            replies = [connection.finish()[0] for connection in connections]
+        for connection, reply in zip(connections, replies, strict=True):
             if isinstance(reply, ResponseError):
-                raise NodeRefused(link.address, command_text(args), reply.message)
+                raise NodeRefused(connection.address, command_text(args), reply.message)
         return replies
 
     def recorded(self, indexes: Iterable[int] | None = None) -> list[list[str]]:
@@ -315,9 +315,9 @@ class NodeGroup:
         if self.is_tainted or not all(map(self.responsive, range(self.size))):
             return False
         try:
-            for link in self.links:
-                link.begin([("DEBUG", "EMPTY"), ("PING",) if self._is_standalone else ("CLUSTER", "INFO")])
-            replies = [link.finish() for link in self.links]
+            for connection in self.connections:
+                connection.begin([("DEBUG", "EMPTY"), ("PING",) if self._is_standalone else ("CLUSTER", "INFO")])
+            replies = [connection.finish() for connection in self.connections]
         except OperatorError:
             return False
         return all(_is_clean(*each) for each in replies)
@@ -404,11 +404,11 @@ class Lifecycle(ABC):
         """
         group, expired = self._group, 0
         for index in filter(group.responsive, range(group.size)):
-            with AdminConnection(group.links[index].address, group.access) as link:
-                if link.call("ROLE")[0] == b"master":
-                    for selected in each_database(link):
+            with AdminConnection(group.connections[index].address, group.access) as connection:
+                if connection.call("ROLE")[0] == b"master":
+                    for selected in each_database(connection):
                         if keys and database in (None, selected):
-                            expired += link.call("DEBUG", "EXPIRE", *keys)
+                            expired += connection.call("DEBUG", "EXPIRE", *keys)
         return expired
 
     def assert_failures_used(self) -> None:
@@ -422,11 +422,11 @@ class Lifecycle(ABC):
         group, unused = self._group, []
         injected, group.injected_failures = group.injected_failures, {}
         for (index, command), count in injected.items():
-            link = group.link(index)
+            connection = group.connection(index)
             with group.lock, suppress(OperatorError):  # The test may have made the node reject these commands.
-                if group.responsive(index) and [command.encode(), count] in link.call("DEBUG", "FAILING"):
-                    link.call("DEBUG", "FAIL-NEXT", command, "withdrawn", 0)
-                    unused.append(f"fail_next({command.upper()!r}) on port {link.address.port} was never used.")
+                if group.responsive(index) and [command.encode(), count] in connection.call("DEBUG", "FAILING"):
+                    connection.call("DEBUG", "FAIL-NEXT", command, "withdrawn", 0)
+                    unused.append(f"fail_next({command.upper()!r}) on port {connection.address.port} was never used.")
         if unused:
             advice = "Compare with `commands_seen`: the client may send another command, or send it to another node."
             raise AssertionError(" ".join([*unused, advice]))

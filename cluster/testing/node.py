@@ -31,7 +31,7 @@ class Node:
         self._index = place
 
     def __repr__(self) -> str:
-        place = f" {self.host}:{self.port}" if self._group.links else ""
+        place = f" {self.host}:{self.port}" if self._group.connections else ""
         return f"<{type(self).__name__}{place}>"
 
     @property
@@ -103,7 +103,9 @@ class Node:
             NodeUnreachable: If the node does not respond.
         """
         with self._group.lock:
-            return self._group.link(self._index).call(*args, timeout_ms=CALL_TIMEOUT_MS if self.responsive else None)
+            return self._group.connection(self._index).call(
+                *args, timeout_ms=CALL_TIMEOUT_MS if self.responsive else None
+            )
 
     def kill(self) -> None:
         """Kill the process with SIGKILL. In a cluster, one of its replicas then takes over."""

@@ -62,7 +62,7 @@ class LocalSentinel(Lifecycle):
         self.sentinels: Sequence[Node] = self._nodes[-sentinels:]
 
     def __repr__(self) -> str:
-        return f"<LocalSentinel {' '.join(str(link.address.port) for link in self._group.links)}>"
+        return f"<LocalSentinel {' '.join(str(connection.address.port) for connection in self._group.connections)}>"
 
     @property
     def addresses(self) -> list[tuple[str, int]]:

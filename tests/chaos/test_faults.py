@@ -31,7 +31,7 @@ RATE_PER_S = 500
 
 def count_chaos_keys(arena: Arena) -> int:
     with arena.read() as topology:
-        return sum(len(primary.link.call("KEYS", "chaos:*")) for primary in topology.primaries)
+        return sum(len(primary.connection.call("KEYS", "chaos:*")) for primary in topology.primaries)
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def test_manual_failover_is_counted_and_loses_nothing(arena: Arena) -> None:
 def test_loss_of_replicated_writes_is_a_violation_even_under_a_lossy_fault(arena: Arena) -> None:
     @contextmanager
     def flush_and_kill(injection: Injection) -> Iterator[None]:
-        injection.shards[0].primary.link.call("FLUSHALL")
+        injection.shards[0].primary.connection.call("FLUSHALL")
         injection.checkpoint()
         with FAULTS["kill-primary"].inject(injection):
             yield

@@ -41,9 +41,9 @@ def test_overlapping_faults_leave_a_clean_history(tmp_path: Path) -> None:
 @contextmanager
 def sabotage(run: Injection) -> Iterator[None]:
     """Empty a shard behind the clients' backs, give a replica a key of its own, and make a log show an exception."""
-    run.shards[0].primary.link.call("FLUSHALL")
+    run.shards[0].primary.connection.call("FLUSHALL")
     run.checkpoint()
-    run.shards[0].replicas[0].link.call("DEBUG", "POPULATE", 1, "stray")
+    run.shards[0].replicas[0].connection.call("DEBUG", "POPULATE", 1, "stray")
     with run.arena.cluster.log_path(run.shards[0].primary.address.port).open("a") as log:
         log.write("Traceback (most recent call last):\n  File\nKeyError: 1\n")
     yield

@@ -26,7 +26,7 @@ def acl() -> None:
 
 
 def _read(member: Member) -> dict[str, bytes]:
-    return list_users(member.link)
+    return list_users(member.connection)
 
 
 def _check(member: Member, wanted: Mapping[str, Sequence[bytes]]) -> None:
@@ -34,11 +34,11 @@ def _check(member: Member, wanted: Mapping[str, Sequence[bytes]]) -> None:
     try:
         for name, rules in wanted.items():
             try:
-                member.link.call("ACL", "SETUSER", _TRIAL_USER, "reset", *rules, "off")
+                member.connection.call("ACL", "SETUSER", _TRIAL_USER, "reset", *rules, "off")
             except NodeRefused as error:
                 raise OperatorError(f"user {name}: {error.message}") from None
     finally:
-        member.link.call("ACL", "DELUSER", _TRIAL_USER)
+        member.connection.call("ACL", "DELUSER", _TRIAL_USER)
 
 
 def _compare(operator: Operator, topology: Topology, members: Sequence[Member], found: Sequence[object]) -> int:
@@ -71,7 +71,7 @@ def apply(operator: Operator, target: Target, file: IO[bytes]) -> None:
         _check(members[0], wanted)
 
         def change(member: Member) -> dict[str, bytes]:
-            apply_users(member.link, wanted)
+            apply_users(member.connection, wanted)
             return _read(member)
 
         found = on_each(change, members)

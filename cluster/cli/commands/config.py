@@ -40,7 +40,7 @@ def get_command(operator: Operator, target: Target, patterns: tuple[str, ...]) -
     patterns = tuple(pattern.lower() for pattern in patterns)
     with target.read() as topology:
         members, missed = _list_members(topology)
-        results = on_each(lambda member: read_settings(member.link, patterns), members)
+        results = on_each(lambda member: read_settings(member.connection, patterns), members)
     missed += [str(result) for result in results if isinstance(result, OperatorError)]
     nodes = {
         str(each.address): result for each, result in zip(members, results, strict=True) if isinstance(result, dict)
@@ -80,10 +80,10 @@ def set_command(operator: Operator, target: Target, words: tuple[str, ...]) -> N
         members, missed = _list_members(topology)
         if missed and "requirepass" in values:
             raise _missed_error(missed, "Nothing was changed, because all nodes must have the same password.")
-        values = with_replication_password(members[0].link, values)
+        values = with_replication_password(members[0].connection, values)
         changed, failures = _apply(members, values)
         missed += map(str, failures)
-        for error in filter(None, on_each(lambda member: persist_settings(member.link, values), changed)):
+        for error in filter(None, on_each(lambda member: persist_settings(member.connection, values), changed)):
             missed.append(f"{error} (it has the change only until it restarts)")
         total = counted(len(members) + len(topology.unreachable), "node")
         click.echo(f"{', '.join(values)} set on {len(changed)} of {total}")
@@ -111,7 +111,7 @@ def _apply(members: Sequence[Member], values: Mapping[str, str]) -> tuple[list[M
     changed, failures = [], []
     for member in members:  # One at a time, because some directives start a cluster-wide agreement.
         try:
-            apply_settings(member.link, values)
+            apply_settings(member.connection, values)
             changed.append(member)
         except OperatorError as error:
             failures.append(error)

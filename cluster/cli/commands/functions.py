@@ -25,7 +25,7 @@ def _ask(operator: Operator, topology: Topology, *args: str | bytes) -> tuple[di
     """Run a command on every primary and print the failures. Return the replies by address, and the failure count."""
 
     def ask(primary: Member) -> Any:
-        reply = primary.link.pipeline([args])[0]
+        reply = primary.connection.pipeline([args])[0]
         if isinstance(reply, ResponseError):
             raise NodeRefused(primary.address, command_text(args[:2]), reply.message)
         return reply

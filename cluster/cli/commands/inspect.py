@@ -120,7 +120,7 @@ def check(operator: Operator, target: Target) -> None:
 def events(operator: Operator, target: Target, lines: int, as_json: bool) -> None:
     """Show the recent failures, elections and slot migrations that the reachable nodes have seen."""
     with target.read() as topology:
-        logs = on_each(lambda member: read_events(member.link)[0], [*topology.members.values()])
+        logs = on_each(lambda member: read_events(member.connection)[0], [*topology.members.values()])
     for node in topology.unreachable.values():
         click.echo(f"the events of {node.view.address} are missing: {node.reason}", err=True)
     errors = [log for log in logs if isinstance(log, OperatorError)]

@@ -65,7 +65,7 @@ def start_and_join_node(
 ) -> Member:
     """Start a new local node and add it. The caller holds the directory's lock."""
     local = target.require_local()
-    login = next((read_login(member.link) for member in topology.primaries), None)
+    login = next((read_login(member.connection) for member in topology.primaries), None)
     node = local.add_node(port if port is not None else local.next_port(), login=login)
     address = Address(local.host, node.port)
     try:
@@ -101,8 +101,8 @@ def join_node(
 
 
 def _invite(operator: Operator, target: Target, topology: Topology, address: Address, primary: Member | None) -> Member:
-    with AdminConnection(address, target.access) as link, operator.console.status("joining"):
-        return add_node(topology, link, primary)
+    with AdminConnection(address, target.access) as connection, operator.console.status("joining"):
+        return add_node(topology, connection, primary)
 
 
 def _prepare(
@@ -114,28 +114,30 @@ def _prepare(
         primary = topology.find(replica_of)
         if not primary.is_primary:
             raise OperatorError(f"{primary.address} is a replica, not a primary")
-    with AdminConnection(address, target.access) as link:
-        member = read_member(link)
+    with AdminConnection(address, target.access) as connection:
+        member = read_member(connection)
         require_empty(member)
         if replica and primary is None:
             primary = choose_primary(topology, member.location)
         is_local = target.local is not None and target.local.find_node(member.node_id) is not None
-        if values := find_missing_settings(topology, link, with_defaults=is_local):
-            _copy_settings(operator, link, values)
-        sources = [each.link for each in ([primary] if primary else topology.primaries)]
-        if is_local and sources and copy_users(sources, link):
+        if values := find_missing_settings(topology, connection, with_defaults=is_local):
+            _copy_settings(operator, connection, values)
+        sources = [each.connection for each in ([primary] if primary else topology.primaries)]
+        if is_local and sources and copy_users(sources, connection):
             operator.console.print(f"{address} now has the cluster's ACL users")
-        if not copy_min_replicas(topology, link):  # Before the join, because an interrupted one may leave a member.
+        if not copy_min_replicas(
+            topology, connection
+        ):  # Before the join, because an interrupted one may leave a member.
             warn_of_unsaved_setting(operator, [address])
-        prepare_node(topology, link, primary)
+        prepare_node(topology, connection, primary)
     return primary
 
 
-def _copy_settings(operator: Operator, link: AdminConnection, values: dict[str, str]) -> None:
-    apply_settings(link, values)
-    operator.console.print(f"{link.address} now has the cluster's {', '.join(values)}")
+def _copy_settings(operator: Operator, connection: AdminConnection, values: dict[str, str]) -> None:
+    apply_settings(connection, values)
+    operator.console.print(f"{connection.address} now has the cluster's {', '.join(values)}")
     try:
-        persist_settings(link, values)
+        persist_settings(connection, values)
     except NodeRefused as error:
         operator.console.print(f"{error}. Add these settings to its configuration before it restarts.", style="yellow")
 

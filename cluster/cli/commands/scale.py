@@ -138,7 +138,7 @@ class _Scaler:
             primary_id = None if is_first else self._primary_among(topology, shard_ports)
             if member is not None:
                 if topology.owned.get(member.node_id) == [] and primary_id and primary_id != member.node_id:
-                    member.link.call("CLUSTER", "REPLICATE", primary_id)
+                    member.connection.call("CLUSTER", "REPLICATE", primary_id)
                 return
             address = Address(self._local.host, port)
             if address in self._local.addresses:

@@ -65,7 +65,7 @@ def publisher(our_nodes: TestCluster) -> Iterator[ClusterClient]:
 
 def links(subscriber: Any) -> list[int]:
     """Return the ports that a subscriber is connected to."""
-    return [link.address[1] for link in subscriber.wrapped._listener.links()]
+    return [each.address[1] for each in subscriber.wrapped._listener.connections()]
 
 
 def make_message(kind: str, channel: str, data: Any, pattern: str | None = None) -> dict[str, Any]:

@@ -32,7 +32,7 @@ class FakeNodes(FakeCluster):
         super().__init__(**options)
         self.down: set[Address] = set()
         self.frozen: set[Address] = set()
-        self.links: list[PushConnection] = []
+        self.connections: list[PushConnection] = []
         self.later: list[Callable[[], None]] = []
         self.listener = Listener(self.operations, report_confirmations=report_confirmations)
 
@@ -41,16 +41,16 @@ class FakeNodes(FakeCluster):
             if effect.address in self.down:
                 effect.error = ConnectionLostError("can't connect")
             else:
-                effect.link = PushConnection(effect.address, wire=None)  # type: ignore[arg-type]
-                self.links.append(effect.link)
+                effect.connection = PushConnection(effect.address, wire=None)  # type: ignore[arg-type]
+                self.connections.append(effect.connection)
         elif isinstance(effect, Send):
-            self.serve(effect.links)
+            self.serve(effect.connections)
         elif isinstance(effect, Close):
-            self.links.remove(effect.link)
+            self.connections.remove(effect.connection)
         elif isinstance(effect, Listen):
-            assert all(link in self.links for link in effect.links)
-            self.serve(effect.links)
-            if not any(link.incoming or link.error for link in effect.links):
+            assert all(connection in self.connections for connection in effect.connections)
+            self.serve(effect.connections)
+            if not any(connection.incoming or connection.error for connection in effect.connections):
                 if self.later:
                     self.later.pop(0)()
                 else:
@@ -59,23 +59,26 @@ class FakeNodes(FakeCluster):
         else:
             super().perform(effect)
 
-    def serve(self, links: list[PushConnection]) -> None:
-        for link in links:
-            if link.address in self.down:
-                link.error = ConnectionLostError("reset")
+    def serve(self, connections: list[PushConnection]) -> None:
+        for connection in connections:
+            if connection.address in self.down:
+                connection.error = ConnectionLostError("reset")
             decoder = ReplyDecoder()
-            decoder.feed(link.outgoing)
-            link.outgoing = b""
-            while link.address not in self.frozen | self.down and (command := decoder.next_reply()) is not INCOMPLETE:
-                reply = self.reply(link.address, command)
+            decoder.feed(connection.outgoing)
+            connection.outgoing = b""
+            while (
+                connection.address not in self.frozen | self.down
+                and (command := decoder.next_reply()) is not INCOMPLETE
+            ):
+                reply = self.reply(connection.address, command)
                 word, *names = command
                 if reply != b"OK":
-                    self.push(link, reply)
+                    self.push(connection, reply)
                 elif word == b"PING":
-                    self.push(link, [b"pong", b""])
+                    self.push(connection, [b"pong", b""])
                 else:
                     for name in names:
-                        self.push(link, [word.lower(), name, 1])
+                        self.push(connection, [word.lower(), name, 1])
 
     def answer(self, batch: Any) -> None:
         if batch.address in self.down:
@@ -83,9 +86,9 @@ class FakeNodes(FakeCluster):
         else:
             super().answer(batch)
 
-    def push(self, link: PushConnection, reply: Any) -> None:
-        link.incoming.append(reply)
-        link.has_activity = True
+    def push(self, connection: PushConnection, reply: Any) -> None:
+        connection.incoming.append(reply)
+        connection.has_activity = True
 
     def subscribe(self, *channels: str, patterns: tuple[str, ...] = (), shard: tuple[str, ...] = ()) -> None:
         topics = to_topics(CHANNEL, channels) + to_topics(PATTERN, patterns) + to_topics(SHARD_CHANNEL, shard)
@@ -99,9 +102,9 @@ class FakeNodes(FakeCluster):
         return message
 
     def at(self, address: Address) -> PushConnection:
-        """Return the only link to a node."""
-        (link,) = [link for link in self.links if link.address == address]
-        return link
+        """Return the only connection to a node."""
+        (connection,) = [connection for connection in self.connections if connection.address == address]
+        return connection
 
     def commands(self) -> list[tuple[Address, list[bytes]]]:
         sent, self.log = self.sent(), []
@@ -109,20 +112,20 @@ class FakeNodes(FakeCluster):
 
 
 def node_of(nodes: FakeNodes) -> Address:
-    (link,) = nodes.links
-    return link.address
+    (connection,) = nodes.connections
+    return connection.address
 
 
 def test_channels_and_patterns_share_a_connection() -> None:
     nodes = FakeNodes()
     nodes.subscribe("news", "sports", patterns=("user:*",))
-    (link,) = nodes.links
+    (connection,) = nodes.connections
     assert nodes.commands() == [
-        (link.address, [b"SUBSCRIBE", b"news", b"sports"]),
-        (link.address, [b"PSUBSCRIBE", b"user:*"]),
+        (connection.address, [b"SUBSCRIBE", b"news", b"sports"]),
+        (connection.address, [b"PSUBSCRIBE", b"user:*"]),
     ]
-    nodes.push(link, [b"message", b"news", b"1"])
-    nodes.push(link, [b"pmessage", b"user:*", b"user:7", b"2"])
+    nodes.push(connection, [b"message", b"news", b"1"])
+    nodes.push(connection, [b"pmessage", b"user:*", b"user:7", b"2"])
     assert nodes.next() == Message("message", b"news", b"1")
     assert nodes.next() == Message("pmessage", b"user:7", b"2", b"user:*")
     assert nodes.next(50) is None
@@ -143,7 +146,7 @@ def test_shard_channels_are_subscribed_on_their_slots_nodes() -> None:
         A: [b"SSUBSCRIBE", LOW.encode(), f"{{{LOW}}}2".encode()],
         B: [b"SSUBSCRIBE", HIGH.encode()],
     }
-    assert len(nodes.links) == 2, "the channel shares one of them"
+    assert len(nodes.connections) == 2, "the channel shares one of them"
     nodes.push(nodes.at(B), [b"smessage", HIGH.encode(), b"1"])
     assert nodes.next() == Message("smessage", HIGH.encode(), b"1")
 
@@ -176,7 +179,7 @@ def test_a_shard_channel_waits_for_the_failover() -> None:
     nodes.subscribe(shard=(LOW,))
     nodes.down.add(A)
     assert nodes.next(500) is None, "B has other slots"
-    assert nodes.links == []
+    assert nodes.connections == []
     nodes.slots = [[0, 16383, [b"b", 2]]]
     assert nodes.next(500) is None
     assert node_of(nodes) == B
@@ -227,15 +230,15 @@ def test_health_check_interval_pings_an_idle_subscriber() -> None:
 def test_command_after_an_idle_period_gets_a_full_timeout() -> None:
     nodes = FakeNodes(socket_timeout=0.1)
     nodes.subscribe("news")
-    (link,) = nodes.links
+    (connection,) = nodes.connections
     nodes.next(90)
-    nodes.frozen.add(link.address)
+    nodes.frozen.add(connection.address)
     nodes.later = [
         lambda: setattr(nodes, "now_ms", nodes.now_ms + 50),
-        lambda: nodes.push(link, [b"subscribe", b"sports", 2]),
+        lambda: nodes.push(connection, [b"subscribe", b"sports", 2]),
     ]
     nodes.subscribe("sports")
-    assert nodes.links == [link]
+    assert nodes.connections == [connection]
 
 
 def test_closed_subscriber_cannot_subscribe() -> None:
@@ -259,13 +262,13 @@ def test_removed_node_is_dropped() -> None:
 def test_pong_that_is_read_late_keeps_the_connection() -> None:
     nodes = FakeNodes(socket_timeout=0.1)
     nodes.subscribe("news")
-    (link,) = nodes.links
+    (connection,) = nodes.connections
     nodes.next(100)
     assert nodes.next(1) is None  # it has sent a PING
     nodes.now_ms += 10_000
-    nodes.push(link, [b"message", b"news", b"1"])
+    nodes.push(connection, [b"message", b"news", b"1"])
     assert nodes.next(1) == Message("message", b"news", b"1")
-    assert nodes.links == [link]
+    assert nodes.connections == [connection]
 
 
 def test_unreachable_cluster_raises_and_the_next_call_retries() -> None:
@@ -296,7 +299,7 @@ def test_rejected_channel_does_not_affect_the_others() -> None:
     nodes.subscribe("news")
     with pytest.raises(ResponseError, match="NOPERM"):
         nodes.subscribe("secret")
-    nodes.push(nodes.links[0], [b"message", b"news", b"1"])
+    nodes.push(nodes.connections[0], [b"message", b"news", b"1"])
     assert nodes.next() == Message("message", b"news", b"1")
     assert nodes.listener.state.gaps == 0
 
@@ -304,23 +307,23 @@ def test_rejected_channel_does_not_affect_the_others() -> None:
 def test_unsubscribing_ends_the_messages_at_once() -> None:
     nodes = FakeNodes()
     nodes.subscribe("news", "sports")
-    (link,) = nodes.links
-    nodes.push(link, [b"message", b"news", b"1"])
-    nodes.push(link, [b"message", b"sports", b"2"])
+    (connection,) = nodes.connections
+    nodes.push(connection, [b"message", b"news", b"1"])
+    nodes.push(connection, [b"message", b"sports", b"2"])
     nodes.unsubscribe("news")
     assert nodes.next() == Message("message", b"sports", b"2")
     nodes.unsubscribe()
     assert nodes.next(float("inf")) is None, "nothing to wait for"
     nodes.subscribe("news")
-    nodes.push(link, [b"message", b"news", b"3"])
+    nodes.push(connection, [b"message", b"news", b"3"])
     assert nodes.next() == Message("message", b"news", b"3")
 
 
 def test_messages_received_during_subscribe_are_kept() -> None:
     nodes = FakeNodes()
     nodes.subscribe("news")
-    (link,) = nodes.links
-    nodes.push(link, [b"message", b"news", b"1"])
+    (connection,) = nodes.connections
+    nodes.push(connection, [b"message", b"news", b"1"])
     nodes.subscribe("sports")
     assert nodes.next() == Message("message", b"news", b"1")
 
@@ -328,11 +331,11 @@ def test_messages_received_during_subscribe_are_kept() -> None:
 def test_subscribe_buffers_a_bounded_number_of_messages() -> None:
     nodes = FakeNodes()
     nodes.subscribe("news")
-    (link,) = nodes.links
-    nodes.frozen.add(link.address)
+    (connection,) = nodes.connections
+    nodes.frozen.add(connection.address)
     read_at_once = 1000
     nodes.later = [
-        lambda: [nodes.push(link, [b"message", b"news", b"1"]) for _ in range(read_at_once)]  # type: ignore[func-returns-value]
+        lambda: [nodes.push(connection, [b"message", b"news", b"1"]) for _ in range(read_at_once)]  # type: ignore[func-returns-value]
     ] * (2 * MESSAGES_WAITING_MAX // read_at_once)
     nodes.subscribe("sports")
     assert nodes.listener.state.unread_count == MESSAGES_WAITING_MAX

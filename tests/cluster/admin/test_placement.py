@@ -78,14 +78,14 @@ def test_zones_are_shown_to_clients_and_checked() -> None:
         addresses = [Address("127.0.0.1", node.port) for node in cluster.nodes]
         with read_topology(addresses, Access()) as topology:
             first, second = topology.primaries
-            second.link.call("CONFIG", "SET", "availability-zone", "b")
+            second.connection.call("CONFIG", "SET", "availability-zone", "b")
 
             def read_zones() -> list[list[bytes]]:
-                return sorted([node[-1] for node in shard[3]] for shard in first.link.call("CLUSTER", "SHARDS"))
+                return sorted([node[-1] for node in shard[3]] for shard in first.connection.call("CLUSTER", "SHARDS"))
 
             wait_until(lambda: read_zones() == [[b"a", b"a"], [b"b", b"a"]], "the new zone is gossiped")
-            assert first.link.call("CLUSTER", "SLOTS")[1][2][3] == [b"availability-zone", b"b"]
-            assert first.link.call("HELLO", 2)[-2:] == [b"availability_zone", b"a"]
+            assert first.connection.call("CLUSTER", "SLOTS")[1][2][3] == [b"availability-zone", b"b"]
+            assert first.connection.call("HELLO", 2)[-2:] == [b"availability_zone", b"a"]
         with read_topology(addresses, Access()) as topology:
             assert check_cluster(topology).warnings == [
                 f"all 2 nodes of shard {first.address} are in zone a: add a replica elsewhere"

@@ -56,7 +56,7 @@ def clusters(
 def digest(cluster: LaunchedCluster) -> int:
     """XOR the primaries' DEBUG DIGEST values. Each includes a constant, which cancels out over an even number."""
     with read_topology(cluster.addresses, ACCESS) as topology:
-        digests = [int(member.link.call("DEBUG", "DIGEST"), 16) for member in topology.primaries]
+        digests = [int(member.connection.call("DEBUG", "DIGEST"), 16) for member in topology.primaries]
     return reduce(int.__xor__, digests)
 
 

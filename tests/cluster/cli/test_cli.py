@@ -226,8 +226,8 @@ def test_acl_apply_changes_every_node_or_none(directory: Path) -> None:
         result = run("acl", "apply", "-", *where, answer="user bob on\nuser carl on +nope\n")
         assert result.exit_code == 1
         assert "user carl: ERR Error in ACL SETUSER modifier '+nope'" in result.output
-        assert members[0].link.call("ACL", "USERS") == [b"alice", b"default"]
-        members[0].link.call("ACL", "DELUSER", "alice")
+        assert members[0].connection.call("ACL", "USERS") == [b"alice", b"default"]
+        members[0].connection.call("ACL", "DELUSER", "alice")
         result = run("acl", "check", *where)
         assert result.exit_code == 1
         assert f"missing on {members[0].address}" in result.output.replace("\n", " ")
@@ -320,14 +320,14 @@ def test_fix_repairs_open_slots_stray_keys_and_uncovered_slots(directory: Path) 
         owned = topology.owned[giver.node_id]
         loaded = next(slot for slot in (key_slot(b"key:%d" % number) for number in range(KEY_COUNT)) if slot in owned)
         # The state that redis-cli leaves if it is killed in the middle of a slot.
-        taker.link.call("CLUSTER", "SETSLOT", loaded, "IMPORTING", giver.node_id)
-        giver.link.call("CLUSTER", "SETSLOT", loaded, "MIGRATING", taker.node_id)
+        taker.connection.call("CLUSTER", "SETSLOT", loaded, "IMPORTING", giver.node_id)
+        giver.connection.call("CLUSTER", "SETSLOT", loaded, "MIGRATING", taker.node_id)
         half_open = next(slot for slot in owned if slot != loaded)
-        giver.link.call("CLUSTER", "SETSLOT", half_open, "MIGRATING", taker.node_id)
+        giver.connection.call("CLUSTER", "SETSLOT", half_open, "MIGRATING", taker.node_id)
         uncovered = next(slot for slot in reversed(owned) if slot != loaded)
         for primary in topology.primaries:
             # Nodes that have already learned it by gossip reject the command.
-            primary.link.pipeline([("CLUSTER", "DELSLOTS", uncovered)])
+            primary.connection.pipeline([("CLUSTER", "DELSLOTS", uncovered)])
     result = run("check", "--dir", directory)
     assert result.exit_code == 1
     assert f"slots {loaded}: each has an unfinished migration" in result.output

@@ -86,7 +86,7 @@ def test_killing_all_nodes_loses_nothing(home: Path) -> None:
 
 def test_check_warns_of_unsafe_settings(home: Path) -> None:
     with read(home) as topology:
-        link = topology.primaries[0].link
+        link = topology.primaries[0].connection
         link.call("CONFIG", "SET", "cluster-allow-data-loss", "yes", "min-sync-replicas", 3)
         text = output("check", "--dir", home, exit_code=1)
         refusal = output("reshard", "--dir", home, "--to", link.address, "--slots", 1, "--yes", exit_code=1)
@@ -109,7 +109,7 @@ def test_takeover_needs_the_override_and_does_not_leave_it_on(home: Path) -> Non
 
 def test_fix_needs_the_override_to_assign_slots(home: Path) -> None:
     with read(home) as topology, allowing_data_loss(topology.primaries):
-        topology.primaries[0].link.call("CLUSTER", "DELSLOTS", 0)
+        topology.primaries[0].connection.call("CLUSTER", "DELSLOTS", 0)
     assert "--allow-data-loss" in output("fix", "--dir", home, "--yes", exit_code=1)
     output("fix", "--dir", home, "--yes", "--allow-data-loss")
     LaunchedCluster.load(home).wait_until_ready(Access())
@@ -161,7 +161,7 @@ def test_running_nodes_are_configured_and_keep_it_after_a_restart(tmp_path: Path
         assert {(each.is_sync, each.min_sync_replicas) for each in local.wait_until_ready(Access())} == {(True, 1)}
         with read(local.directory) as topology:
             for address in local.addresses[1:]:
-                assert read_settings(topology.find(str(address)).link, AOF_SETTINGS) == AOF_SETTINGS
+                assert read_settings(topology.find(str(address)).connection, AOF_SETTINGS) == AOF_SETTINGS
     finally:
         local.destroy()
 

@@ -41,7 +41,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LaunchedCluste
                 key = b"key:%d" % number
                 by_owner.setdefault(topology.owners[key_slot(key)], []).append(("SET", key, number))
             for owner, commands in by_owner.items():
-                topology.members[owner].link.pipeline(commands)
+                topology.members[owner].connection.pipeline(commands)
         yield cluster
     finally:
         cluster.destroy()
@@ -53,7 +53,7 @@ def topology_of(cluster: LaunchedCluster) -> Topology:
 
 def key_total(cluster: LaunchedCluster) -> int:
     with topology_of(cluster) as topology:
-        return sum(primary.link.call("DBSIZE") for primary in topology.primaries)
+        return sum(primary.connection.call("DBSIZE") for primary in topology.primaries)
 
 
 def is_whole(cluster: LaunchedCluster) -> bool:
@@ -77,13 +77,15 @@ def test_fix_finishes_an_interrupted_migration(cluster: LaunchedCluster) -> None
     with topology_of(cluster) as topology:
         giver, taker = topology.primaries[1:3]
         slot = next(
-            slot for slot in topology.owned[giver.node_id] if giver.link.call("CLUSTER", "COUNTKEYSINSLOT", slot) >= 2
+            slot
+            for slot in topology.owned[giver.node_id]
+            if giver.connection.call("CLUSTER", "COUNTKEYSINSLOT", slot) >= 2
         )
-        taker.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", giver.node_id)
-        giver.link.call("CLUSTER", "SETSLOT", slot, "MIGRATING", taker.node_id)
-        key = giver.link.call("CLUSTER", "GETKEYSINSLOT", slot, 1)[0]
+        taker.connection.call("CLUSTER", "SETSLOT", slot, "IMPORTING", giver.node_id)
+        giver.connection.call("CLUSTER", "SETSLOT", slot, "MIGRATING", taker.node_id)
+        key = giver.connection.call("CLUSTER", "GETKEYSINSLOT", slot, 1)[0]
         # COPY leaves the key on both nodes, like a source that dies before deleting it.
-        giver.link.call("MIGRATE", taker.address.host, taker.address.port, key, 0, 1000, "COPY")
+        giver.connection.call("MIGRATE", taker.address.host, taker.address.port, key, 0, 1000, "COPY")
     with topology_of(cluster) as topology:
         repairs = check_cluster(topology).repairs
         assert [(repair.slot, repair.owner) for repair in repairs] == [(slot, taker.node_id)]
@@ -97,19 +99,21 @@ def test_conflicting_values_are_left_to_the_operator(cluster: LaunchedCluster) -
     with topology_of(cluster) as topology:
         giver, taker = topology.primaries[0], topology.primaries[2]
         slot = next(
-            slot for slot in topology.owned[giver.node_id] if giver.link.call("CLUSTER", "COUNTKEYSINSLOT", slot) == 1
+            slot
+            for slot in topology.owned[giver.node_id]
+            if giver.connection.call("CLUSTER", "COUNTKEYSINSLOT", slot) == 1
         )
-        taker.link.call("CLUSTER", "SETSLOT", slot, "IMPORTING", giver.node_id)
-        giver.link.call("CLUSTER", "SETSLOT", slot, "MIGRATING", taker.node_id)
-        key = giver.link.call("CLUSTER", "GETKEYSINSLOT", slot, 1)[0]
-        taker.link.pipeline([("ASKING",), ("SET", key, "another value")])
+        taker.connection.call("CLUSTER", "SETSLOT", slot, "IMPORTING", giver.node_id)
+        giver.connection.call("CLUSTER", "SETSLOT", slot, "MIGRATING", taker.node_id)
+        key = giver.connection.call("CLUSTER", "GETKEYSINSLOT", slot, 1)[0]
+        taker.connection.pipeline([("ASKING",), ("SET", key, "another value")])
     with topology_of(cluster) as topology:
         repairs = check_cluster(topology).repairs
         with pytest.raises(MigrationFailed, match=f"1 keys of slot {slot} have different values"):
             fix_slots(topology, repairs, False, lambda _: None)
         assert fix_slots(topology, repairs, True, lambda _: None).keys_moved == 1
         assert taker.node_id == repairs[0].owner
-        assert topology.members[taker.node_id].link.call("GET", key) != b"another value"
+        assert topology.members[taker.node_id].connection.call("GET", key) != b"another value"
     wait_until(lambda: is_whole(cluster), "the cluster is whole after the fix")
 
 

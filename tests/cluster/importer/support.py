@@ -45,7 +45,7 @@ def contents(*ports: int) -> Contents:
     found: Contents = {}
     with servers(*ports).read() as layout:
         for primary in layout.shards:
-            link = primary.link
+            link = primary.connection
             for database in each_database(link):
                 keys = link.call("KEYS", "*")
                 kinds = link.pipeline(("TYPE", key) for key in keys)
@@ -183,10 +183,10 @@ class Importer:
     def _read_checkpoints(self) -> list[bytes]:
         with servers(*ports_of(self._cluster)).read() as layout:
             return [
-                primary.link.call("GET", key) or b""
+                primary.connection.call("GET", key) or b""
                 for primary in layout.shards
-                for _ in each_database(primary.link)
-                for key in primary.link.call("KEYS", CHECKPOINT_PREFIX + b"*")
+                for _ in each_database(primary.connection)
+                for key in primary.connection.call("KEYS", CHECKPOINT_PREFIX + b"*")
             ]
 
     def kill(self) -> None:

@@ -37,10 +37,10 @@ def nodes(tmp_path: Path) -> Iterator[tuple[Member, Member]]:
         assert added.exit_code == 0, added.output
         with read_topology(LaunchedCluster.load(tmp_path / "cluster").addresses, Access()) as topology:
             source, target = topology.primaries
-            source.link.pipeline(("SET", key, key) for key in KEYS)
-            target.link.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id)
-            source.link.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id)
-            source.link.call("MIGRATE", "127.0.0.1", target.address.port, "", 0, 5000, "KEYS", *KEYS[:5])
+            source.connection.pipeline(("SET", key, key) for key in KEYS)
+            target.connection.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id)
+            source.connection.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id)
+            source.connection.call("MIGRATE", "127.0.0.1", target.address.port, "", 0, 5000, "KEYS", *KEYS[:5])
             yield source, target
     finally:
         LaunchedCluster.load(tmp_path / "cluster").destroy()
@@ -48,7 +48,7 @@ def nodes(tmp_path: Path) -> Iterator[tuple[Member, Member]]:
 
 def close_slot(*nodes: Member) -> None:
     for node in nodes:
-        node.link.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
+        node.connection.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
 
 
 def assert_fix_recovers_all_keys(node: Member) -> None:
@@ -68,7 +68,7 @@ def test_del_node_rejects_a_migration_target_before_changing_anything(
     result = run(source, "del-node", target.address)
     assert result.exit_code == 1
     assert "Run `fix`" in result.output
-    assert target.node_id in read_member(source.link).views
+    assert target.node_id in read_member(source.connection).views
     assert_fix_recovers_all_keys(source)
 
 
@@ -81,7 +81,7 @@ def test_backup_and_reshard_reject_stray_keys(nodes: tuple[Member, Member], tmp_
     assert not (tmp_path / "backup").exists()
     with pytest.raises(MigrationFailed, match="Run `fix`"):
         Resharder([source.address], Access(), [Goal(frozenset({target.node_id}), (SLOT,))], lambda _: None).run()
-    assert count_keys(target.link, [SLOT]) == [5]
+    assert count_keys(target.connection, [SLOT]) == [5]
     assert_fix_recovers_all_keys(source)
     assert run(source, "backup", tmp_path / "backup").exit_code == 0
 
@@ -95,6 +95,6 @@ def test_fix_recovers_keys_when_only_the_source_has_the_slot_open(nodes: tuple[M
 def test_fix_drops_a_stray_key_that_equals_the_owners_copy(nodes: tuple[Member, Member]) -> None:
     source, target = nodes
     close_slot(source, target)
-    source.link.call("SET", KEYS[0], KEYS[0])
+    source.connection.call("SET", KEYS[0], KEYS[0])
     assert_fix_recovers_all_keys(source)
-    assert count_keys(target.link, [SLOT]) == [0]
+    assert count_keys(target.connection, [SLOT]) == [0]

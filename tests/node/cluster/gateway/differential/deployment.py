@@ -59,10 +59,10 @@ def list_clients(link: Connection | AdminConnection) -> list[dict[str, str]]:
 
 def _try_atomic_migration(slot: int, source: Member, target: Member) -> bool:
     """Return whether the slot has moved. A client's FLUSHALL or FLUSHDB makes the migration fail."""
-    source.link.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id)
+    source.connection.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id)
 
     def final_state() -> set[bytes]:
-        return {b"success", b"failed"}.intersection(source.link.call("CLUSTER", "GETSLOTMIGRATIONS")[0])
+        return {b"success", b"failed"}.intersection(source.connection.call("CLUSTER", "GETSLOTMIGRATIONS")[0])
 
     return b"success" in wait_for(final_state, "the migration ends")
 
@@ -163,14 +163,14 @@ class Cluster(Standalone):
         if kind == "failover":
             target = self._replica(slot)
             midway()
-            target.link.call("CLUSTER", "FAILOVER")
+            target.connection.call("CLUSTER", "FAILOVER")
         elif kind == "atomic":
             midway()
             wait_for(lambda: _try_atomic_migration(slot, source, target), "the migration succeeds")
         else:
             open_slot(slot, source, target)
-            for database in each_database(source.link, target.link):
-                if keys := sorted(source.link.call("CLUSTER", "GETKEYSINSLOT", slot, 100))[::2]:
+            for database in each_database(source.connection, target.connection):
+                if keys := sorted(source.connection.call("CLUSTER", "GETKEYSINSLOT", slot, 100))[::2]:
                     migrate(slot, keys, database, source, target, replace=False)
             midway()
             time.sleep(0.03)
