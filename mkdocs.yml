@@ -62,6 +62,8 @@ nav:
       - reference/commands.md
       - reference/compatibility.md
       - reference/time-series.md
+      - reference/consistency-details.md
+      - reference/recovery-details.md
       - reference/platforms.md
       - reference/benchmarks.md
       - reference/failure-detection.md
