@@ -315,6 +315,8 @@ def decode(data: bytes, keyring: Keyring) -> Message:
     if copy:
         _check_fields(copy, _COPY_TYPES)
     status = CopyStatus(*copy) if copy else None
+    if status is not None and status.offset > COUNTER_MAX:
+        raise Dropped("malformed")
     return Message(kind, sender.hex(), boot, sequence, epoch, digest, status, body, tuple(filter(_is_known, rumors)))
 
 

@@ -182,3 +182,7 @@ def test_deep_nesting_and_false_sizes_are_malformed(payload: bytes) -> None:
 def test_unknown_rumor_kinds_are_skipped() -> None:
     later = replace(PING, rumors=((99, "whatever"), *PING.rumors))
     assert decode(encode(later, RING), RING) == PING
+
+
+def test_offset_that_no_reply_can_hold_is_dropped() -> None:
+    assert reason(encode(replace(PING, copy=CopyStatus(1, 2, 3, 2**63, 5)), RING)) == "malformed"
