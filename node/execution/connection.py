@@ -178,11 +178,8 @@ class Connection:
             return
         commands = parser.feed(data)
         if size == READ_CHUNK_LARGE_BYTES:
-            self._on_large_request(commands)
+            self.hooks.on_large_request(client, commands)
         self._on_received(commands, len(data))
-
-    def _on_large_request(self, commands: list[list[bytes]]) -> None:
-        self.hooks.on_large_request(self.client, commands)
 
     def _on_received(self, commands: list[list[bytes]], size_bytes: int) -> None:
         """Run or queue the commands that `size_bytes` of input have completed."""

@@ -148,12 +148,10 @@ static void bind_constant(PyObject *lookup, const ConstantEntry *entry) {
 }
 
 static void check_buffer_sizes(void) {
-    if (constants.READ_CHUNK_BYTES > CHUNK_MAX_BYTES || constants.READ_CHUNK_LARGE_BYTES > CHUNK_LARGE_MAX_BYTES
-        || constants.EVENTS_PER_POLL > EVENTS_MAX) {
+    if (constants.READ_CHUNK_BYTES > CHUNK_MAX_BYTES || constants.EVENTS_PER_POLL > EVENTS_MAX) {
         PyErr_Format(PyExc_ValueError,
-                     "READ_CHUNK_BYTES, READ_CHUNK_LARGE_BYTES and EVENTS_PER_POLL must not exceed %d, %d "
-                     "and %d, the buffer sizes in native.h",
-                     CHUNK_MAX_BYTES, CHUNK_LARGE_MAX_BYTES, EVENTS_MAX);
+                     "READ_CHUNK_BYTES and EVENTS_PER_POLL must not exceed %d and %d, the buffer sizes in native.h",
+                     CHUNK_MAX_BYTES, EVENTS_MAX);
     }
 }
 
@@ -263,7 +261,7 @@ static PyMethodDef *const function_tables[] = {
     native_hyperloglog_functions, native_rdb_read_functions, native_rdb_save_functions, native_keyspace_functions,
     native_lua_functions,         native_lzf_functions,      native_slab_functions,     native_packed_functions,
     native_parse_functions,       native_slot_functions,     native_sort_functions,     native_stream_functions,
-    native_heartbeat_functions,   native_double_functions};
+    native_heartbeat_functions,   native_double_functions,   native_request_functions};
 
 PyMODINIT_FUNC PyInit__native(void) {
     PyObject *module = make_constants() == 0 && native_check_internals() ? PyModule_Create(&definition) : NULL;

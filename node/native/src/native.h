@@ -425,8 +425,8 @@ static inline PyObject *native_pair(PyObject *first, PyObject *second) {
     return pair;
 }
 
-/* Parse complete commands and append them to `commands` as lists of bytes. Returns the number of bytes consumed. */
-Py_ssize_t native_parse(const char *data, Py_ssize_t size, Py_ssize_t bulk_max, bool allows_inline, PyObject *commands);
+/* `_parse_commands` (node/protocol/parser.py). */
+PyObject *native_parse(Slice input, Py_ssize_t *parsed_bytes);
 
 #define COUNT_DIGITS_MAX 9
 #define LENGTH_DIGITS_MAX 10
@@ -473,31 +473,6 @@ PyObject *native_parse_options(PyObject *module, PyObject *const *args, Py_ssize
 /* Parse a canonical 64-bit integer: no plus sign, no leading zeros, no "-0" (Redis: string2ll). */
 bool native_int64(const char *string, Py_ssize_t size, long long *number);
 
-/* RequestParser.feed: append the complete commands and buffer the start of the next one. Returns the offset at which
-   the strict parser must continue, or `size`. Pass `receives` if the caller supports native_receive_large. */
-Py_ssize_t native_feed(PyObject *parser, const char *data, Py_ssize_t size, PyObject *commands, bool receives);
-
-/* Pass the remaining input to the strict parser, and return its list of commands. */
-PyObject *native_feed_strict(PyObject *parser, const char *rest, Py_ssize_t size);
-
-/* -- Incomplete large arguments, which are received directly into their final bytes object (big_arg.c) */
-
-bool native_is_large(Py_ssize_t size);
-
-/* Allocate the argument that the parser is reading, and copy its first bytes in. */
-int native_begin_large(PyObject *parser, const char *data, Py_ssize_t size);
-
-/* Whether the next bytes from the socket belong to a large argument. */
-bool native_has_large(PyObject *parser);
-
-typedef struct {
-    Py_ssize_t size;        /* result of readv */
-    Py_ssize_t extra_bytes; /* number of bytes after the argument, stored in `chunk` */
-    PyObject *command;      /* the completed command, or NULL */
-} LargeRead;
-
-int native_receive_large(PyObject *parser, int fd, char *chunk, Py_ssize_t chunk_bytes, LargeRead *received);
-
 /* Clear the current exception and return it, with its traceback attached. */
 PyObject *native_take_error(void);
 
@@ -533,7 +508,6 @@ typedef struct {
 /* Connection.on_readable in three steps, so that the reactor can read ahead. Step 1: receive into `input->data`.
    Returns false, without reading, if the fast path does not apply. */
 #define CHUNK_MAX_BYTES (16 * 1024) /* upper bound of READ_CHUNK_BYTES */
-#define CHUNK_LARGE_MAX_BYTES (256 * 1024) /* upper bound of READ_CHUNK_LARGE_BYTES */
 bool native_receive(PyObject *connection, ReadResult *input);
 
 /* Step 2: return the complete commands, and set `*end` to the bytes consumed. Also returns NULL if nothing was
@@ -589,6 +563,7 @@ extern PyMethodDef native_heartbeat_functions[];
 extern PyMethodDef native_defrag_functions[];
 extern PyMethodDef native_double_functions[];
 extern PyMethodDef native_reply_functions[];
+extern PyMethodDef native_request_functions[];
 extern PyMethodDef native_geo_functions[];
 extern PyMethodDef native_hyperloglog_functions[];
 

@@ -73,9 +73,7 @@
 #define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(on_miss) X(ready) X(reports_overwrites)
 #define LIST_SLOTS(X) X(encoding) X(length) X(nodes) X(size_bytes)
 #define NO_SLOTS(X)
-#define PARSER_SLOTS(X) \
-    X(_args) X(_args_bytes) X(_buffer) X(_bulk_bytes) X(_large) X(_large_bytes) X(_remaining) X(authenticated) \
-    X(bulk_max_bytes) X(error) X(pending_bytes) X(tail_bytes) X(allows_inline)
+#define PARSER_SLOTS(X) X(authenticated) X(tail_bytes)
 #define PROGRESS_SLOTS(X) X(after_key) X(keys_done)
 #define PRIMARY_SIDE_SLOTS(X) X(_acks_wanted) X(backlog) X(links)
 #define REACTOR_SLOTS(X) \
@@ -124,7 +122,6 @@
     X(journal, journal_append, FASTCALL) \
     X(list, list_pop, FASTCALL) \
     X(list, list_push, FASTCALL) \
-    X(parser, parser_feed, O) \
     X(primary_side, primary_side_flush, NOARGS) \
     X(pubsub, pubsub__deliver, FASTCALL) \
     X(reactor, reactor__drain, O) \
@@ -162,7 +159,6 @@
     X(clock, update_if_stale) \
     X(command, key_positions) \
     X(command, track) \
-    X(connection, _on_large_request) \
     X(connection, _enqueue) \
     X(connection, _on_eof) \
     X(connection, _on_read_failed) \
@@ -181,7 +177,7 @@
     X(expiry, _leave) \
     X(journal, _panic) \
     X(journal, append_all) \
-    X(parser, _feed_strict) \
+    X(parser, feed) \
     X(reactor, _before_send) \
     X(reactor, fault) \
     X(reactor, schedule) \
@@ -192,8 +188,8 @@
     X(sorted_set, count_before) \
     X(blocking, serve_after)
 
-/* X(name): attributes of built-in types and of `Options`, which `bind` does not check. */
-#define EACH_NAME(X) X(errno) X(getrandbits) X(insert) \
+/* X(name): attributes of built-in types, hiredis and `Options`, which `bind` does not check. */
+#define EACH_NAME(X) X(errno) X(getrandbits) X(gets) X(insert) \
     X(recv) X(send) X(_words) X(rejection)
 
 /* X(module, name): integers, available as `constants.NAME`. */
@@ -222,7 +218,6 @@
     X("execution.client", CLIENT_RECEIVES_PUSHES) \
     X("execution.connection", MESSAGE_COPIED_MAX_BYTES) \
     X("execution.connection", READ_CHUNK_BYTES) \
-    X("execution.connection", READ_CHUNK_LARGE_BYTES) \
     X("execution.connection", BATCH_COMMANDS_MAX) \
     X("execution.connection", BATCH_NS) \
     X("networking.reactor", DRAIN_TARGET_NS) \
@@ -248,7 +243,6 @@
     X("storage.codecs.rdb", TYPE_ZSET_LISTPACK) \
     X("persistence.rdb.writer", CHUNK_BYTES) \
     X("replication.replica_link", STREAM_OUTPUT_HIGH_BYTES) \
-    X("protocol.parser", INLINE_MAX_BYTES) \
     X("scripting.engine", FAILED) \
     X("scripting.engine", UNCHECKED_STRING_BYTES) \
     X("scripting.running", LONG_CALL_NS) \

@@ -64,7 +64,7 @@ def test_matching_extension_is_enabled(package: Path) -> None:
 
 
 def test_stale_build_is_not_used(package: Path) -> None:
-    edit(next(package.rglob("parse.c")), lambda text: text + "\n")
+    edit(next(package.rglob("requests.c")), lambda text: text + "\n")
     assert start_node(package) == DISABLED + "its sources have changed; run `pip install -e .` to rebuild it"
 
 

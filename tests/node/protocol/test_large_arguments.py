@@ -1,4 +1,4 @@
-"""The C and Python parsers handle large arguments identically, wherever the stream is split."""
+"""The C and Python connections handle large arguments identically, wherever the stream is split."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.node.native.pure_python import python_methods
 pytestmark = pytest.mark.c_extension
 
 SENT_AT_ONCE_BYTES = 64 * 1024
-SIZES = [10, 255, 256, 1_000, 8192, 20_000, 262_144, 300_000, 524_288, 524_289]
+SIZES = [10, 1_000, 8192, 16_384, 20_000, 262_144, 300_000, 524_289]
 ROUNDS_MAX = 50
 
 
@@ -86,7 +86,6 @@ def test_partial_large_argument_counts_as_pending() -> None:
         node.socket.sendall(data[:20_000])
         node.run_once()
         node.run_once()
-        assert node.connection.parser._large is not None
         held = node.connection.parser.pending_bytes
         assert 19_000 < held < 20_000
         node.socket.sendall(data[20_000:70_000])

@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from collections.abc import Iterator
-from contextlib import nullcontext
 from itertools import pairwise
+from random import Random
+from unittest.mock import patch
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.node.protocol import parser as parsing
 from pyredis_cluster.node.protocol.parser import RequestParser
 
-from tests.node.native.pure_python import python_methods
+from tests.node.native.pure_python import in_python
 
 BULK_MAX_BYTES = 1 << 20
 
 
 @pytest.fixture(autouse=True, params=[pytest.param("c", marks=pytest.mark.c_extension), "python"], scope="module")
 def plane(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Run every test with the C parser and with hiredis."""
-    with nullcontext() if request.param == "c" else python_methods():
+    """Run every test with the C and the Python code that selects the input for hiredis."""
+    module = parsing if request.param == "c" else in_python(parsing)
+    with patch.multiple(parsing, _parse_commands=module._parse_commands, _parse_arguments=module._parse_arguments):
         yield
 
 
@@ -70,6 +74,48 @@ def test_only_bulk_strings_become_arguments(tokens: list[bytes], cuts: list[int]
     assert all(type(argument) is bytes for command in commands for argument in command)
     assert [c for byte in data for c in strict.feed(bytes([byte]))] == commands
     assert str(whole.error) == str(strict.error)
+
+
+class StrictParser(RequestParser):
+    def _parse_with_hiredis(self, position: int, commands: list[list[bytes]]) -> None:
+        return None
+
+
+def damaged_pipeline(rng: Random) -> bytes:
+    sizes = [0, 1, 3, 10, 61] * 20 + [16_380, 16_385]
+    commands = [[b"$" * rng.choice(sizes) for _ in range(rng.choice([0, 1, 2, 3, 11]))] for _ in range(4)]
+    data = bytearray(b"".join(map(encode_command, commands)))
+    for _ in range(rng.randrange(3)):
+        at = rng.choice([rng.randrange(len(data)), data.find(b"\n", rng.randrange(len(data))) + 1])
+        data[at : at + rng.randrange(2)] = [rng.choice(b"*$~>%|+-=#019 \r\n")]
+    return bytes(data)
+
+
+def test_hiredis_changes_no_command_error_or_offset() -> None:
+    for seed in range(1500):
+        rng = Random(seed)
+        data = damaged_pipeline(rng)
+        settings = rng.choice([60, BULK_MAX_BYTES]), rng.random() < 0.8, rng.random() < 0.8
+        cuts = sorted({0, len(data), *rng.choices(range(len(data)), k=rng.randrange(5))})
+        histories = []
+        for parser in (RequestParser(0), StrictParser(0)):
+            parser.bulk_max_bytes, parser.authenticated, parser.allows_inline = settings
+            history = [
+                (parser.feed(data[start:stop]), str(parser.error), parser.tail_bytes, parser.pending_bytes)
+                for start, stop in pairwise(cuts)
+            ]
+            histories.append((history, parser.annotations))
+        assert histories[0] == histories[1], seed
+
+
+@pytest.mark.parametrize("data", [b"*9999\r\n" * 1000, *(b"*1\r\n%c9999999\r\n" % mark for mark in b"*~>%|$")], ids=len)
+def test_announced_lengths_allocate_nothing(data: bytes) -> None:
+    tracemalloc.start()
+    try:
+        assert RequestParser(1 << 30).feed(data) == []
+        assert tracemalloc.get_traced_memory()[1] < 5_000_000
+    finally:
+        tracemalloc.stop()
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 /* Reading from and writing to client connections (node/execution/connection.py).
 
-   Fast path: the client has no queued commands and is not blocked or closing. Sockets are non-blocking, so the GIL is
-   not released around system calls. */
+   Fast path: the client is authenticated, has no queued or incomplete command, and is not blocked or closing. Sockets
+   are non-blocking, so the GIL is not released around system calls. */
 
 #include "../native.h"
 #include <errno.h>
@@ -33,14 +33,9 @@ static bool can_read_fast(PyObject *self) {
         PyErr_Clear();
         return false;
     }
-    PyObject *buffer = FIELD(parser, parser, _buffer);
-    return FIELD(parser, parser, authenticated) == Py_True && buffer != NULL && PyByteArray_CheckExact(buffer)
+    return FIELD(parser, parser, authenticated) == Py_True && is_zero(FIELD(parser, parser, tail_bytes))
         && FIELD(self, connection, dispatcher) != NULL && IS(FIELD(self, connection, clock), clock)
         && IS(FIELD(self, connection, stats), stats) && IS(FIELD(self, connection, reactor), reactor);
-}
-
-static bool is_between_commands(PyObject *parser) {
-    return is_zero(FIELD(parser, parser, _remaining)) && PyByteArray_GET_SIZE(FIELD(parser, parser, _buffer)) == 0;
 }
 
 /* Return the current iteration if it belongs to this connection's reactor and statistics, else NULL. */
@@ -178,45 +173,24 @@ static PyObject *handle_no_data(PyObject *self, Py_ssize_t size, int error) {
     return call_stealing(self, name__on_read_failed, PyLong_FromLong(error));
 }
 
-/* Append the chunk's complete commands to `commands`, and return the number of bytes consumed. */
-static Py_ssize_t parse(PyObject *self, PyObject *commands, const char *chunk, Py_ssize_t size) {
-    PyObject *limit = FIELD(FIELD(self, connection, parser), parser, bulk_max_bytes);
-    Py_ssize_t bulk_max = limit == NULL ? -1 : PyLong_AsSsize_t(limit);
-    return PyErr_Occurred() ? -1 : native_parse(chunk, size, bulk_max, true, commands);
-}
-
-/* The lowest allowed value of client-query-buffer-limit. */
-#define PENDING_FREE_BYTES (1 << 20)
-
-/* Parse the rest of a chunk. Returns 1 if Python must check the result for errors or limits, else 0. */
-static int parse_rest(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t size) {
-    PyObject *parser = FIELD(self, connection, parser);
-    Py_ssize_t end = native_feed(parser, rest, size, commands, IS(self, connection));
-    if (end == size) {
-        Py_ssize_t pending = PyLong_AsSsize_t(FIELD(parser, parser, pending_bytes));
-        return pending < 0 ? -1 : pending >= PENDING_FREE_BYTES;
-    }
-    PyObject *more = end < 0 ? NULL : native_feed_strict(parser, rest + end, size - end);
-    int failed = more == NULL || PyList_SetSlice(commands, PY_SSIZE_T_MAX, PY_SSIZE_T_MAX, more) < 0;
+/* Pass input to the strict parser, and append the commands that it returns. */
+static int parse_rest(PyObject *self, PyObject *commands, Slice rest) {
+    PyObject *more =
+        call_stealing(FIELD(self, connection, parser), name_feed, PyBytes_FromStringAndSize(rest.data, rest.size));
+    int result = more == NULL ? -1 : PyList_SetSlice(commands, PY_SSIZE_T_MAX, PY_SSIZE_T_MAX, more);
     Py_XDECREF(more);
-    return failed ? -1 : 1;
+    return result;
 }
 
-/* Run `commands` (stolen) and any commands in `rest`. `size` is the number of bytes read. `is_large` means that at
-   least READ_CHUNK_BYTES of the first command had arrived earlier. */
-static PyObject *process_input(PyObject *self, PyObject *commands, const char *rest, Py_ssize_t rest_size,
-                               Py_ssize_t size, bool is_large) {
-    int needs_python = rest_size > 0 ? parse_rest(self, commands, rest, rest_size) : 0;
+/* Run `commands` (stolen) and any commands in `rest`. `size` is the number of bytes read. */
+static PyObject *process_input(PyObject *self, PyObject *commands, Slice rest, Py_ssize_t size) {
+    int needs_python = rest.size == 0 ? 0 : parse_rest(self, commands, rest) < 0 ? -1 : 1;
     PyObject *result = NULL;
-    if (is_large && needs_python >= 0) {
-        PyObject *returned = native_call(self, name__on_large_request, commands, NULL);
-        needs_python = returned == NULL ? -1 : needs_python;
-        Py_XDECREF(returned);
-    }
     PyObject *client = FIELD(self, connection, client), *transaction = FIELD(client, client, transaction);
-    if (needs_python == 0 && transaction != Py_None) {
+    if (needs_python >= 0 && transaction != Py_None) {
         PyObject **input_bytes = &FIELD(transaction, transaction, input_bytes);
-        needs_python = native_add(input_bytes, size) < 0 ? -1 : int_of(*input_bytes) > constants.READ_CHUNK_BYTES;
+        needs_python =
+            native_add(input_bytes, size) < 0 ? -1 : needs_python || int_of(*input_bytes) > constants.READ_CHUNK_BYTES;
     }
     if (needs_python > 0 || (needs_python == 0 && has_flag(client, ~constants.DIRECT_READ_FLAGS))) {
         result = hand_to_python(self, commands, size);
@@ -231,38 +205,10 @@ static PyObject *process_input(PyObject *self, PyObject *commands, const char *r
     return result;
 }
 
-/* Read more of an incomplete command. */
-static PyObject *read_more(PyObject *self, int fd) {
-    char chunk[CHUNK_LARGE_MAX_BYTES];
-    PyObject *parser = FIELD(self, connection, parser);
-    Py_ssize_t pending = PyLong_AsSsize_t(FIELD(parser, parser, pending_bytes));
-    Py_ssize_t limit =
-        pending < constants.READ_CHUNK_BYTES ? constants.READ_CHUNK_BYTES : constants.READ_CHUNK_LARGE_BYTES;
-    LargeRead progress = {.command = NULL};
-    if (native_has_large(parser)) {
-        if (native_receive_large(parser, fd, chunk, limit, &progress) < 0) {
-            return NULL;
-        }
-    } else {
-        progress.size = progress.extra_bytes = recv(fd, chunk, (size_t)limit, MSG_DONTWAIT);
-    }
-    if (progress.size <= 0) {
-        return handle_no_data(self, progress.size, errno);
-    }
-    PyObject *commands = PyList_New(0);
-    if (commands == NULL || (progress.command != NULL && PyList_Append(commands, progress.command) < 0)) {
-        Py_CLEAR(commands);
-    }
-    Py_XDECREF(progress.command);
-    return commands == NULL ? NULL
-                            : process_input(self, commands, chunk, progress.extra_bytes, progress.size,
-                                            limit == constants.READ_CHUNK_LARGE_BYTES);
-}
-
 bool native_receive(PyObject *self, ReadResult *input) {
     input->connection = self;
     input->fd = native_file_descriptor(self);
-    if (input->fd < 0 || !can_read_fast(self) || !is_between_commands(FIELD(self, connection, parser))) {
+    if (input->fd < 0 || !can_read_fast(self)) {
         return false;
     }
     Py_ssize_t size = recv(input->fd, input->data, (size_t)constants.READ_CHUNK_BYTES, MSG_DONTWAIT);
@@ -271,12 +217,8 @@ bool native_receive(PyObject *self, ReadResult *input) {
 }
 
 PyObject *native_parse_input(const ReadResult *input, Py_ssize_t *end) {
-    PyObject *commands = input->done > 0 ? PyList_New(0) : NULL;
-    *end = commands == NULL ? -1 : parse(input->connection, commands, input->data, input->done);
-    if (*end < 0) {
-        Py_CLEAR(commands);
-    }
-    return commands;
+    /* A chunk is far below the lowest proto-max-bulk-len. */
+    return input->done > 0 ? native_parse((Slice){input->data, input->done}, end) : NULL;
 }
 
 PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize_t end) {
@@ -293,7 +235,7 @@ PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize
     if (commands == NULL && (commands = native_parse_input(input, &end)) == NULL) {
         return NULL;
     }
-    return process_input(self, commands, input->data + end, input->done - end, input->done, false);
+    return process_input(self, commands, (Slice){input->data + end, input->done - end}, input->done);
 }
 
 PyObject *native_on_readable(PyObject *self) {
@@ -302,8 +244,7 @@ PyObject *native_on_readable(PyObject *self) {
     if (native_receive(self, &input)) {
         return native_run_input(&input, NULL, 0);
     }
-    return input.fd >= 0 && can_read_fast(self) ? read_more(self, input.fd)
-                                                : native_fallback(ORIGINAL(connection_on_readable), self, NULL, NULL);
+    return native_fallback(ORIGINAL(connection_on_readable), self, NULL, NULL);
 }
 
 /* Clear a pending OSError and return its errno. Returns 0, and leaves the exception set, for any other type. */
@@ -322,7 +263,7 @@ static int take_os_error(void) {
 
 /* Read through the Python socket object. Used by subclasses such as TLS connections. */
 static PyObject *read_via_python(PyObject *self) {
-    if (!can_read_fast(self) || !is_between_commands(FIELD(self, connection, parser))) {
+    if (!can_read_fast(self)) {
         return native_fallback(ORIGINAL(connection_on_readable), self, NULL, NULL);
     }
     PyObject *size = PyLong_FromSsize_t(constants.READ_CHUNK_BYTES);
@@ -332,15 +273,8 @@ static PyObject *read_via_python(PyObject *self) {
         int error = take_os_error();
         return error == 0 ? NULL : handle_no_data(self, -1, error);
     }
-    PyObject *result = NULL;
-    if (PyBytes_GET_SIZE(data) == 0) {
-        result = handle_no_data(self, 0, 0);
-    } else {
-        PyObject *commands = PyList_New(0);
-        result = commands == NULL ? NULL
-                                  : process_input(self, commands, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data),
-                                                  PyBytes_GET_SIZE(data), false);
-    }
+    ReadResult input = {.connection = self, .data = PyBytes_AS_STRING(data), .done = PyBytes_GET_SIZE(data)};
+    PyObject *result = native_run_input(&input, NULL, 0);
     Py_DECREF(data);
     return result;
 }
