@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from binascii import crc_hqx
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import count
 
 SLOT_COUNT = 16384
-_SLOT_MASK = SLOT_COUNT - 1
 
 _POLYNOMIAL = 0x1021
 
@@ -27,10 +25,7 @@ _CRC16_TABLE = _table()
 
 
 def crc16(data: bytes) -> int:
-    """Return the CRC-16/XMODEM of `data`.
-
-    This is the reference implementation. `key_slot` uses the equivalent and faster `binascii.crc_hqx`.
-    """
+    """Return the CRC-16/XMODEM of `data`."""
     crc = 0
     for byte in data:
         crc = ((crc << 8) & 0xFFFF) ^ _CRC16_TABLE[(crc >> 8) ^ byte]
@@ -48,9 +43,7 @@ def hash_tag(key: bytes) -> bytes:
 
 def key_slot(key: bytes) -> int:
     """Return the hash slot of `key`, from 0 to 16383."""
-    if 123 in key:  # Testing for the byte value of `{` is ten times as fast as `b"{" in key`.
-        key = hash_tag(key)
-    return crc_hqx(key, 0) & _SLOT_MASK
+    return crc16(hash_tag(key)) % SLOT_COUNT
 
 
 @lru_cache(maxsize=1024)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import ClusterNode
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..execution.acl.database_rules import databases_used
 from ..execution.blocking import Blocking
@@ -25,6 +25,7 @@ from ..modules.linked_keys import linked_names
 from ..modules.listeners import KeyspaceListeners
 from ..protocol.errors import SLOT_UNRELEASED, RedirectError
 from ..storage.keyspace.database import Database
+from ..storage.keyspace.slots import key_slot
 
 CROSSSLOT = RedirectError("Keys in request don't hash to the same slot", "CROSSSLOT")
 TRYAGAIN = RedirectError("Multiple keys request during rehashing of slot", "TRYAGAIN")

@@ -6,12 +6,11 @@ import enum
 from collections.abc import Sequence
 from typing import Final
 
-from pyredis_cluster.gossip.model.slots import key_slot
-
 from ...config.table import is_per_node
 from ...execution.command import Command, CommandTable
 from ...execution.dispatch.dispatcher import SUBSCRIPTION_COMMANDS
 from ...protocol.errors import as_text
+from ...storage.keyspace.slots import key_slot
 from .protocol import Args
 
 

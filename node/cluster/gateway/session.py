@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...execution.client import (
     CLIENT_AUTH,
@@ -34,6 +34,7 @@ from ...execution.scope import database_slots
 from ...protocol.arguments.numbers import parse_cursor, parse_integer
 from ...protocol.errors import CommandError, RedirectError
 from ...protocol.reply import OK, ZERO
+from ...storage.keyspace.slots import key_slot
 from ..routing import CROSSSLOT
 from .backend import STATE_COMMANDS
 from .effects import Batch, Disconnect, Driver, Operation, SlotOwners, Wait

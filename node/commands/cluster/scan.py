@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags
 
 from ...execution.client import Client
 from ...execution.command import KeySpec
@@ -17,6 +17,7 @@ from ...protocol.arguments.options import option
 from ...protocol.errors import CommandError
 from ...protocol.reply import array, bulk, bulk_array
 from ...server.data_node import DataNode
+from ...storage.keyspace.slots import key_slot
 from ..components import node_command
 from ..server.databases import KeyScanOptions
 from .admin import parse_slot

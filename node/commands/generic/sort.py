@@ -5,7 +5,7 @@ from __future__ import annotations
 import locale
 from collections.abc import Sequence
 
-from pyredis_cluster.gossip.model.slots import hash_tag, key_slot
+from pyredis_cluster.gossip.model.slots import hash_tag
 
 from ...execution.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ...execution.command import KeySpec, command, key
@@ -15,6 +15,7 @@ from ...protocol.arguments.options import Options, choice, flag, option, repeate
 from ...protocol.errors import CommandError
 from ...protocol.reply import integer
 from ...storage.keyspace.database import Database
+from ...storage.keyspace.slots import key_slot
 from ...storage.types.elements import elements_of, is_unordered
 from ...storage.types.hash import operations as hashes
 from ...storage.types.list import operations as lists

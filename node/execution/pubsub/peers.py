@@ -17,11 +17,12 @@ from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import ClusterNode
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...networking.outgoing import Connector, DisconnectReason
 from ...protocol.errors import CommandError
 from ...protocol.reply import RESP2, bulk
+from ...storage.keyspace.slots import key_slot
 from ..blocking import Blocking
 from ..client import Client
 from .channels import PubSub, Topic

@@ -9,13 +9,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Sequence
 
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError, as_text
 from ...protocol.reply import RESP2, RESP3, bulk, bulk_array, integer
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.observer import Event
+from ...storage.keyspace.slots import key_slot
 from ..client import CLIENT_CACHING, CLIENT_PUBSUB, CLIENT_TRACKING, Client, TrackingState
 from ..command import Command
 from ..context import NodeContext

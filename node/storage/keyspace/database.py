@@ -7,12 +7,11 @@ stored packed (see `types.packed`); packing and unpacking do not count as change
 
 from __future__ import annotations
 
-from binascii import crc_hqx
 from collections.abc import Callable, Iterator
 from itertools import compress
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT, hash_tag
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...config.config import Config
 from ...native.binding import overridden_in_c
@@ -118,9 +117,7 @@ class Database:
     @overridden_in_c("database_lookup_read")
     def lookup_read(self, key: bytes) -> Value | None:
         """Return a key's value for a read command, or None. Count a keyspace hit or miss."""
-        # 123 is `{`. Searching for an integer is ten times as fast as `b"{" in key`.
-        slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
-        value = self.slots[slot].get(key)
+        value = self.get_raw(key)
         if value is not None and not (self.expires.count and self._expire_if_due(key)):
             self.keyspace.hits += 1
             if self.accesses is not None:
@@ -146,8 +143,7 @@ class Database:
     @overridden_in_c("database_lookup_write")
     def lookup_write(self, key: bytes) -> Value | None:
         """Return a key's value for a write command, or None. This does not count as a hit or miss."""
-        slot = crc_hqx(hash_tag(key) if 123 in key else key, 0) & 16383
-        value = self.slots[slot].get(key)
+        value = self.get_raw(key)
         if value is None or (self.expires.count and self._expire_if_due(key)):
             if value is not None and self.keyspace.expiry_policy is _LOCAL:
                 self.expire(key)

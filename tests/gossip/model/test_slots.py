@@ -22,7 +22,7 @@ def test_crc16_matches_binascii(data: bytes) -> None:
 
 @given(st.binary(max_size=60))
 def test_a_slot_is_the_crc_of_the_hash_tag(key: bytes) -> None:
-    assert key_slot(key) == crc16(hash_tag(key)) % SLOT_COUNT
+    assert key_slot(key) == crc_hqx(hash_tag(key), 0) % SLOT_COUNT
 
 
 @pytest.mark.parametrize(

@@ -37,6 +37,8 @@ static unsigned crc16(const unsigned char *data, Py_ssize_t size) {
     return crc;
 }
 
+#define SLOT_MASK 16383 /* not from `constants`, so that `key_slot` also works before `bind` */
+
 /* Hash the key, or only its {hash tag} if it has one. */
 static unsigned key_slot(const char *data, Py_ssize_t size) {
     const char *open = memchr(data, '{', (size_t)size);
@@ -47,7 +49,7 @@ static unsigned key_slot(const char *data, Py_ssize_t size) {
             data = open + 1;
         }
     }
-    return crc16((const unsigned char *)data, size) & (constants.SLOT_COUNT - 1);
+    return crc16((const unsigned char *)data, size) & SLOT_MASK;
 }
 
 /* A cache of recent keys' hash slots. Prefetching, routing and each lookup all ask for the same keys. */
