@@ -13,7 +13,6 @@ from operator import attrgetter
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from ..native.binding import overridden_in_c
 from ..protocol.arguments.numbers import integer_or_none
 from ..protocol.errors import CommandError, SyntaxError_
 from ..storage.keyspace.slots import key_slot
@@ -324,7 +323,6 @@ class Command:
             return [self.single_key]
         return [position for spec in self.key_specs for position in spec.positions(args)]
 
-    @overridden_in_c("command_common_slot")
     def common_slot(self, args: list[bytes]) -> int:
         """Return the hash slot of all keys, or -1 if there is none or more than one."""
         if 0 < self.single_key < len(args):

@@ -269,7 +269,6 @@ class Reactor:
             except Exception:
                 panic(_BARRIER_FAILURE)
 
-    @overridden_in_c("reactor__flush")
     def _flush(self) -> None:
         if self.flush_or_hold is not None:
             self._flush_committed()

@@ -31,7 +31,6 @@ def format_double(value: float) -> bytes:
     return format_grisu2(value)
 
 
-@overridden_in_c("format_grisu2")
 def format_grisu2(value: float) -> bytes:
     """Like `format_double`, but an integer may have an exponent too, as in `1e+8` (Redis: fpconv_dtoa)."""
     if not value or not isfinite(value):

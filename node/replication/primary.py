@@ -15,7 +15,6 @@ from ..execution.client import Client
 from ..execution.command import CHECK_WRITE, Command
 from ..host.allocated import buffer_bytes
 from ..host.logging import user_data
-from ..native.binding import overridden_in_c
 from ..protocol.errors import CommandError
 from ..protocol.reply import NO_REPLY
 from ..storage.journal.backlog import Backlog
@@ -87,7 +86,6 @@ class PrimarySide:
 
     # Journal
 
-    @overridden_in_c("primary_side_flush")
     def flush(self) -> None:
         """Send new journal data to the replicas."""
         backlog = self.backlog

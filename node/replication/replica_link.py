@@ -11,7 +11,6 @@ import enum
 import socket
 
 from ..execution.client import CLIENT_REPLICA, Client
-from ..native.binding import overridden_in_c
 from ..storage.journal.backlog import Backlog
 
 SNAPSHOT_OUTPUT_HIGH_BYTES = 1 << 20
@@ -176,7 +175,6 @@ class ReplicaLink:
         copied = len(self.client.out) if self.in_sync else 0
         return backlog.end - self.next_offset + copied
 
-    @overridden_in_c("replica_link_push")
     def push(self, backlog: Backlog) -> None:
         """Send or buffer up to STREAM_OUTPUT_HIGH_BYTES of the stream. Call it again when the output has drained."""
         offset = self.next_offset

@@ -13,7 +13,6 @@ from random import Random
 
 from sortedcontainers import SortedList
 
-from ..native.binding import overridden_in_c
 from .table import CompactDict, Mapping, Table, scan_keys, table_if_large
 
 BUCKET_SHIFT = 8
@@ -58,12 +57,10 @@ class ExpiryIndex:
     def __iter__(self) -> Iterator[bytes]:
         return chain.from_iterable(self._when)
 
-    @overridden_in_c("expiry_get")
     def get(self, key: bytes) -> int | None:
         entry = self._when[hash(key) & (SHARDS - 1)].get(key)
         return None if entry is None else entry >> LAG_BITS
 
-    @overridden_in_c("expiry_set")
     def set(self, key: bytes, when_ms: int) -> None:
         shard = self._when[hash(key) & (SHARDS - 1)]
         entry = shard.get(key)
@@ -80,7 +77,6 @@ class ExpiryIndex:
         shard[key] = when_ms << LAG_BITS
         self._enter(key, bucket)
 
-    @overridden_in_c("expiry_discard")
     def discard(self, key: bytes) -> bool:
         """Remove the key's expiry time and return whether it had one."""
         entry = self._when[hash(key) & (SHARDS - 1)].pop(key, None)

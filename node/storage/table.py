@@ -105,17 +105,11 @@ class Table(Generic[V]):
         self._depths: list[int] = [depth] * len(self._partitions)
         self._mask = len(self._partitions) - 1
         self._size = len(entries)
-        self._fill(entries)
+        _distribute(entries, self._partitions, 0)
         for index in range(len(self._partitions)):
             if len(self._partitions[index]) > PARTITION_MAX_ENTRIES:
                 self._split(index)
 
-    @overridden_in_c("table__fill")
-    def _fill(self, entries: CompactDict[bytes, V]) -> None:
-        """Distribute the entries over the partitions, without splitting any."""
-        _distribute(entries, self._partitions, 0)
-
-    @overridden_in_c("table___len__")
     def __len__(self) -> int:
         return self._size
 
@@ -130,7 +124,6 @@ class Table(Generic[V]):
     def get(self, key: bytes, default: V | None = None) -> V | None:
         return self._partitions[hash(key) & self._mask].get(key, default)
 
-    @overridden_in_c("table___setitem__")
     def __setitem__(self, key: bytes, value: V) -> None:
         index = hash(key) & self._mask
         partition = self._partitions[index]
@@ -151,7 +144,6 @@ class Table(Generic[V]):
         if len(partition) < MERGE_BELOW_ENTRIES:
             self._merge(index)
 
-    @overridden_in_c("table_pop")
     def pop(self, key: bytes, default: V | None = None) -> V | None:
         index = hash(key) & self._mask
         partition = self._partitions[index]

@@ -9,7 +9,6 @@ from pyredis_cluster.gossip.model.slots import hash_tag
 
 from ...execution.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ...execution.command import KeySpec, command, key
-from ...native.binding import native
 from ...protocol.arguments.numbers import float_or_none, parse_integer
 from ...protocol.arguments.options import Options, choice, flag, option, repeated
 from ...protocol.errors import CommandError
@@ -233,10 +232,6 @@ def _collation_key(string: bytes | bytearray) -> str:
 
 
 def _sort_numerically(elements: list[bytes], keys: Sequence[bytes | bytearray | None], descending: bool) -> list[bytes]:
-    if native is not None:
-        result: list[bytes] | None = native.sorted_by_number(elements, keys, descending)
-        if result is not None:
-            return result
     weights = [0.0 if key is None else _parse_weight(bytes(key)) for key in keys]
     return [element for _, element in sorted(zip(weights, elements, strict=True), reverse=descending)]
 

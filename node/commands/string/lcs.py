@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from ...execution.client import Client
 from ...execution.command import command, keys
-from ...native.binding import overridden_in_c
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.arguments.options import Options, flag, option
 from ...protocol.errors import CommandError
@@ -47,7 +46,6 @@ def _rows(first: bytes, second: bytes) -> list[int]:
     return rows
 
 
-@overridden_in_c("common_ranges")
 def _common_ranges(first: bytes, second: bytes) -> list[tuple[int, int, int]]:
     """Return the subsequence's ranges as (start in first, start in second, length), from last to first."""
     rows, ranges = _rows(first, second), []

@@ -12,8 +12,6 @@ EACH_CALLED(DEFINE_CALLED)
 EACH_NAME(DEFINE_NAME)
 
 struct constants constants;
-#define DEFINE_TUPLE(module, name) PyObject *name;
-EACH_TUPLE(DEFINE_TUPLE)
 
 PyObject *native_originals[ORIGINALS];
 
@@ -123,22 +121,18 @@ static void bind_class(PyObject *lookup, const ClassEntry *entry, PyObject *prob
 
 typedef struct {
     const char *module, *name;
-    Py_ssize_t *value; /* NULL for a tuple */
-    PyObject **tuple;
+    Py_ssize_t *value;
 } ConstantEntry;
 
-#define CONSTANT_ENTRY(module, name) {module, #name, &constants.name, NULL},
-#define TUPLE_ENTRY(module, name) {module, #name, NULL, &name},
-static const ConstantEntry constant_entries[] = {EACH_CONSTANT(CONSTANT_ENTRY) EACH_TUPLE(TUPLE_ENTRY)};
+#define CONSTANT_ENTRY(module, name) {module, #name, &constants.name},
+static const ConstantEntry constant_entries[] = {EACH_CONSTANT(CONSTANT_ENTRY)};
 
 static void bind_constant(PyObject *lookup, const ConstantEntry *entry) {
     PyObject *value = PyObject_CallFunction(lookup, "ss", entry->module, entry->name);
     if (value == NULL) {
         return;
     }
-    if (entry->tuple != NULL && PyTuple_CheckExact(value)) {
-        *entry->tuple = Py_NewRef(value);
-    } else if (entry->value != NULL && PyLong_CheckExact(value)) {
+    if (PyLong_CheckExact(value)) {
         *entry->value = PyLong_AsSsize_t(value);
     } else {
         PyErr_Format(PyExc_TypeError, "%s.%s has the wrong type %s", entry->module, entry->name,
@@ -260,8 +254,8 @@ static PyMethodDef *const function_tables[] = {
     native_crash_functions,       native_defrag_functions,   native_reply_functions,    native_geo_functions,
     native_hyperloglog_functions, native_rdb_read_functions, native_rdb_save_functions, native_keyspace_functions,
     native_lua_functions,         native_lzf_functions,      native_slab_functions,     native_packed_functions,
-    native_parse_functions,       native_slot_functions,     native_sort_functions,     native_stream_functions,
-    native_heartbeat_functions,   native_double_functions,   native_request_functions};
+    native_parse_functions,       native_slot_functions,     native_stream_functions,   native_heartbeat_functions,
+    native_double_functions,      native_request_functions};
 
 PyMODINIT_FUNC PyInit__native(void) {
     PyObject *module = make_constants() == 0 && native_check_internals() ? PyModule_Create(&definition) : NULL;

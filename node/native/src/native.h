@@ -5,7 +5,7 @@
    applies.
 
    Commands and policies belong in Python. The exceptions are inner loops that C repeats for speed: writes to packed
-   collections, GEOSEARCH, SORT, BITOP, LCS and HyperLogLog. Tests compare both versions.
+   collections, GEOSEARCH, BITOP and HyperLogLog. Tests compare both versions.
 
    Unless stated otherwise, a function that returns an int returns -1 with an exception set on failure, and one that
    returns an object returns a new reference, or NULL with an exception set. The caller holds the GIL. */
@@ -36,8 +36,6 @@ EACH_CLASS(DECLARE_LAYOUT)
 extern struct constants {
     EACH_CONSTANT(DECLARE_CONSTANT)
 } constants;
-#define DECLARE_TUPLE(module, name) extern PyObject *name;
-EACH_TUPLE(DECLARE_TUPLE)
 
 /* The functions that override Python methods. */
 #define SIGNATURE_NOARGS PyObject *self, PyObject *ignored
@@ -491,9 +489,6 @@ typedef struct {
 /* The current iteration of this thread, or NULL. */
 extern _Thread_local Iteration *native_iteration;
 
-/* Return the connection's file descriptor, or -1. Never raises. */
-int native_file_descriptor(PyObject *connection);
-
 /* Connection.on_readable for a plaintext connection. */
 PyObject *native_on_readable(PyObject *connection);
 
@@ -580,7 +575,6 @@ extern PyMethodDef native_slab_functions[];
 extern PyMethodDef native_packed_functions[];
 extern PyMethodDef native_parse_functions[], native_permit_functions[], native_prefetch_functions[];
 extern PyMethodDef native_slot_functions[];
-extern PyMethodDef native_sort_functions[];
 extern PyMethodDef native_stream_functions[];
 
 #endif

@@ -23,12 +23,10 @@
     X("storage.journal.journal", Journal, journal, JOURNAL_SLOTS) \
     X("storage.keyspace.keyspace", Keyspace, keyspace, KEYSPACE_SLOTS) \
     X("storage.types.list.value", List, list, LIST_SLOTS) \
-    X("replication.primary", PrimarySide, primary_side, PRIMARY_SIDE_SLOTS) \
     X("execution.pubsub.channels", PubSub, pubsub, NO_SLOTS) \
     X("protocol.parser", RequestParser, parser, PARSER_SLOTS) \
     X("persistence.rdb.writer", Progress, progress, PROGRESS_SLOTS) \
     X("networking.reactor", Reactor, reactor, REACTOR_SLOTS) \
-    X("replication.replica_link", ReplicaLink, replica_link, REPLICA_LINK_SLOTS) \
     X("protocol.reply", Resp3, resp3, NO_SLOTS) \
     X("scripting.running", ScriptRunner, runner, RUNNER_SLOTS) \
     X("storage.types.sorted_set.score_index", ScoreIndex, score_index, SCORE_INDEX_SLOTS) \
@@ -47,7 +45,7 @@
 #define ACCESSES_SLOTS(X) X(_since_ms) X(clock) X(decay_minutes) X(kind) X(log_factor) X(tracks_reads)
 #define ADMISSION_SLOTS(X) X(mask)
 #define CONTEXT_SLOTS(X) X(admission)
-#define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_starts) X(_tail) X(quiet)
+#define BACKLOG_SLOTS(X) X(_block_bytes) X(_on_data) X(_tail) X(quiet)
 #define CLIENT_SLOTS(X) \
     X(command) X(connection) X(db) X(flags) X(last_command) X(last_interaction_ms) X(out) X(blocked) X(propagated) \
     X(pushed) X(backend) X(feed) X(context) X(resp) X(running) X(silent) X(tracking) X(dispatcher) X(only_slot) \
@@ -68,18 +66,16 @@
     X(reply_max_bytes) X(slow_ns)
 #define ENGINE_SLOTS(X) X(_host) X(_interpreter) X(_memory_max_bytes)
 #define ENTRY_WRITER_SLOTS(X) X(expires) X(mappings) X(progress)
-#define EXPIRY_SLOTS(X) X(_buckets) X(_when) X(count)
+#define EXPIRY_SLOTS(X) X(_buckets) X(_when)
 #define JOURNAL_SLOTS(X) X(active) X(database) X(held) X(offset) X(subscribers)
 #define KEYSPACE_SLOTS(X) X(clock) X(dirty) X(hits) X(misses) X(on_miss) X(ready) X(reports_overwrites)
 #define LIST_SLOTS(X) X(encoding) X(length) X(nodes) X(size_bytes)
 #define NO_SLOTS(X)
 #define PARSER_SLOTS(X) X(authenticated) X(tail_bytes)
 #define PROGRESS_SLOTS(X) X(after_key) X(keys_done)
-#define PRIMARY_SIDE_SLOTS(X) X(_acks_wanted) X(backlog) X(links)
 #define REACTOR_SLOTS(X) \
     X(_events_max) X(_handlers) X(_pending) X(_poller_fd) X(_working) X(before_send) X(busy_ns) \
     X(clock) X(commit_barrier) X(cycles) X(flush_or_hold) X(linger_ms) X(update_clock)
-#define REPLICA_LINK_SLOTS(X) X(client) X(next_offset) X(streaming)
 #define OPEN_BLOCK_SLOTS(X) X(bytes_max) X(deleted) X(entries) X(id) X(ids)
 #define STREAM_VALUE_SLOTS(X) X(_blocks) X(entries_added) X(last_id) X(length)
 #define RUNNER_SLOTS(X) X(_client) X(_wrote)
@@ -115,21 +111,14 @@
     X(dispatcher, dispatcher_run, FASTCALL) \
     X(engine, engine_run, FASTCALL) \
     X(entry_writer, entry_writer_chunks, NOARGS) \
-    X(expiry, expiry_discard, O) \
-    X(expiry, expiry_get, O) \
-    X(expiry, expiry_set, FASTCALL) \
     X(hash, hash_update, FASTCALL) \
     X(journal, journal_append, FASTCALL) \
     X(list, list_pop, FASTCALL) \
     X(list, list_push, FASTCALL) \
-    X(primary_side, primary_side_flush, NOARGS) \
     X(pubsub, pubsub__deliver, FASTCALL) \
     X(reactor, reactor__drain, O) \
-    X(reactor, reactor__flush, NOARGS) \
     X(reactor, reactor__iterate_until, O) \
-    X(replica_link, replica_link_push, O) \
     X(score_index, score_index_insert, FASTCALL) \
-    X(score_index, score_index_pop_first, NOARGS) \
     X(score_index, score_index_remove, FASTCALL) \
     X(set, set_update, FASTCALL) \
     X(snapshot_reader, snapshot_reader__read_entries, O) \
@@ -143,13 +132,8 @@
     X(stream_value, stream_value_append, FASTCALL) \
     X(table, table___contains__, O) \
     X(table, table___delitem__, O) \
-    X(table, table___len__, NOARGS) \
-    X(table, table___setitem__, FASTCALL) \
-    X(table, table__fill, O) \
     X(table, table_get, FASTCALL) \
-    X(table, table_pop, FASTCALL) \
-    X(table, table_random_key, O) \
-    X(command, command_common_slot, O)
+    X(table, table_random_key, O)
 
 /* X(class alias, method): methods that C calls by name. */
 #define EACH_CALLED(X) \
@@ -174,11 +158,11 @@
     X(dispatcher, execute) \
     X(dispatcher, run) \
     X(entry_writer, encode_in_python) \
-    X(expiry, _leave) \
     X(journal, _panic) \
     X(journal, append_all) \
     X(parser, feed) \
     X(reactor, _before_send) \
+    X(reactor, _flush) \
     X(reactor, fault) \
     X(reactor, schedule) \
     X(runner, _run_command) \
@@ -210,9 +194,6 @@
     X("execution.memory.eviction", LARGE_BYTES) \
     X("storage.keyspace.database", SLOT_COUNT) \
     X("storage.keyspace.database", SLOT_DICT_MAX_ENTRIES) \
-    X("storage.expiry_index", BUCKET_SHIFT) \
-    X("storage.expiry_index", LAG_BITS) \
-    X("storage.expiry_index", SHARDS) \
     X("execution.client", CLIENT_CLOSING) \
     X("execution.client", CLIENT_BLOCKED) \
     X("execution.client", CLIENT_RECEIVES_PUSHES) \
@@ -242,7 +223,6 @@
     X("storage.codecs.rdb", TYPE_ZSET_2) \
     X("storage.codecs.rdb", TYPE_ZSET_LISTPACK) \
     X("persistence.rdb.writer", CHUNK_BYTES) \
-    X("replication.replica_link", STREAM_OUTPUT_HIGH_BYTES) \
     X("scripting.engine", FAILED) \
     X("scripting.engine", UNCHECKED_STRING_BYTES) \
     X("scripting.running", LONG_CALL_NS) \
@@ -275,8 +255,5 @@
     X("storage.table", MERGE_BELOW_ENTRIES) \
     X("storage.table", PARTITION_MAX_ENTRIES) \
     X("storage.table", SAMPLE_BOUND_FACTOR)
-
-/* X(module, name): tuples, available as global variables. */
-#define EACH_TUPLE(X) X("storage.types.string.format", SHARED_INTEGERS)
 
 #endif

@@ -20,9 +20,8 @@ from ..expiry_index import AnyExpiryIndex, ExpiryIndex, SmallExpiryIndex, set_ex
 from ..table import CompactDict, Mapping, Table, scan_keys
 from ..types.array.value import Array
 from ..types.base import type_of
-from ..types.packed import COLLECTIONS, Packed, first_expiry_in, has_field_ttls, kind_of, packed, unpack
+from ..types.packed import COLLECTIONS, Packed, has_field_ttls, kind_of, packed, unpack, unpacked
 from ..types.stream.value import Stream
-from ..types.string.format import SHARED_MAX_DIGITS, SHARED_STRINGS
 from .accesses import Accesses
 from .expiry_rule import ExpiryPolicy
 from .metadata import Metadata
@@ -246,8 +245,6 @@ class Database:
         if keys is _NO_KEYS:
             self.slots[slot] = keys = CompactDict()
         before = keys.get(key)
-        if type(value) is bytes and len(value) <= SHARED_MAX_DIGITS and value in SHARED_STRINGS:
-            value = SHARED_STRINGS[value]
         keys[key] = value
         if before is None:
             self.size += 1
@@ -477,9 +474,7 @@ class Database:
     def index_field_ttls(self, key: bytes, value: Value) -> None:
         """Schedule the expiry of a newly stored value's fields, if it is a hash with field TTLs."""
         if has_field_ttls(value):
-            self.schedule_field_expiry(
-                key, first_expiry_in(value) if type(value) is Packed else value.expiries.first_ms()
-            )
+            self.schedule_field_expiry(key, unpacked(value).expiries.first_ms())
 
     # WATCH
 

@@ -20,7 +20,7 @@ from msgpack import Packer, unpackb
 from ...native.binding import native, overridden_in_c
 from ..expiry_index import build_expiry_index
 from .hash import value as hash_values
-from .hash.value import LISTPACK_EX, NO_TTL, Hash
+from .hash.value import LISTPACK_EX, Hash
 from .list import value as list_values
 from .list.value import List
 from .set import value as set_values
@@ -180,12 +180,6 @@ def expiry_in(value: Packed, field: bytes) -> int:
     return int(_unpack_cached(value).expiry_ms(field))
 
 
-@overridden_in_c("packed_first_expiry")
-def first_expiry_in(value: Packed) -> int:
-    """Return the earliest expiry time of a hash's fields, or `NO_TTL`."""
-    return int(unpack(value).expiries.first_ms()) if value[0] == _EXPIRING_HASH else NO_TTL
-
-
 @overridden_in_c("packed_is_readable")
 def is_readable(value: Any, formats: str, now_ms: int = 0) -> TypeGuard[Packed]:
     """Return whether `value` is packed in one of the formats, is small enough to scan, and has no expired field."""
@@ -283,12 +277,6 @@ def with_entries(
 @overridden_in_c("packed_without_entries")
 def without_entries(value: Packed, names: list[bytes]) -> tuple[Packed, int] | None:
     """Remove fields or members. Return the copy, or "" if it would be empty, and the number of removed entries."""
-    return None
-
-
-@overridden_in_c("packed_with_expiry")
-def with_expiry(value: Packed, fields: list[bytes], when_ms: int) -> Packed | None:
-    """Like `Hash.set_expiry`, for several fields."""
     return None
 
 

@@ -110,8 +110,8 @@ def test_failed_bind_is_fatal_and_names_every_mismatch(package: Path) -> None:
         lambda text: text.replace('"score_index_insert"', '"misspelled"'),
     )
     edit(
-        package / "storage/types/sorted_set/score_index.py",
-        lambda text: text.replace("def pop_first(self", "def pop_first(self, n"),
+        package / "storage/types/sorted_set/value.py",
+        lambda text: text.replace("def pop_lowest(self", "def pop_lowest(self, n"),
     )
     output = start_node(package)
     assert "BindError" in output
@@ -120,4 +120,4 @@ def test_failed_bind_is_fatal_and_names_every_mismatch(package: Path) -> None:
     assert "SortedSet.count_before is called from C but does not exist" in output
     assert 'ScoreIndex has no method marked @overridden_in_c("score_index_insert")' in output
     assert "ScoreIndex.insert is marked as overridden by misspelled" in output
-    assert "score_index_pop_first does not accept the 1 parameters" in output
+    assert "sorted_set_pop_lowest does not accept the 1 parameters" in output

@@ -22,7 +22,6 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.native.binding import native, originals
 from pyredis_cluster.node.protocol import doubles, reply
-from pyredis_cluster.node.storage.expiry_index import ExpiryIndex
 from pyredis_cluster.node.storage.keyspace.database import SLOT_DICT_MAX_ENTRIES, Database, ExpiryPolicy
 from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
 from pyredis_cluster.node.storage.table import Table, random_key, table_if_large
@@ -228,24 +227,6 @@ def test_handling_of_shrunk_and_empty_collections_matches() -> None:
 
 SIZES = st.sampled_from([0, 1, 9, 10, 300, 511, 512, 513, 1000, 1023, 1024, 1500])
 TIMES_MS = st.integers(-300, 1200) | st.sampled_from([-(1 << 63), (1 << 63) - 1, 1 << 70])
-
-
-@settings(max_examples=60)
-@given(SIZES, st.lists(st.tuples(st.integers(0, 9), st.none() | TIMES_MS), max_size=40))
-def test_expiry_index_operations_match(size: int, steps: list[tuple[int, int | None]]) -> None:
-    def work() -> list[Any]:
-        index = ExpiryIndex()
-        for number in range(size):
-            index.set(b"many:%d" % number, 1000)
-        seen: list[Any] = []
-        for number, when_ms in steps:
-            key = b"%d" % number
-            seen.append(index.discard(key) if when_ms is None else index.set(key, when_ms))
-            seen += [index.get(key), len(index)]
-        index._check()
-        return [*seen, sorted(index), index._buckets.keys()]
-
-    assert_same_in_both_modes(work)
 
 
 @pytest.mark.parametrize("policy", ExpiryPolicy)

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from itertools import product
 from math import inf
 from random import Random
-from unittest.mock import patch
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.commands.string import lcs
 from pyredis_cluster.node.protocol.arguments import long_double
 from pyredis_cluster.node.protocol.errors import NotFloatError
 from pyredis_cluster.node.storage.keyspace import slots
@@ -126,15 +123,6 @@ def test_written_bit_fields_match(offset: int, width: int, number: int) -> None:
     assert with_c == expected
 
 
-def test_common_subsequences_match() -> None:
-    with patch("pyredis_cluster.node.execution.command.command"):
-        python_lcs = in_python(lcs)
-    rng = Random(1)
-    for *sizes, alphabet in product([0, 1, 64, 200], [0, 1, 63, 64, 65, 128, 300], [1, 2, 20, 256]):
-        first, second = (bytes(rng.choices(range(alphabet), k=size)) for size in sizes)
-        assert lcs._common_ranges(first, second) == python_lcs._common_ranges(first, second)
-
-
 @given(first=DECIMALS, second=DECIMALS)
 def test_decimal_sums_match(first: bytes, second: bytes) -> None:
     sums: list[object] = []
@@ -146,11 +134,10 @@ def test_decimal_sums_match(first: bytes, second: bytes) -> None:
     assert sums[0] == sums[1]
 
 
-@given(one=POINTS, other=POINTS, score=st.floats(allow_nan=False) | st.integers(-(1 << 65), 1 << 65).map(float))
-def test_geohashes_and_distances_match(one: geohash.Point, other: geohash.Point, score: float) -> None:
-    assert geohash.encode(*one) == PYTHON_GEOHASH.encode(*one)
+@given(point=POINTS, score=st.floats(allow_nan=False) | st.integers(-(1 << 65), 1 << 65).map(float))
+def test_geohashes_match(point: geohash.Point, score: float) -> None:
     assert geohash.decode(score) == PYTHON_GEOHASH.decode(score)
-    assert geohash.distance_m(one, other) == PYTHON_GEOHASH.distance_m(one, other)
+    assert geohash.encode(*point) == PYTHON_GEOHASH.encode(*point)
 
 
 @given(

@@ -15,7 +15,6 @@ from pyredis_cluster.node.storage.types.packed import (
     expiry_in,
     filter_members,
     find_in,
-    first_expiry_in,
     length_of,
     packed,
     ranked_in,
@@ -102,7 +101,6 @@ def test_fields_with_ttls_match(items: dict[bytes, tuple[bytes, int | None]], ab
     for field in (*fields, absent):
         assert find_in(value, field) == fields.get(field)
         assert expiry_in(value, field) == expiries.get(field, -1 if field in fields else -2)
-    assert first_expiry_in(value) == min(expiries.values())
 
 
 @pytest.mark.c_extension

@@ -43,16 +43,6 @@ static long common_slot(const Keys *keys, PyObject *args) {
     return slot;
 }
 
-PyObject *command_common_slot(PyObject *self, PyObject *args) {
-    if (!is_request(args)) {
-        return PyErr_Format(PyExc_TypeError, "expected common_slot(args)");
-    }
-    Keys keys = keys_of(self, args);
-    long slot = common_slot(&keys, args);
-    Py_XDECREF(keys.positions);
-    return PyErr_Occurred() ? NULL : PyLong_FromLong(slot);
-}
-
 /* Match a glob pattern in which only `*` and `?` are special (node/protocol/arguments/glob.py). Only the last star needs
    backtracking, because everything before it has matched at its leftmost position. */
 static inline bool matches(const char *pattern, Py_ssize_t pattern_size, const char *string, Py_ssize_t size) {

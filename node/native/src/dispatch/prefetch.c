@@ -71,17 +71,13 @@ static void find_blocks(Lookup *lookups, Py_ssize_t count) {
     }
 }
 
-static void prefetch(PyObject *database, PyObject *const *keys, Py_ssize_t given) {
+void native_prefetch_keys(PyObject *database, PyObject *const *keys, Py_ssize_t given) {
     Lookup lookups[PREFETCHED_KEYS];
     Py_ssize_t count = begin(database, keys, given, lookups);
     if (count > 1) {
         find_cells(lookups, count);
         find_blocks(lookups, count);
     }
-}
-
-void native_prefetch_keys(PyObject *database, PyObject *const *keys, Py_ssize_t count) {
-    prefetch(database, keys, count);
 }
 
 #define KEY_PREFETCHED_MAX_BYTES 256 /* longer arguments, such as scripts, cost more to hash than prefetching saves */
@@ -96,11 +92,11 @@ void native_prefetch(PyObject *database, PyObject *commands, Py_ssize_t first) {
         PyObject *args = PyList_GET_ITEM(commands, first + i);
         PyObject *key = PyList_CheckExact(args) && PyList_GET_SIZE(args) > 1 ? PyList_GET_ITEM(args, 1) : NULL;
         bool is_short = key != NULL && PyBytes_CheckExact(key) && PyBytes_GET_SIZE(key) <= KEY_PREFETCHED_MAX_BYTES;
-        if (is_short && (count == 0 || key != keys[count - 1])) {
+        if (is_short) {
             keys[count++] = key;
         }
     }
-    prefetch(database, keys, count);
+    native_prefetch_keys(database, keys, count);
 }
 
 struct ahead native_ahead;
@@ -108,7 +104,7 @@ struct ahead native_ahead;
 void native_prefetch_ahead(PyObject *database) {
     Py_ssize_t left = PyList_GET_SIZE(native_ahead.args) - native_ahead.next;
     Py_ssize_t count = left < PREFETCHED_KEYS ? left : PREFETCHED_KEYS;
-    prefetch(database, &PyList_GET_ITEM(native_ahead.args, native_ahead.next), count);
+    native_prefetch_keys(database, &PyList_GET_ITEM(native_ahead.args, native_ahead.next), count);
     native_ahead.next += count;
 }
 

@@ -233,62 +233,6 @@ static int count_insertion(PyObject *mapping, PyObject *key) {
     return index < 0 || partition_at(&table, index)->size <= constants.PARTITION_MAX_ENTRIES ? 0 : split(&table, index);
 }
 
-/* -- Conversion to a Table */
-
-typedef struct {
-    PyObject *key, *value;
-} Pair;
-
-/* Compute where each partition's pairs end. `ends` must be zeroed. Returns false if the fast path does not apply. */
-static bool count_pairs(const TableView *table, PyObject *entries, Py_ssize_t *ends) {
-    PyObject *key, *value;
-    for (Py_ssize_t at = 0; PyDict_Next(entries, &at, &key, &value);) {
-        Py_ssize_t index = index_of(table, key);
-        if (index < 0) {
-            return false;
-        }
-        ends[index]++;
-    }
-    for (Py_ssize_t i = 1; i <= table->mask; i++) {
-        ends[i] += ends[i - 1];
-    }
-    return true;
-}
-
-/* Fill one partition at a time, so that it stays in the CPU cache. */
-static int fill(const TableView *table, PyObject *entries, Pair *pairs, Py_ssize_t *ends) {
-    Py_ssize_t size = PyDict_GET_SIZE(entries);
-    Pair pair;
-    for (Py_ssize_t at = 0; PyDict_Next(entries, &at, &pair.key, &pair.value);) {
-        pairs[--ends[index_of(table, pair.key)]] = pair;
-    }
-    for (Py_ssize_t i = 0; i <= table->mask; i++) {
-        CompactDict *partition = partition_at(table, i);
-        for (Py_ssize_t at = i < table->mask ? ends[i + 1] : size; at > ends[i]; at--) {
-            Entry entry = native_entry_of(pairs[at - 1].key, pairs[at - 1].value);
-            if (native_compact_store(partition, PyObject_Hash(pairs[at - 1].key), &entry, false, NULL) == PUT_FAILED) {
-                return -1;
-            }
-        }
-    }
-    return 0;
-}
-
-PyObject *table__fill(PyObject *self, PyObject *entries) {
-    TableView table;
-    bool fast_path = PyDict_CheckExact(entries) && open_table(self, &table);
-    Pair *pairs = fast_path ? PyMem_New(Pair, PyDict_GET_SIZE(entries) + 1) : NULL;
-    Py_ssize_t *ends = fast_path ? PyMem_Calloc((size_t)table.mask + 1, sizeof *ends) : NULL;
-    fast_path = pairs != NULL && ends != NULL && count_pairs(&table, entries, ends);
-    int failed = fast_path ? fill(&table, entries, pairs, ends) : 0;
-    PyMem_Free(pairs);
-    PyMem_Free(ends);
-    if (!fast_path) {
-        return native_fallback(ORIGINAL(table__fill), self, entries, NULL);
-    }
-    return failed < 0 ? NULL : Py_NewRef(Py_None);
-}
-
 /* -- Single entries */
 
 PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path) {
@@ -360,11 +304,6 @@ PyObject *table___contains__(PyObject *self, PyObject *key) {
     return PyBool_FromLong(native_compact_find(partition, slice_of(key), PyObject_Hash(key), &entry));
 }
 
-PyObject *table___len__(PyObject *self, PyObject *Py_UNUSED(ignored)) {
-    PyObject *size = FIELD(self, table, _size);
-    return size == NULL ? native_fallback(ORIGINAL(table___len__), self, NULL, NULL) : Py_NewRef(size);
-}
-
 PyObject *table_get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
         return PyErr_Format(PyExc_TypeError, "expected get(key, default)");
@@ -378,42 +317,11 @@ PyObject *table_get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     return value != NULL || PyErr_Occurred() ? value : Py_NewRef(missing);
 }
 
-PyObject *table___setitem__(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count != 2) {
-        return PyErr_Format(PyExc_TypeError, "expected table[key] = value");
-    }
-    bool fast_path;
-    int done = native_mapping_put(self, args[0], args[1], false, NULL, &fast_path);
-    if (!fast_path) {
-        return native_fallback(ORIGINAL(table___setitem__), self, args[0], args[1]);
-    }
-    return done == PUT_FAILED ? NULL : Py_NewRef(Py_None);
-}
-
 PyObject *table___delitem__(PyObject *self, PyObject *key) {
     if (native_compact_for_key(self, key) == NULL) {
         return native_fallback(ORIGINAL(table___delitem__), self, key, NULL);
     }
     return native_delete(self, key) < 0 ? NULL : Py_NewRef(Py_None);
-}
-
-PyObject *table_pop(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count < 1 || count > 2) {
-        return PyErr_Format(PyExc_TypeError, "expected pop(key, default)");
-    }
-    PyObject *missing = count == 2 ? args[1] : Py_None;
-    bool fast_path;
-    PyObject *value = native_mapping_get(self, args[0], &fast_path);
-    if (!fast_path) {
-        return native_fallback(ORIGINAL(table_pop), self, args[0], missing);
-    }
-    if (value == NULL) {
-        return PyErr_Occurred() ? NULL : Py_NewRef(missing);
-    }
-    if (native_delete(self, args[0]) < 0) {
-        Py_CLEAR(value);
-    }
-    return value;
 }
 
 /* -- Random sampling */

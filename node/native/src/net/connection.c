@@ -14,7 +14,8 @@ static PyObject *call_stealing(PyObject *self, PyObject *name, PyObject *argumen
     return result;
 }
 
-int native_file_descriptor(PyObject *self) {
+/* Return the connection's file descriptor, or -1. Never raises. */
+static int file_descriptor(PyObject *self) {
     PyObject *fd = FIELD(self, connection, fd);
     long value = fd != NULL && PyLong_CheckExact(fd) ? PyLong_AsLong(fd) : -1;
     if (value < 0 && PyErr_Occurred()) {
@@ -207,7 +208,7 @@ static PyObject *process_input(PyObject *self, PyObject *commands, Slice rest, P
 
 bool native_receive(PyObject *self, ReadResult *input) {
     input->connection = self;
-    input->fd = native_file_descriptor(self);
+    input->fd = file_descriptor(self);
     if (input->fd < 0 || !can_read_fast(self)) {
         return false;
     }
@@ -317,7 +318,7 @@ PyObject *connection_flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
         && FIELD(self, connection, writing) == Py_False) {
         Py_RETURN_NONE;
     }
-    int fd = native_file_descriptor(self);
+    int fd = file_descriptor(self);
     if (size <= 0 || fd < 0 || FIELD(self, connection, closed) != Py_False
         || !IS(FIELD(self, connection, stats), stats)) {
         return native_fallback(ORIGINAL(connection_flush), self, NULL, NULL);

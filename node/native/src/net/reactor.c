@@ -109,16 +109,6 @@ static int before_send(PyObject *self) {
     return status_of(native_call(self, name__before_send, NULL, NULL));
 }
 
-PyObject *reactor__flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
-    if (FIELD(self, reactor, flush_or_hold) != Py_None) {
-        return native_fallback(ORIGINAL(reactor__flush), self, NULL, NULL);
-    }
-    if (before_send(self) < 0 || flush_pending(self) < 0) {
-        return NULL;
-    }
-    Py_RETURN_NONE;
-}
-
 /* Let Python pass the iteration's output to `flush_or_hold`. */
 static int flush_committed(PyObject *self, const Iteration *iteration) {
     for (size_t i = 0; i < iteration->count; i++) {
@@ -126,7 +116,7 @@ static int flush_committed(PyObject *self, const Iteration *iteration) {
             return -1;
         }
     }
-    return status_of(reactor__flush(self, NULL));
+    return status_of(native_call(self, name__flush, NULL, NULL));
 }
 
 /* Flush output for other clients before the replies. A client that has the reply to a write then knows that the

@@ -103,14 +103,13 @@ static char *put_positive(char *at, double value) {
     return put_fixed(at, (uint64_t)abs(magnitude), 0);
 }
 
-/* Write any double and return the length. Integers up to `integral_max` get all their digits. */
-static Py_ssize_t put_double(char *start, double value, double integral_max) {
+Py_ssize_t native_put_double(char *start, double value) {
     char *at = start;
     if (signbit(value) && !isnan(value)) {
         *at++ = '-';
         value = -value;
     }
-    if (value <= integral_max && value == (double)(int64_t)value) {
+    if (value <= INTEGRAL_MAX && value == (double)(int64_t)value) {
         at = put_fixed(at, (uint64_t)value, 0);
     } else if (isfinite(value)) {
         at = put_positive(at, value);
@@ -120,29 +119,16 @@ static Py_ssize_t put_double(char *start, double value, double integral_max) {
     return at - start;
 }
 
-Py_ssize_t native_put_double(char *at, double value) {
-    return put_double(at, value, INTEGRAL_MAX);
-}
-
-static PyObject *format(PyObject *number, double integral_max) {
+static PyObject *format_double(PyObject *module, PyObject *number) {
     char text[DOUBLE_MAX_BYTES];
     double value = PyFloat_AsDouble(number);
     if (value == -1.0 && PyErr_Occurred()) {
         return NULL;
     }
-    return PyBytes_FromStringAndSize(text, put_double(text, value, integral_max));
-}
-
-static PyObject *format_double(PyObject *module, PyObject *number) {
-    return format(number, INTEGRAL_MAX);
-}
-
-static PyObject *format_grisu2(PyObject *module, PyObject *number) {
-    return format(number, 0);
+    return PyBytes_FromStringAndSize(text, native_put_double(text, value));
 }
 
 PyMethodDef native_double_functions[] = {
     {"format_double", format_double, METH_O, "Format a double as Redis does."},
-    {"format_grisu2", format_grisu2, METH_O},
     {NULL},
 };

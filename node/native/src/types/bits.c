@@ -1,4 +1,4 @@
-/* The inner loops of BITCOUNT, BITFIELD, BITOP and LCS. */
+/* The inner loops of BITCOUNT, BITFIELD and BITOP. */
 
 #include "../native.h"
 
@@ -67,48 +67,6 @@ static PyObject *write_field(PyObject *module, PyObject *const *args, Py_ssize_t
         data[at / 8] = (char)((data[at / 8] & ~(128u >> at % 8)) | (number & 1) << (7 - at % 8));
     }
     Py_RETURN_NONE;
-}
-
-/* `_common_ranges` of node/commands/string/lcs.py, with rows of 64-bit words. */
-static PyObject *common_ranges(PyObject *module, PyObject *args) {
-    const unsigned char *first, *second;
-    Py_ssize_t i, j, mask_of[256] = {0}, distinct = 1; /* mask 0 is for the bytes that `first` lacks */
-    if (!PyArg_ParseTuple(args, "y#y#", &first, &i, &second, &j)) {
-        return NULL;
-    }
-    Py_ssize_t words = (j + 63) / 64;
-    for (Py_ssize_t at = 0; at < i; at++) {
-        mask_of[first[at]] = mask_of[first[at]] != 0 ? mask_of[first[at]] : words * distinct++;
-    }
-    uint64_t *masks = PyMem_Calloc((size_t)(distinct + i + 1), (size_t)words * sizeof *masks);
-    if (masks == NULL) {
-        return PyErr_NoMemory();
-    }
-    uint64_t *rows = memset(masks + distinct * words, 0xFF, (size_t)words * sizeof *masks), *row = rows;
-    for (Py_ssize_t at = 0; at < j; at++) {
-        masks[mask_of[second[at]] + at / 64] |= (uint64_t)1 << at % 64;
-    }
-    for (Py_ssize_t at = 0; at < i; at++) {
-        unsigned __int128 sum = 0;
-        for (const uint64_t *mask = masks + mask_of[first[at]], *end = mask + words; mask < end; mask++, row++) {
-            sum = (sum >> 64) + *row + (*row & *mask);
-            row[words] = (uint64_t)sum | (*row & ~*mask);
-        }
-    }
-    PyObject *ranges = PyList_New(0);
-    while (ranges != NULL && i > 0 && j > 0) {
-        Py_ssize_t size = 0;
-        for (; i > 0 && j > 0 && first[i - 1] == second[j - 1]; i--, j--) {
-            size++;
-        }
-        if (size == 0) {
-            rows[i * words + (j - 1) / 64] >> (j - 1) % 64 & 1 ? j-- : i--;
-        } else if (native_append_item(ranges, Py_BuildValue("nnn", i, j, size)) < 0) {
-            Py_CLEAR(ranges);
-        }
-    }
-    PyMem_Free(masks);
-    return ranges;
 }
 
 enum { AND, OR, XOR, NOT, DIFF, DIFF1, ANDOR, ONE, OPERATIONS };
@@ -211,7 +169,6 @@ static PyObject *combine_bits(PyObject *module, PyObject *args) {
 PyMethodDef native_bits_functions[] = {
     {"combine_bits", combine_bits, METH_VARARGS},
     {"count_ones", count_ones, METH_O},
-    {"common_ranges", common_ranges, METH_VARARGS},
     {"read_field", (PyCFunction)read_field, METH_FASTCALL},
     {"write_field", (PyCFunction)write_field, METH_FASTCALL},
     {NULL},

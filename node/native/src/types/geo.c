@@ -107,13 +107,6 @@ static PyObject *geo_decode(PyObject *module, PyObject *score) {
                             : native_pair(PyFloat_FromDouble(point.longitude), PyFloat_FromDouble(point.latitude));
 }
 
-static PyObject *geo_distance(PyObject *module, PyObject *args) {
-    Point one, other;
-    bool is_valid =
-        PyArg_ParseTuple(args, "(dd)(dd)", &one.longitude, &one.latitude, &other.longitude, &other.latitude);
-    return is_valid ? PyFloat_FromDouble(distance_m(one, other)) : NULL;
-}
-
 static int steps_for(double reach_m, double latitude) {
     if (reach_m == 0) {
         return STEPS_MAX;
@@ -266,7 +259,6 @@ static PyObject *geo_inside(PyObject *module, PyObject *args) {
 PyMethodDef native_geo_functions[] = {
     {"geo_encode", geo_encode, METH_VARARGS},
     {"geo_decode", geo_decode, METH_O},
-    {"geo_distance", geo_distance, METH_VARARGS},
     {"geo_inside", geo_inside, METH_VARARGS},
     {NULL},
 };

@@ -243,12 +243,6 @@ static PyObject *packed_expiry(PyObject *module, PyObject *const *args, Py_ssize
     return PyLong_FromLongLong(exists ? first_stamp(view.stamps, at, at + 1) : NO_FIELD);
 }
 
-static PyObject *packed_first_expiry(PyObject *module, PyObject *value) {
-    View view;
-    return open_view(value, &view) ? PyLong_FromLongLong(first_stamp(view.stamps, 0, view.count))
-                                   : PyErr_Format(PyExc_TypeError, "expected first_expiry_in(packed)");
-}
-
 static void skip_strings(PackedIter *packed, Py_ssize_t count) {
     for (Slice skipped; count > 0 && next_string(packed, &skipped);) {
         count--;
@@ -482,20 +476,6 @@ static PyObject *packed_without_entries(PyObject *module, PyObject *const *args,
     return native_pair(end_copy(view.shape, view.stamps != NULL), PyLong_FromSize_t(view.count - edited.count));
 }
 
-static PyObject *packed_with_expiry(PyObject *module, PyObject *const *args, Py_ssize_t count) {
-    View view;
-    if (count != 3 || !begin_copy(args, PY_SSIZE_T_MAX, &view)) {
-        Py_RETURN_NONE;
-    }
-    for (Py_ssize_t i = 0, when_ms = limit(args[2]); i < Py_SIZE(args[1]); i++) {
-        PackedIter packed = view.packed;
-        if (find(&packed, &view.shape, slice_of(PyList_GET_ITEM(args[1], i)))) {
-            memcpy(edited.stamps[position_of(&packed, view.count)], &when_ms, STAMP_BYTES);
-        }
-    }
-    return end_copy(view.shape, true);
-}
-
 /* Set a member's score, keeping the entries in order. Returns the previous score, or NaN for a new member. */
 static double put_scored(const Shape *shape, Scored new) {
     PackedIter packed = iter_edited(shape);
@@ -595,8 +575,6 @@ PyMethodDef native_packed_functions[] = {
     {"packed_expiry", (PyCFunction)packed_expiry, METH_FASTCALL},
     {"packed_with_entries", (PyCFunction)packed_with_entries, METH_FASTCALL},
     {"packed_without_entries", (PyCFunction)packed_without_entries, METH_FASTCALL},
-    {"packed_with_expiry", (PyCFunction)packed_with_expiry, METH_FASTCALL},
-    {"packed_first_expiry", packed_first_expiry, METH_O},
     {"packed_length", packed_length, METH_O},
     {"packed_count_before", (PyCFunction)packed_count_before, METH_FASTCALL},
     {"packed_ranked", (PyCFunction)packed_ranked, METH_FASTCALL},

@@ -282,22 +282,6 @@ PyObject *score_index_remove(PyObject *self, PyObject *const *args, Py_ssize_t c
     return remove_entry(self, args[0], args[1]);
 }
 
-PyObject *score_index_pop_first(PyObject *self, PyObject *Py_UNUSED(ignored)) {
-    Index index;
-    Block block;
-    if (!open_index(self, &index) || index.blocks == 0 || !open_block(&index, 0, &block)) {
-        return native_fallback(ORIGINAL(score_index_pop_first), self, NULL, NULL);
-    }
-    if (!needs_no_merge(&index, 0, block.size - 1)) {
-        return native_fallback(ORIGINAL(score_index_pop_first), self, NULL, NULL);
-    }
-    PyObject *pair = native_pair(Py_NewRef(PyList_GET_ITEM(block.members, 0)), PyFloat_FromDouble(block.score[0]));
-    if (pair != NULL && remove_at(&index, 0, 0, &block) < 0) {
-        Py_CLEAR(pair);
-    }
-    return pair;
-}
-
 /* -- SortedSet */
 
 static bool has_one_score(const Index *index) {
@@ -332,13 +316,15 @@ PyObject *sorted_set_count_before(PyObject *self, PyObject *argument) {
 }
 
 PyObject *sorted_set_pop_lowest(PyObject *self, PyObject *Py_UNUSED(ignored)) {
-    PyObject *index = FIELD(self, sorted_set, _index);
-    PyObject *scores = FIELD(self, sorted_set, scores);
-    if (!IS(index, score_index) || native_mapping_size(scores) <= 0) {
+    PyObject *object = FIELD(self, sorted_set, _index), *scores = FIELD(self, sorted_set, scores);
+    Index index;
+    Block block;
+    if (!IS(object, score_index) || native_mapping_size(scores) <= 0 || !open_index(object, &index) || index.blocks == 0
+        || !open_block(&index, 0, &block) || !needs_no_merge(&index, 0, block.size - 1)) {
         return native_fallback(ORIGINAL(sorted_set_pop_lowest), self, NULL, NULL);
     }
-    PyObject *pair = score_index_pop_first(index, NULL);
-    if (pair != NULL && native_delete(scores, PyTuple_GET_ITEM(pair, 0)) < 0) {
+    PyObject *pair = native_pair(Py_NewRef(PyList_GET_ITEM(block.members, 0)), PyFloat_FromDouble(block.score[0]));
+    if (pair != NULL && (remove_at(&index, 0, 0, &block) < 0 || native_delete(scores, PyTuple_GET_ITEM(pair, 0)) < 0)) {
         Py_CLEAR(pair);
     }
     return pair;

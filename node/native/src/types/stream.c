@@ -241,9 +241,6 @@ static PyObject *next_string(const unsigned char **at, const unsigned char *end)
     if (element.string != NULL) {
         return PyBytes_FromStringAndSize((const char *)element.string, element.number);
     }
-    if (element.number >= 0 && SHARED_INTEGERS != NULL && element.number < PyTuple_GET_SIZE(SHARED_INTEGERS)) {
-        return Py_NewRef(PyTuple_GET_ITEM(SHARED_INTEGERS, element.number));
-    }
     char digits[DIGITS_MAX + 1] = "-";
     uint64_t size = element.number < 0 ? 0 - (uint64_t)element.number : (uint64_t)element.number;
     char *stop = put_digits(digits + 1, size);

@@ -35,7 +35,6 @@ from ..packed import (
     strings_of,
     unpacked,
     with_entries,
-    with_expiry,
     without_entries,
 )
 from .value import LISTPACK, NO_FIELD, NO_TTL, Hash
@@ -307,12 +306,9 @@ def set_expiry(db: Database, key: bytes, fields: list[bytes], when_ms: int, valu
     event = b"hpersist" if when_ms == NO_TTL else b"hexpire"
     if db.keyspace.reports_subkeys:
         event = SubkeyEvent(event, fields)
-    if type(value) is not Hash and (edited := with_expiry(value, fields, when_ms)):
-        db.put(key, edited, event)
-    else:
-        value = value if type(value) is Hash else db.unpack_for_write(key, value, Hash)
-        _set_expiries(db, key, value, fields, when_ms)
-        db.mark_modified(key, event)
+    value = value if type(value) is Hash else db.unpack_for_write(key, value, Hash)
+    _set_expiries(db, key, value, fields, when_ms)
+    db.mark_modified(key, event)
     if when_ms != NO_TTL:
         db.schedule_field_expiry(key, when_ms)
 

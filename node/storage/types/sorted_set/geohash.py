@@ -77,7 +77,6 @@ def _latitude_distance_m(latitude_1: float, latitude_2: float) -> float:
     return EARTH_RADIUS_M * abs(latitude_2 * _RADIANS - latitude_1 * _RADIANS)
 
 
-@overridden_in_c("geo_distance")
 def distance_m(one: Point, other: Point) -> float:
     """Return the great-circle distance in meters (haversine formula)."""
     (longitude_1, latitude_1), (longitude_2, latitude_2) = one, other

@@ -157,7 +157,6 @@ class ScoreIndex:
         del self._scores[at][start:stop]
         return removed
 
-    @overridden_in_c("score_index_pop_first")
     def pop_first(self) -> tuple[bytes, float]:
         """Remove and return the lowest entry of a non-empty index. O(1)."""
         member = self._members[0].pop(0)

@@ -14,13 +14,6 @@ from ..digest import mix
 EMBEDDED_MAX_BYTES = 41
 """Redis reports a string as `embstr` if the key and the value together are no longer than this."""
 
-SHARED_COUNT = 10_000
-SHARED_INTEGERS = tuple(b"%d" % number for number in range(SHARED_COUNT))
-"""Small integers are stored once, however many keys hold them (Redis: OBJ_SHARED_INTEGERS)."""
-
-SHARED_MAX_DIGITS = len(b"%d" % (SHARED_COUNT - 1))
-SHARED_STRINGS = {number: number for number in SHARED_INTEGERS}
-
 
 def encoding_under(key: bytes, value: Any) -> bytes:
     """Return the encoding of a value of any type that is stored under `key`."""
