@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from ..protocol.arguments.numbers import integer_or_none
 from ..protocol.errors import CommandError, SyntaxError_
 from ..storage.keyspace.slots import key_slot
-from .histogram import SCALE, SCALE_BITS, UNTRACKED, bucket_of, new_histogram
+from .histogram import UNTRACKED, bucket_of, new_histogram
 from .syntax import Argument
 
 if TYPE_CHECKING:
@@ -310,10 +310,7 @@ class Command:
         """Record a completed call."""
         self.nanoseconds += nanoseconds
         self.calls += 1
-        try:
-            self.latencies[SCALE[nanoseconds >> SCALE_BITS]] += 1  # type: ignore[index]
-        except (TypeError, IndexError):  # the first call, or a slow one
-            self.track()[bucket_of(nanoseconds)] += 1
+        self.track()[bucket_of(nanoseconds)] += 1
 
     def key_positions(self, args: list[bytes]) -> list[int]:
         """Return the indexes of all keys in `args`, in the order of the specifications."""
@@ -327,12 +324,8 @@ class Command:
         """Return the hash slot of all keys, or -1 if there is none or more than one."""
         if 0 < self.single_key < len(args):
             return key_slot(args[self.single_key])
-        slot = -1
-        for position in self.key_positions(args):
-            previous, slot = slot, key_slot(args[position])
-            if previous >= 0 and previous != slot:
-                return -1
-        return slot
+        slots = {key_slot(args[position]) for position in self.key_positions(args)}
+        return slots.pop() if len(slots) == 1 else -1
 
     @property
     def has_keys(self) -> bool:

@@ -21,11 +21,6 @@ def bucket_of(duration_ns: int) -> int:
     return (shift << STEP_BITS) + (duration_ns >> shift)
 
 
-SCALE_BITS = 10
-SCALE = tuple(bucket_of((at << SCALE_BITS) + (1 << SCALE_BITS - 1)) for at in range(4096))
-"""The buckets of durations up to 4 ms, in steps of about 1 µs. A lookup is faster than calling `bucket_of`."""
-
-
 def longest_ns(bucket: int) -> int:
     """Return the upper bound of a bucket."""
     shift = max((bucket >> STEP_BITS) - 1, 0)

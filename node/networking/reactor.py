@@ -273,15 +273,10 @@ class Reactor:
         if self.flush_or_hold is not None:
             self._flush_committed()
             return
-        if self.before_send or self.commit_barrier:
-            self._before_send()
+        self._before_send()
         while self._pending:
             pending, self._pending = self._pending, {}
-            for handler in pending:  # `flush_all` is inlined, because this runs for every request.
-                try:
-                    handler.flush()
-                except Exception as error:
-                    self.fault(handler, error)
+            self.flush_all(pending)
 
     def _flush_committed(self) -> None:
         """Like `_flush`, but let `flush_or_hold` decide when each handler is flushed."""

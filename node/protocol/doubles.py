@@ -26,8 +26,6 @@ def format_double(value: float) -> bytes:
     """Format a double for a reply or a command, such as `100000000`, `0.1` or `-inf` (Redis: d2string)."""
     if value.is_integer() and -_INTEGRAL_MAX <= value <= _INTEGRAL_MAX:
         return b"%d" % value if value else b"%.0f" % value
-    if abs(value) < 1e12 and round(value * 1000) / 1000 == value:
-        return b"%r" % value  # Three decimals are never close enough to a rounding boundary for Grisu2 to miss them.
     return format_grisu2(value)
 
 

@@ -22,9 +22,6 @@ EMPTY_ARRAY = b"*0\r\n"
 NO_REPLY = b""
 """Send nothing now, because the client is blocked or the command replies by other means."""
 
-UNIFORM_MIN_BULKS = 8
-"""From this many elements, it pays to check for equal lengths, which allow encoding with a single join."""
-
 
 @overridden_in_c("integer")
 def integer(value: int) -> bytes:
@@ -52,32 +49,21 @@ def array(items: Sequence[bytes]) -> bytes:
 @overridden_in_c("bulk_array")
 def bulk_array(values: Sequence[bytes | bytearray]) -> bytes:
     """Encode an array of bulk strings. Use `Resp2.bulks` if it may contain nulls."""
-    count = len(values)
-    if count >= UNIFORM_MIN_BULKS and len(lengths := {*map(len, values)}) == 1:
-        (length,) = lengths
-        return b"*%d\r\n$%d\r\n%b\r\n" % (count, length, (b"\r\n$%d\r\n" % length).join(values))
-    return b"*%d\r\n%b" % (len(values), b"".join([b"$%d\r\n%b\r\n" % (len(v), v) for v in values]))
+    return array([bulk(value) for value in values])
 
 
 @overridden_in_c("nullable_array")
 def nullable_array(values: Sequence[object], null: bytes) -> bytes:
     """Encode an array of bulk strings, with `null` for each value that is not a string."""
-    strings = (bytes, bytearray)
-    return array([b"$%d\r\n%b\r\n" % (len(v), v) if isinstance(v, strings) else null for v in values])
+    return array([bulk(value) if isinstance(value, bytes | bytearray) else null for value in values])
 
 
 @overridden_in_c("scored_array")
 def scored_array(members: list[bytes], scores: list[float], nested: bool, is_resp3: bool) -> bytes:
     """Encode an array of alternating members and scores or, if `nested`, of [member, score] pairs."""
-    formatted = map(format_double, scores)
-    if not nested and not is_resp3:
-        flat = [b""] * (2 * len(members))
-        flat[::2], flat[1::2] = members, formatted
-        return bulk_array(flat)
-    doubles = map(b",%b\r\n".__mod__ if is_resp3 else bulk, formatted)
-    pair = b"*2\r\n%b%b" if nested else b"%b%b"
-    pairs = map(pair.__mod__, zip(map(bulk, members), doubles, strict=True))
-    return b"*%d\r\n%b" % (len(members) if nested else 2 * len(members), b"".join(pairs))
+    resp = RESP3 if is_resp3 else RESP2
+    pairs = [(bulk(member), resp.double(score)) for member, score in zip(members, scores, strict=True)]
+    return array([array(pair) for pair in pairs] if nested else [item for pair in pairs for item in pair])
 
 
 class Resp2:
@@ -91,7 +77,7 @@ class Resp2:
 
     def bulk_or_null(self, value: bytes | bytearray | None) -> bytes:
         """Encode a bulk string, or null for None."""
-        return self.null if value is None else b"$%d\r\n%b\r\n" % (len(value), value)
+        return self.null if value is None else bulk(value)
 
     def bulks(self, values: Sequence[object]) -> bytes:
         """Encode an array of bulk strings, with null for each value that is not a string, as MGET does."""

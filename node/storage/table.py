@@ -145,14 +145,10 @@ class Table(Generic[V]):
             self._merge(index)
 
     def pop(self, key: bytes, default: V | None = None) -> V | None:
-        index = hash(key) & self._mask
-        partition = self._partitions[index]
-        if key not in partition:
+        if key not in self:
             return default
-        value = partition.pop(key)
-        self._size -= 1
-        if len(partition) < MERGE_BELOW_ENTRIES:
-            self._merge(index)
+        value = self[key]
+        del self[key]
         return value
 
     def clear(self) -> None:

@@ -170,52 +170,23 @@ class SnapshotReader:
 
     @overridden_in_c("snapshot_reader__read_entries")
     def _read_entries(self, entries: list[Entry]) -> None:
-        """Read string entries, up to and including the first opcode or value of another type.
+        """Read one opcode or entry, or the start of a collection that is read in parts.
 
-        The C version also reads most other entries, and returns small collections packed.
+        The C version reads many entries at once, and returns small collections packed.
         """
-        buffer = self._buffer
-        end = len(buffer)
-        position = self._position
-        database = self._database
-        expiry_ms = self._expiry_ms
-        append = entries.append
-        while True:
-            self._position = position
-            if position >= end:
-                raise rdb.NeedMoreData(position + 1)
-            value_type = buffer[position]
-            if value_type >= rdb.OPCODE_SLOT_INFO:
-                self._read_opcode(value_type, position + 1)
-                return
-            position += 1
-            # `read_string`, inlined for strings of up to 63 bytes.
-            length = buffer[position] if position < end else 0xFF
-            stop = position + 1 + length
-            if length < 0x40 and stop <= end:
-                key = buffer[position + 1 : stop]
-                position = stop
-            else:
-                key, position = rdb.read_string(buffer, position)
-            length = buffer[position] if position < end else 0xFF
-            stop = position + 1 + length
-            if value_type == 0 and length < 0x40 and stop <= end:
-                append((database, key, buffer[position + 1 : stop], expiry_ms))
-                position = stop
-            else:
-                value_type = rdb.qualified_type(value_type, is_valkey=self._is_valkey)
-                value, position = read_value(value_type, buffer, position, self._limits)
-                if isinstance(value, PartsReader):
-                    self._position = position
-                    self._key = key
-                    self._collection = value
-                    self._state = SnapshotReader._read_collection
-                    return
-                self._add(entries, key, value)
-                self._position = position
-                return
-            if expiry_ms is not None:
-                self._expiry_ms = expiry_ms = None
+        (code,), position = rdb.read_bytes(self._buffer, self._position, 1)
+        if code >= rdb.OPCODE_SLOT_INFO:
+            self._read_opcode(code, position)
+            return
+        key, position = rdb.read_string(self._buffer, position)
+        value_type = rdb.qualified_type(code, is_valkey=self._is_valkey)
+        value, self._position = read_value(value_type, self._buffer, position, self._limits)
+        if isinstance(value, PartsReader):
+            self._key = key
+            self._collection = value
+            self._state = SnapshotReader._read_collection
+        else:
+            self._add(entries, key, value)
 
     def _add(self, entries: list[Entry], key: bytes, value: Value | None) -> None:
         if value is None:

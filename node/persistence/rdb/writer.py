@@ -135,34 +135,25 @@ class EntryWriter:
     def encode_in_python(self, mappings: list[Mapping[Value]]) -> Iterator[bytes]:
         """Yield the entries of `mappings` in pure Python. The C version calls this for slots that it cannot encode."""
         out = bytearray()
-        expiry_of = self.expires.get if len(self.expires) else None
-        encode_string = rdb.encode_string
-        pack_time = rdb.INT64.pack
-        progress = self.progress
-        after_key = progress.after_key
-        chunk_bytes = 0 if after_key else CHUNK_BYTES
+        after_key = self.progress.after_key
         for keys in mappings:
             for key, value in keys.items():
-                if expiry_of is not None and (when_ms := expiry_of(key)) is not None:
-                    out += b"%c%b" % (rdb.OPCODE_EXPIRETIME_MS, pack_time(when_ms))
-                if type(value) is bytes and len(value) < CHUNK_BYTES:
-                    out += b"\x00%b%b" % (encode_string(key), encode_string(value))
-                else:
-                    value_type, pieces = encode_value(value)
-                    out += b"%c%b" % (value_type, encode_string(key))
-                    for piece in pieces:
-                        if len(out) + len(piece) > CHUNK_BYTES:
-                            yield bytes(out)
-                            out.clear()
-                        if len(piece) > CHUNK_BYTES:
-                            yield piece
-                        else:
-                            out += piece
-                if len(out) >= chunk_bytes:
+                if (when_ms := self.expires.get(key)) is not None:
+                    out += b"%c%b" % (rdb.OPCODE_EXPIRETIME_MS, rdb.INT64.pack(when_ms))
+                value_type, pieces = encode_value(value)
+                out += b"%c%b" % (value_type, rdb.encode_string(key))
+                for piece in pieces:
+                    if len(out) + len(piece) > CHUNK_BYTES:
+                        yield bytes(out)
+                        out.clear()
+                    if len(piece) > CHUNK_BYTES:
+                        yield piece
+                    else:
+                        out += piece
+                if after_key is not None:
                     yield bytes(out)
                     out.clear()
-                    if after_key is not None:
-                        after_key()
-            progress.keys_done += len(keys)
+                    after_key()
+            self.progress.keys_done += len(keys)
         if out:
             yield bytes(out)

@@ -14,19 +14,15 @@ INT64_MAX = (1 << 63) - 1
 UINT64_MAX = (1 << 64) - 1
 
 INT64_MAX_CHARS = 20
-INT64_SAFE_DIGITS = 18
-"""Any number with this many digits fits in 64 bits."""
 
 DOUBLE_MAX_CHARS = 5 * 1024
 """Redis: MAX_LONG_DOUBLE_CHARS."""
-
-SIMPLE_DECIMAL_MAX_CHARS = 300
-"""A decimal of this length without an exponent can neither overflow nor underflow a double."""
 
 DECIMAL_FLOAT = re.compile(rb"([+-]?(?=\.?\d)\d*+)\.?(\d*+)(?:e([+-]?\d+))?", re.IGNORECASE)
 HEXADECIMAL_FLOAT = re.compile(rb"([+-]?0x(?=\.?[\da-f])[\da-f]*+)\.?([\da-f]*+)(?:p([+-]?\d+))?", re.IGNORECASE)
 """The groups of both are the whole part with its sign and prefix, the fraction and the exponent."""
 
+_INTEGER = re.compile(rb"0|-?[1-9]\d{0,18}")
 _INFINITY = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
 _CURSOR = re.compile(rb"(?:[+-]?\d+)?")
 
@@ -37,15 +33,8 @@ def integer_or_none(string: bytes | bytearray) -> int | None:
 
     Canonical means no `+`, no leading zeros, no spaces and no `-0`.
     """
-    if string.isdigit() and len(string) <= INT64_SAFE_DIGITS and (string[0] != 48 or len(string) == 1):  # 48 is `0`.
-        return int(string)
-    if len(string) <= INT64_MAX_CHARS:
-        try:
-            value = int(string)
-        except ValueError:
-            return None
-        if b"%d" % value == string and INT64_MIN <= value <= INT64_MAX:
-            return value
+    if _INTEGER.fullmatch(string) and INT64_MIN <= (value := int(string)) <= INT64_MAX:
+        return value
     return None
 
 
@@ -57,9 +46,8 @@ def format_integer(number: int) -> bytes:
 
 @overridden_in_c("parse_short_float")
 def parse_short_float(string: bytes | bytearray) -> float | None:
-    """Parse a decimal without an exponent. This is a fast path: if it returns None, use `float_or_none`."""
-    is_simple = len(string) <= SIMPLE_DECIMAL_MAX_CHARS and string.removeprefix(b"-").replace(b".", b"", 1).isdigit()
-    return float(string) if is_simple else None
+    """Parse a decimal without an exponent. Only C has this fast path. If it returns None, use `float_or_none`."""
+    return None
 
 
 def parse_integer(string: bytes | bytearray, message: str | None = None) -> int:

@@ -7,7 +7,7 @@ back-length, which can be read backwards. `decode` validates every entry, so Red
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 from ...native.binding import native
@@ -89,11 +89,7 @@ def encode(items: Iterable[bytes]) -> bytes:
 
 def first_integer(blob: bytes) -> int:
     """Return the first entry of a valid listpack, which must be an integer. O(1)."""
-    found: list[bytes] = []
-    if blob[HEADER_BYTES] < 0x80:
-        return blob[HEADER_BYTES]
-    _decode_long(blob, HEADER_BYTES, len(blob) - 1, found.append)
-    return int(found[0])
+    return int(_decode_entry(blob, HEADER_BYTES)[0])
 
 
 def decode(blob: bytes) -> list[bytes]:
@@ -108,59 +104,43 @@ def decode(blob: bytes) -> list[bytes]:
     if total != size:
         raise RdbFormatError("listpack has an invalid size")
     items: list[bytes] = []
-    append = items.append
     position = HEADER_BYTES
     last = size - 1
     while position < last:
-        first = blob[position]
-        if first < 0x80:
-            append(b"%d" % first)
-            length = 1
-        elif first < 0xC0:
-            length = 1 + (first & 63)
-            append(blob[position + 1 : position + length])
-        else:
-            length = _decode_long(blob, position, last, append)
-        position += length
-        if length < 128:
-            # Fast path for a one-byte back-length.
-            if position >= last or blob[position] != length:
-                raise RdbFormatError("listpack entry has an invalid back length", position)
-            position += 1
-        else:
-            back = _back_length(length)
-            if position + len(back) > last or blob[position : position + len(back)] != back:
-                raise RdbFormatError("listpack entry has an invalid back length", position)
-            position += len(back)
+        item, end = _decode_entry(blob, position)
+        back_length = _back_length(end - position)
+        if not blob.startswith(back_length, end, last):
+            raise RdbFormatError("listpack entry has an invalid back length", end)
+        items.append(item)
+        position = end + len(back_length)
     if count not in (len(items), COUNT_UNKNOWN):
         raise RdbFormatError("listpack has an invalid count")
     return items
 
 
-def _decode_long(blob: bytes, position: int, last: int, append: Callable[[bytes], None]) -> int:
-    """Append an entry whose first byte is at least 0xc0. Return its size without the back-length."""
+def _decode_entry(blob: bytes, position: int) -> tuple[bytes, int]:
+    """Return an entry and the position of its back-length."""
     first = blob[position]
-    if first < 0xE0:
-        if position + 2 > last:
-            raise RdbFormatError("listpack entry is truncated", position)
+    if first < 0x80:
+        return b"%d" % first, position + 1
+    if first < 0xC0:
+        end = position + 1 + (first & 63)
+        item = blob[position + 1 : end]
+    elif first < 0xE0:
+        end = position + 2
         value = (first & 31) << 8 | blob[position + 1]
-        append(b"%d" % (value - 8192 if value & 4096 else value))
-        return 2
-    if first in _INTEGER_BYTES:
-        length = 1 + _INTEGER_BYTES[first]
-        if position + length > last:
-            raise RdbFormatError("listpack entry is truncated", position)
-        append(b"%d" % int.from_bytes(blob[position + 1 : position + length], "little", signed=True))
-        return length
-    if first < 0xF0:
-        start = position + 2
-        size = (first & 15) << 8 | blob[position + 1]
-    elif first == 0xF0 and position + 5 <= last:
-        start = position + 5
-        size = _U32.unpack_from(blob, position + 1)[0]
+        item = b"%d" % (value - 8192 if value & 4096 else value)
+    elif first < 0xF0:
+        end = position + 2 + ((first & 15) << 8 | blob[position + 1])
+        item = blob[position + 2 : end]
+    elif first == 0xF0:
+        end = position + 5 + int.from_bytes(blob[position + 1 : position + 5], "little")
+        item = blob[position + 5 : end]
+    elif first in _INTEGER_BYTES:
+        end = position + 1 + _INTEGER_BYTES[first]
+        item = b"%d" % int.from_bytes(blob[position + 1 : end], "little", signed=True)
     else:
         raise RdbFormatError("listpack entry has an unknown encoding", position)
-    if start + size > last:
+    if end >= len(blob):
         raise RdbFormatError("listpack entry is truncated", position)
-    append(blob[start : start + size])
-    return start + size - position
+    return item, end

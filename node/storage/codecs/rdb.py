@@ -237,22 +237,14 @@ def read_strings(buffer: bytes, position: int, count: int, found: list[bytes]) -
 
     Fewer are read if the buffer ends first. `NeedMoreData` is raised only if not even one is complete.
     """
-    append = found.append
-    end = len(buffer)
     initial_count = len(found)
     if native is not None:
         position = native.rdb_strings(buffer, position, count, found)
         count -= len(found) - initial_count
     try:
         for _ in range(count):
-            start = position + 1
-            size = buffer[position] if position < end else 0x40
-            if size < 0x40 and start + size <= end:
-                position = start + size
-                append(buffer[start:position])
-            else:
-                string, position = read_string(buffer, position)
-                append(string)
+            string, position = read_string(buffer, position)
+            found.append(string)
     except NeedMoreData:
         if len(found) == initial_count:
             raise

@@ -117,7 +117,7 @@ class Database:
     def lookup_read(self, key: bytes) -> Value | None:
         """Return a key's value for a read command, or None. Count a keyspace hit or miss."""
         value = self.get_raw(key)
-        if value is not None and not (self.expires.count and self._expire_if_due(key)):
+        if value is not None and not self._expire_if_due(key):
             self.keyspace.hits += 1
             if self.accesses is not None:
                 self.accesses.read(self, key)
@@ -143,7 +143,7 @@ class Database:
     def lookup_write(self, key: bytes) -> Value | None:
         """Return a key's value for a write command, or None. This does not count as a hit or miss."""
         value = self.get_raw(key)
-        if value is None or (self.expires.count and self._expire_if_due(key)):
+        if value is None or self._expire_if_due(key):
             if value is not None and self.keyspace.expiry_policy is _LOCAL:
                 self.expire(key)
             return None
@@ -153,7 +153,7 @@ class Database:
 
     def exists(self, key: bytes) -> bool:
         """Return whether the key exists and has not expired."""
-        return key in self.slots[key_slot(key)] and not (self.expires.count and self._expire_if_due(key))
+        return key in self.slots[key_slot(key)] and not self._expire_if_due(key)
 
     def get_raw(self, key: bytes) -> Value | None:
         """Return the stored value, even if it has expired, without any side effects."""
@@ -229,10 +229,9 @@ class Database:
         """Store a value and remove the key's TTL."""
         if self.accesses is not None:
             self.accesses.read(self, key)
-        if self.expires.count:
-            if self.listener is not None and self.is_expired(key):
-                self.lookup_write(key)  # emits the `expired` event first
-            self.expires.discard(key)
+        if self.listener is not None and self.is_expired(key):
+            self.lookup_write(key)  # emits the `expired` event first
+        self.expires.discard(key)
         if self.keyspace.reports_overwrites:
             self.notify_overwritten(key, self.get_raw(key), value)
         self.put(key, value)
@@ -288,9 +287,7 @@ class Database:
     @overridden_in_c("database_delete")
     def delete(self, key: bytes, counted: int = 0) -> bool:
         """Delete a key and return whether it existed and had not expired. See `drop`."""
-        if (
-            self.lookup_write(key) if self.accesses is None else self._without_touching(self.lookup_write, key)
-        ) is None:
+        if self._without_touching(self.lookup_write, key) is None:
             return False
         self.drop(key, counted)
         return True
@@ -304,16 +301,13 @@ class Database:
     @overridden_in_c("database_remove")
     def remove(self, key: bytes, event: Event = b"del") -> Value | None:
         """Remove a key, even an expired one, and return its value or None."""
-        if self.expires.count:
-            self.expires.discard(key)
+        self.expires.discard(key)
         value = self.slots[key_slot(key)].pop(key, None)
         if value is None:
             return None
         self.size -= 1
-        if self.subexpires:
-            self.subexpires.discard(key)
-        if self.access_metadata:
-            self.access_metadata.pop(key)
+        self.subexpires.discard(key)
+        self.access_metadata.pop(key)
         self.mark_modified(key, event)
         return value
 

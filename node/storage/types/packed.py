@@ -10,7 +10,6 @@ msgpack. Instances of a class of our own would be traversed by the garbage colle
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache
 from itertools import chain
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeGuard
@@ -161,14 +160,10 @@ def unpack(value: Packed) -> Any:
     return _FORMATS[value[0]].unpack(value[1:].encode("latin-1"))
 
 
-_unpack_cached = lru_cache(1)(unpack)
-"""Lets pure Python look up several entries of a value for the cost of one. The result is read-only."""
-
-
 @overridden_in_c("packed_find")
 def find_in(value: Packed, key: bytes) -> Any:
     """Return a hash field's value, a sorted set member's score, or True for a set member; None if absent. O(n)."""
-    found = _unpack_cached(value)
+    found = unpack(value)
     if type(found) is Set:
         return key in found or None
     return (found.scores if type(found) is SortedSet else found.fields).get(key)
@@ -177,7 +172,7 @@ def find_in(value: Packed, key: bytes) -> Any:
 @overridden_in_c("packed_expiry")
 def expiry_in(value: Packed, field: bytes) -> int:
     """Like `Hash.expiry_ms`. O(n)."""
-    return int(_unpack_cached(value).expiry_ms(field))
+    return int(unpack(value).expiry_ms(field))
 
 
 @overridden_in_c("packed_is_readable")

@@ -32,7 +32,7 @@ def entry_bytes(key: bytes, value: object) -> int:
 
 def ttl_bytes(key: bytes) -> int:
     """Return the size of a key's two entries in an `ExpiryIndex`."""
-    return entry_bytes(key, 1 << 60) + entry_bytes(key, None)
+    return entry_bytes(key, 1 << 40) + entry_bytes(key, None)
 
 
 def mapping_bytes(entries: Any, samples: int) -> int:

@@ -50,7 +50,6 @@ _ALPHA = 0.721347520444481703680
 """0.5 / ln(2)"""
 
 
-_OCTAL = [f"{number:02o}" for number in range(64)]
 _RUNS = re.compile(rb"\0+|([^\0])\1{0,%d}" % (_VALUE_RUN_MAX - 1), re.DOTALL)
 
 
@@ -164,7 +163,7 @@ def dense(value: bytes | bytearray) -> bytearray:
 @overridden_in_c("packed_registers")
 def packed_registers(all_registers: bytes) -> bytes:
     """Pack one-byte registers into six bits each."""
-    digits = "".join([_OCTAL[number] for number in reversed(all_registers)])
+    digits = "".join([f"{number:02o}" for number in reversed(all_registers)])
     return int(digits, 8).to_bytes(DENSE_BYTES - HEADER_BYTES, "little")
 
 
@@ -185,18 +184,12 @@ def sparse(all_registers: bytes) -> bytearray | None:
 
 def _raise_dense(value: bytearray, register: int, number: int) -> bool:
     """Increase a register of a dense value to `number`, and return whether it was lower."""
-    bit = register * 6
-    at, shift = HEADER_BYTES + (bit >> 3), bit & 7
-    if shift <= 2:
-        if value[at] >> shift & 63 >= number:
-            return False
-        value[at] = value[at] & ~(63 << shift) | number << shift
-        return True
-    both = value[at] | value[at + 1] << 8
-    if both >> shift & 63 >= number:
+    at, shift = divmod(HEADER_BYTES * 8 + register * 6, 8)
+    window = value[at : at + 2]
+    bits = int.from_bytes(window, "little")
+    if bits >> shift & 63 >= number:
         return False
-    both = both & ~(63 << shift) | number << shift
-    value[at], value[at + 1] = both & 255, both >> 8
+    value[at : at + 2] = (bits & ~(63 << shift) | number << shift).to_bytes(len(window), "little")
     return True
 
 

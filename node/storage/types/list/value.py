@@ -41,11 +41,7 @@ _pack: Final[Callable[[object], bytes]] = Packer(use_bin_type=False).pack
 @overridden_in_c("listpack_bytes")
 def listpack_bytes(elements: list[bytes]) -> int:
     """Return the size of strings in a listpack, including their headers and back-lengths."""
-    total = 0
-    for element in elements:
-        length = len(element)
-        total += length + (2 if length < LONG_MIN_BYTES else 4)
-    return total
+    return sum(len(element) + (2 if len(element) < LONG_MIN_BYTES else 4) for element in elements)
 
 
 def size_class_bytes(fill: int) -> int:

@@ -6,7 +6,6 @@ from array import array
 from collections.abc import Callable
 from math import hypot
 
-from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.protocol.doubles import format_double
 from pyredis_cluster.node.protocol.errors import WrongTypeError
 
@@ -50,10 +49,7 @@ Condition = Callable[[float, float | None], bool]
 def lookup_read(db: Database, key: bytes) -> Found:
     """Look up a sorted set for a read command."""
     value = db.lookup_read(key)
-    if type(value) is SortedSet:
-        return value
-    found = _readable(db, key, value)
-    return found if native else unpacked(found)  # Pure Python would otherwise unpack a copy for each step.
+    return value if type(value) is SortedSet else _readable(db, key, value)
 
 
 def lookup_write(db: Database, key: bytes) -> Found:

@@ -110,17 +110,10 @@ class ScoreIndex:
     def remove(self, member: bytes, score: float) -> None:
         """Remove a member that is in the index with exactly this score. O(log n)."""
         at, offset = self.before(score, member)
-        scores = self._scores[at]
-        members = self._members[at]
-        assert members[offset] == member
-        del scores[offset]
-        del members[offset]
+        removed = self._cut(at, offset, offset + 1)
+        assert removed == [member]
         self._size -= 1
-        left = len(scores)
-        if offset == left or left < BLOCK_MIN_ENTRIES:
-            self._repair_block(at, 1)
-        elif self._tree is not None:
-            self._adjust(at, -1)
+        self._repair_block(at, 1)
 
     def remove_ranks(self, start: int, stop: int) -> list[bytes]:
         """Remove and return the members with ranks in [start, stop). O(log n + m + blocks)."""
@@ -160,13 +153,9 @@ class ScoreIndex:
     def pop_first(self) -> tuple[bytes, float]:
         """Remove and return the lowest entry of a non-empty index. O(1)."""
         member = self._members[0].pop(0)
-        scores = self._scores[0]
-        score = scores.pop(0)
+        score = self._scores[0].pop(0)
         self._size -= 1
-        if len(scores) < BLOCK_MIN_ENTRIES:
-            self._repair_block(0, 1)
-        elif self._tree is not None:
-            self._adjust(0, -1)
+        self._repair_block(0, 1)
         return member, score
 
     def pop_last(self) -> tuple[bytes, float]:

@@ -22,9 +22,6 @@ UNORDERED_MAX_ENTRIES = 1024
 LINEAR_SEARCH_MAX = 4096
 """Sets up to this size, which includes all packed ones, are searched linearly if their members are out of order."""
 
-SORTED_AT_ONCE_MAX = 16
-"""Queries on sets this small sort the members directly, which is three times as fast as building the index."""
-
 LISTPACK = b"listpack"
 SKIPLIST = b"skiplist"
 
@@ -136,8 +133,7 @@ class SortedSet:
     @overridden_in_c("sorted_set_pop_lowest")
     def pop_lowest(self) -> tuple[bytes, float]:
         """Remove and return the lowest member and its score. The set must not be empty."""
-        index = self._index
-        pair = (self.index if index is None else index).pop_first()
+        pair = self.index.pop_first()
         del self.scores[pair[0]]
         return pair
 
@@ -172,24 +168,15 @@ class SortedSet:
     @overridden_in_c("sorted_set_ranked")
     def ranked(self, start: int, stop: int) -> tuple[list[bytes], list[float]]:
         """Return the members with ranks in [start, stop), and their scores. O(log n + m)."""
-        index = self._index
-        if index is None:
-            if len(self.scores) <= SORTED_AT_ONCE_MAX:
-                pairs = sorted(zip(self.scores.values(), self.scores, strict=True))[start:stop]
-                return [member for _, member in pairs], [score for score, _ in pairs]
-            index = self.index
-        return index.ranked(start, stop)
+        return self.index.ranked(start, stop)
 
     @overridden_in_c("sorted_set_count_before")
     def count_before(self, bound: Bound) -> int:
         """Return the number of members before a bound, which is the rank of the next one. O(log n)."""
         score, member, inclusive = bound
-        index = self._index
-        if member is None and score is not None and index is None and len(self.scores) <= SORTED_AT_ONCE_MAX:
-            return sum(map(score.__ge__ if inclusive else score.__gt__, self.scores.values()))
-        if score is None and member is not None and not (index and index.has_one_score):
-            return self._count_before_unordered(member, inclusive)
         index = self.index
+        if score is None and member is not None and not index.has_one_score:
+            return self._count_before_unordered(member, inclusive)
         return index.rank(index.position(bound))
 
     def _count_before_unordered(self, member: bytes, inclusive: bool) -> int:
