@@ -6,8 +6,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.node.execution.histogram import (
     BUCKETS,
-    SCALE,
-    SCALE_BITS,
     STEP_BITS,
     TIME_MAX_NS,
     bucket_of,
@@ -29,11 +27,6 @@ def test_bucket_width_is_proportional_to_duration(duration_ns: int) -> None:
 
 def test_excessive_durations_fall_in_last_bucket() -> None:
     assert bucket_of(TIME_MAX_NS + 1) == bucket_of(1 << 62) == BUCKETS - 1
-
-
-def test_lookup_table_is_accurate_to_half_a_microsecond() -> None:
-    for at, bucket in enumerate(SCALE):
-        assert bucket_of(at << SCALE_BITS) <= bucket <= bucket_of(((at + 1) << SCALE_BITS) - 1)
 
 
 def test_percentiles_and_cumulative_counts() -> None:

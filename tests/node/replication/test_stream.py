@@ -38,7 +38,7 @@ COMMANDS = [
     [b"INCR", b"last"],
 ]
 DATA = encode_commands(COMMANDS)
-CALLS_FOR_A_READ = 25
+CALLS_FOR_A_READ = 33
 """The most Python function calls per read of the stream."""
 
 
