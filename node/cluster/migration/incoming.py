@@ -1,6 +1,6 @@
 """The target's side of a slot migration: apply the source's commands to slots that this node does not own yet.
 
-Only the import changes the keys of those slots: they are neither expired nor evicted. It ends with FINISH, which
+Only the incoming job changes the keys of those slots: they are neither expired nor evicted. It ends with FINISH, which
 claims all slots at once, or its keys are purged. After the claim, writes wait until the source has released the slots.
 
 A command is answered only once this node's replicas have it. That paces the source to the slowest replica, and the
@@ -204,7 +204,7 @@ class IncomingMigration:
         if command is None:
             return False
         if command.name in CONTROL_COMMANDS:
-            # FINISH ends the import, and with it the trust.
+            # FINISH ends the incoming job, and with it the trust.
             return is_last or command.name != "cluster|syncslots" or args[2:3] == [b"SAVE"]
         positions = command.key_positions(args)
         for position in positions:
@@ -242,7 +242,7 @@ class IncomingMigration:
         cluster = self._cluster
         if self.job.state.is_final:
             raise CommandError("The slot migration has ended")
-        # Imports are not paused, so the final save may lack their keys.
+        # Incoming jobs are not paused, so the final save may lack their keys.
         if self._context.state.is_stopping or self._context.state.is_shutting_down:
             raise CommandError("The target is shutting down")
         if self._context.state.is_replica or not cluster.can_hand_off():

@@ -17,7 +17,7 @@ class JobState(enum.Enum):
 
     WAITING = "waiting-to-start"
     RETRYING = "waiting-to-retry"
-    """Only for an import task, which Valkey does not have."""
+    """Only for a request, which Valkey does not have."""
     CONNECTING = "connecting"
     SNAPSHOT = "snapshotting"
     STREAMING = "streaming-buffer"
@@ -53,7 +53,7 @@ class Job:
     paused_ms: int = 0
     """How long writes were paused for the handoff."""
     is_requested: bool = False
-    """Whether it is an attempt of the target's import task, whose name it has."""
+    """Whether it is an attempt of the target's request, whose name it has."""
     retries: int = 0
     """The number of that task's earlier attempts."""
     started_unix_ms: int = -1

@@ -1,7 +1,7 @@
 """The registry of this node's incoming and outgoing slot migrations.
 
 A slot is in at most one active job, and a role change ends every job. The keys of slots that were handed off, or whose
-import failed, are purged.
+incoming job failed, are purged.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ from .outgoing import OutgoingMigration
 from .purge import SlotPurge
 from .requests import MigrationRequests
 
-EXPORTS_ACTIVE_MAX = 4
+OUTGOING_ACTIVE_MAX = 4
 """How many outgoing jobs run at a time. The others are queued."""
 
-EXPORTS_WAITING_MAX = 1024
+OUTGOING_WAITING_MAX = 1024
 PURGE_TIMEOUT_MS = 5_000
-"""How long an import waits for the keys of an earlier migration to be purged from its slots."""
+"""How long an incoming job waits for the keys of an earlier migration to be purged from its slots."""
 
 REPLICA_SILENCE_MS = 2_500
 """A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
@@ -102,7 +102,7 @@ class Migrations:
         return job
 
     def start_requested(self, job: Job) -> None:
-        """Queue an outgoing job for the target's import task, once. Raise CommandError if that attempt has failed."""
+        """Queue an outgoing job for the target's request, once. Raise CommandError if that attempt has failed."""
         known = next((each for each in self.jobs() if (each.name, each.retries) == (job.name, job.retries)), None)
         if known is None:
             self._queue(job)
@@ -121,7 +121,7 @@ class Migrations:
         if not cluster.owns_all(job.slots):
             raise CommandError("Slots are not served by this node")
         self._require_not_migrating(job.slots)
-        if len(self._waiting) >= EXPORTS_WAITING_MAX:
+        if len(self._waiting) >= OUTGOING_WAITING_MAX:
             raise CommandError("Too many slot migrations are waiting")
         self._log_event(job, "notice", "started")
         self._waiting.append(OutgoingMigration(self, job, address, self._on_outgoing_end))
@@ -135,26 +135,26 @@ class Migrations:
             raise CommandError("There is already an active migration of these slots")
 
     def _start_waiting(self) -> None:
-        while self._waiting and len(self._outgoing) < EXPORTS_ACTIVE_MAX:
-            export = self._waiting.popleft()
-            self._outgoing[export.job.name] = export
-            export.start()
+        while self._waiting and len(self._outgoing) < OUTGOING_ACTIVE_MAX:
+            outgoing = self._waiting.popleft()
+            self._outgoing[outgoing.job.name] = outgoing
+            outgoing.start()
 
     def cancel_all(self) -> None:
         """Cancel every outgoing job whose handoff has not begun (CLUSTER CANCELSLOTMIGRATIONS)."""
-        for export in self._outgoing_to_end():
-            export.cancel()
+        for outgoing in self._outgoing_to_end():
+            outgoing.cancel()
 
     def cancel(self, names: Container[str]) -> None:
-        """Cancel the named jobs and import task, unless their handoff has begun (CLUSTER MIGRATION CANCEL)."""
+        """Cancel the named jobs and request, unless their handoff has begun (CLUSTER MIGRATION CANCEL)."""
         if (task := self._requests.active) and task.name in names:
             self._requests.cancel("user request")
         for found in [each for each in self._incoming.values() if each.job.name in names]:
             found.abort("cancelled by the operator", JobState.CANCELLED)
-        exports = [each for each in (*self._waiting, *self._outgoing.values()) if each.job.name in names]
+        sending = [each for each in (*self._waiting, *self._outgoing.values()) if each.job.name in names]
         self._waiting = deque(each for each in self._waiting if each.job.name not in names)
-        for export in exports:
-            export.cancel()
+        for outgoing in sending:
+            outgoing.cancel()
 
     def _outgoing_to_end(self) -> list[OutgoingMigration]:
         """Return all outgoing jobs, and empty the queue so that ending one does not start another."""
@@ -162,8 +162,8 @@ class Migrations:
         return [*waiting, *self._outgoing.values()]
 
     def _active_jobs(self) -> list[Job]:
-        exports = [export.job for export in [*self._outgoing.values(), *self._waiting]]
-        return exports + [item.job for item in self._incoming.values()]
+        sending = [outgoing.job for outgoing in [*self._outgoing.values(), *self._waiting]]
+        return sending + [item.job for item in self._incoming.values()]
 
     def jobs(self) -> list[Job]:
         """Return the active and the recently ended jobs, newest first."""
@@ -171,7 +171,7 @@ class Migrations:
         return sorted(every, key=lambda job: job.created_unix_ms, reverse=True)
 
     def tasks(self) -> list[Job]:
-        """Like `jobs`, but with one entry for all attempts of an import task: the task, or on its source the latest."""
+        """Like `jobs`, but with one entry for all attempts of a request: the task, or on its source the latest."""
         tasks = self._requests
         tasks.update()
         by_name: dict[str, Job] = {}
@@ -196,17 +196,17 @@ class Migrations:
 
     # Source side
 
-    def _on_outgoing_end(self, export: OutgoingMigration) -> None:
-        self._outgoing.pop(export.job.name, None)
-        if export.job.state is JobState.CLEANUP:
-            self._log_event(export.job, "notice", f"moved {export.job.keys_moved} keys")
-            self._cleaning.append(export.job)
-            self.purge.add(export.job.slots)
+    def _on_outgoing_end(self, outgoing: OutgoingMigration) -> None:
+        self._outgoing.pop(outgoing.job.name, None)
+        if outgoing.job.state is JobState.CLEANUP:
+            self._log_event(outgoing.job, "notice", f"moved {outgoing.job.keys_moved} keys")
+            self._cleaning.append(outgoing.job)
+            self.purge.add(outgoing.job.slots)
             self.on_purge_progress()
         else:
             # The job's message may quote a key, which not every reader of the events may see.
-            self._log_event(export.job, "warning", f"ended as {export.job.state.value}")
-            self._ended.append(export.job)
+            self._log_event(outgoing.job, "warning", f"ended as {outgoing.job.state.value}")
+            self._ended.append(outgoing.job)
         self._start_waiting()
 
     def _log_event(self, job: Job, kind: str, outcome: str) -> None:
@@ -216,12 +216,12 @@ class Migrations:
     @property
     def has_snapshot_child(self) -> bool:
         """Whether a forked child is writing the snapshot of an outgoing job."""
-        return any(export.is_forked for export in self._outgoing.values())
+        return any(outgoing.is_forked for outgoing in self._outgoing.values())
 
     @property
     def buffered_bytes(self) -> int:
         """The memory taken by data that outgoing jobs have not sent yet."""
-        return sum(export.buffered_bytes for export in self._outgoing.values())
+        return sum(outgoing.buffered_bytes for outgoing in self._outgoing.values())
 
     def pause_writes(self, job: Job, duration_ms: int = FOREVER_MS) -> None:
         """Pause client writes for `duration_ms`, or until every job that paused them has resumed them."""
@@ -260,17 +260,17 @@ class Migrations:
 
     def advance_outgoing(self) -> None:
         """Advance the outgoing jobs that were waiting for the voters to reserve or confirm an epoch."""
-        for export in [*self._outgoing.values()]:
-            export.proceed()
-            export.continue_take_back()
+        for outgoing in [*self._outgoing.values()]:
+            outgoing.proceed()
+            outgoing.continue_take_back()
 
     def fail_overridden_handoffs(self) -> None:
         """Fail all handoffs in progress, because this node has taken an epoch above their reserved ones."""
-        for export in [*self._outgoing.values()]:
-            export.fail_overridden_handoffs()
+        for outgoing in [*self._outgoing.values()]:
+            outgoing.fail_overridden_handoffs()
 
     def on_purge_progress(self) -> None:
-        """Complete the jobs whose keys are gone, and wake imports that wait for empty slots."""
+        """Complete the jobs whose keys are gone, and wake incoming jobs that wait for empty slots."""
         for job in [*self._cleaning]:
             if not self.purge.has_pending(job.slots):
                 self._cleaning.remove(job)
@@ -281,7 +281,7 @@ class Migrations:
     # Target side
 
     def establish(self, client: Client, args: list[bytes], job: Job) -> bytes:
-        """Start an import, blocking the client until the slots are empty. Raises CommandError if it is not allowed."""
+        """Start an incoming job or raise CommandError. The client blocks until the slots are empty."""
         self._require_importable(client, job)
         count = self._keyspace.count_in_slot
         if stray := [slot for slot in job.slots if count(slot) and not self._is_purge_due(slot)]:
@@ -308,7 +308,7 @@ class Migrations:
         return reply
 
     def require_no_leftovers(self, slot: int) -> None:
-        """Raise CommandError if `slot` has keys that await a purge. They may be stale, so no import may adopt them."""
+        """Raise CommandError if `slot` has keys that await a purge. They may be stale, so no job may adopt them."""
         if self.is_leftover(slot) and self._keyspace.count_in_slot(slot):
             raise _NOT_PURGED
 
@@ -330,7 +330,7 @@ class Migrations:
         self._require_not_migrating(job.slots)
 
     def find_incoming(self, client: Client, name: bytes) -> IncomingMigration:
-        """Return the import that `client` is sending, or raise CommandError."""
+        """Return the incoming job that `client` is sending, or raise CommandError."""
         found = self._incoming.get(client)
         if found is None or found.job.name.encode() != name:
             raise CommandError("No such slot migration")
@@ -382,7 +382,7 @@ class Migrations:
                 del self._shard_saves[checkpoint]
 
     def responsive_replicas(self) -> list[ReplicaLink]:
-        """Return the links of the replicas that an import waits for."""
+        """Return the links of the replicas that an incoming job waits for."""
         oldest_ms = self.context.clock.monotonic_ms - REPLICA_SILENCE_MS
         links = self.replication.primary.links.values()
         return [link for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
@@ -414,13 +414,13 @@ class Migrations:
             self.ask_replicas_to_save()
 
     def forget(self, client: Client) -> None:
-        """Abort the import of a client that has disconnected."""
+        """Abort the incoming job of a client that has disconnected."""
         found = self._incoming.get(client)
         if found is not None:
             found.abort("the source's connection was closed")
 
     def release_replies(self) -> None:
-        """Let imports answer the commands that the replicas have now acknowledged."""
+        """Let incoming jobs answer the commands that the replicas have now acknowledged."""
         if self._shard_saves:
             self._end_shard_saves()
             self.blocking.check_conditions()
@@ -428,7 +428,7 @@ class Migrations:
             found.release_replies()
 
     def reject_incoming(self) -> None:
-        """Fail all imports, because memory is over the limit and no other key can be evicted."""
+        """Fail all incoming jobs, because memory is over the limit and no other key can be evicted."""
         for found in [*self._incoming.values()]:
             found.reject(_NO_MEMORY)
             if found.job.is_requested:  # Every retry would evict this node's own keys again.
@@ -442,9 +442,9 @@ class Migrations:
 
     def abort_for_role_change(self, reason: str) -> None:
         """End all jobs that can still be ended, because this node's role is changing."""
-        for export in self._outgoing_to_end():
-            if export.job.state is not JobState.HANDOFF or self._state.is_replica:
-                export.fail(reason)
+        for outgoing in self._outgoing_to_end():
+            if outgoing.job.state is not JobState.HANDOFF or self._state.is_replica:
+                outgoing.fail(reason)
         self._abort_incoming(reason)
         if self._state.is_replica:
             self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
@@ -454,8 +454,8 @@ class Migrations:
 
     def cron(self) -> None:
         """Check timeouts and slot ownership, and start a purge that is due after a promotion."""
-        for export in [*self._outgoing.values()]:
-            export.cron()
+        for outgoing in [*self._outgoing.values()]:
+            outgoing.cron()
         for found in [*self._incoming.values()]:
             if not self.cluster.is_owned_by(found.job.slots, found.job.source_id):
                 found.abort("the source does not own the slots any more")

@@ -1,6 +1,6 @@
 """Delete the keys of slots that this node does not own, in short time slices.
 
-A key is deleted only while another live primary claims its slot and no import is filling it. The deletions are
+A key is deleted only while another live primary claims its slot and no incoming job is filling it. The deletions are
 replicated as DEL commands of bounded size.
 """
 

@@ -200,13 +200,13 @@ class _ReloadOptions(Options):
 def _reload(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Save the dataset and reload it. Options: MERGE, NOFLUSH, NOSAVE."""
     options = _ReloadOptions.parse(args, 2)
-    _require_no_import(client)
+    _require_no_incoming_migration(client)
     if not server.loader.reload(save=not options.no_save, flush=not options.no_flush, merge=options.merge):
         raise CommandError("Error trying to load the RDB dump, check server logs.")
     return OK
 
 
-def _require_no_import(client: Client) -> None:
+def _require_no_incoming_migration(client: Client) -> None:
     if client.db.keyspace.importing_slots:
         raise CommandError("The dataset cannot be reloaded during an incoming slot migration")
 
@@ -216,7 +216,7 @@ def _load_aof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Flush the AOF buffer, empty the dataset and reload it from the append-only file."""
     if server.journal.held:
         raise CommandError("DEBUG LOADAOF would lose the earlier writes of this transaction")
-    _require_no_import(client)
+    _require_no_incoming_migration(client)
     if not server.loader.reload_append_only():
         raise CommandError("Error trying to load the AOF files, check server logs.")
     return OK

@@ -440,7 +440,7 @@ def test_claim_is_possible_only_during_the_handoff(node: Node, begin: Any) -> No
 
 
 def test_role_change_ends_queued_jobs(node: Node, monkeypatch: pytest.MonkeyPatch, cluster: FakeCluster) -> None:
-    monkeypatch.setattr(migrations_module, "EXPORTS_ACTIVE_MAX", 1)
+    monkeypatch.setattr(migrations_module, "OUTGOING_ACTIVE_MAX", 1)
     migrations = node.server.migrations
     with socket.create_server(("127.0.0.1", 0)) as target:
         monkeypatch.setattr(cluster, "primary_address", lambda node_id: target.getsockname())

@@ -147,7 +147,7 @@ def test_task_ends_when_its_slots_have_no_other_owner(target: Target) -> None:
 
 
 def test_source_starts_each_attempt_once_and_reports_its_failure(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyredis_cluster.node.cluster.migration.migrations.EXPORTS_ACTIVE_MAX", 0)
+    monkeypatch.setattr("pyredis_cluster.node.cluster.migration.migrations.OUTGOING_ACTIVE_MAX", 0)
     with_cluster(node).give([1], ME)
     request = "CLUSTER", "SYNCSLOTS", "REQUEST", OTHER, "task"
     assert node.ask(*request, 0, 1, 1) == node.ask(*request, 0, 1, 1) == b"OK"
