@@ -38,6 +38,7 @@ from ..protocol.errors import (
 from ..protocol.multi_slot import combine_replies, split_by_slot
 from ..protocol.resp import encode_command, to_args
 from ..transport.options import ReadFrom
+from ..transport.process_local import ProcessLocal
 from ..transport.socket_stream import Address
 from .effects import Batch, Effect, Exchange, Retain, Sleep
 from .multi import ScriptRequest
@@ -72,6 +73,8 @@ class Operations:
     def __init__(self, router: Router, clock_ms: Callable[[], float]) -> None:
         self.router = router
         self.clock_ms = clock_ms
+        self.inherited_primaries = ProcessLocal[set[Address]](set, lambda _: {*router.slots.primaries()})
+        """In a forked child, the primaries that the recipes have yet to probe. The parent's slot map may be old."""
         self._learned: dict[bytes, CommandSpec] = {}
         self._can_use_multi = False
 

@@ -360,8 +360,7 @@ class Router:
         if not isinstance(error, (ConnectionLostError, RequestTimeoutError)):
             return Next.DONE
         assert request.target is not None
-        self.suspect(request.target, now_ms)
-        self._stale = True  # The node may have been replaced.
+        self.on_unreachable(request.target, now_ms)
         if request.fixed is not None:
             return Next.DONE
         can_repeat = request.repeatable and request.losses <= 1
@@ -369,6 +368,11 @@ class Router:
             return Next.DONE
         request.asking = False
         return self._try_elsewhere(request, request.target, now_ms)
+
+    def on_unreachable(self, address: Address, now_ms: float) -> None:
+        """Avoid a node for a while, and ask the others whether it has been replaced."""
+        self.suspect(address, now_ms)
+        self._stale = True
 
     def _try_elsewhere(self, request: Request, failed: Address, now_ms: float) -> Next:
         """Go to another node at once if there is one, unless a retry policy has to count the attempt."""

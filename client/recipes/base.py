@@ -42,17 +42,22 @@ class Script:
         self.digest = hashlib.sha1(source.encode(), usedforsecurity=False).hexdigest()
 
 
+@functools.cache
+def _warn_of_missing_timeout() -> None:
+    logger.warning("A blocking redis-py client would wait forever for a frozen server: give it a socket_timeout")
+
+
 class Recipe(Generic[ClientT]):
     """The base class of caches and rate limiters."""
 
     def __init__(self, client: ClientT, on_outage: OutagePolicy, timeout: float) -> None:
         if not hasattr(client, "execute_command"):
             raise TypeError(f"Invalid client type {type(client).__name__!r}: expected a bundled or redis-py client")
-        if not has_timeout(client):
-            raise ValueError("The client would wait forever for a frozen server: give it a socket_timeout")
         if on_outage not in ("open", "closed"):
             raise ValueError(f"Invalid on_outage {on_outage!r}: expected 'open' or 'closed'")
         self._is_async = hasattr(client, "__aenter__")
+        if not (self._is_async or has_timeout(client)):
+            _warn_of_missing_timeout()
         self._on_outage = on_outage
         self._timeout_s = to_ms("timeout", timeout) / 1000
         self._driver = (AsyncDriver if self._is_async else BlockingDriver)(Sender(client, self._timeout_s))

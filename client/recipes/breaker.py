@@ -22,38 +22,48 @@ class Breaker:
 
     Attributes:
         replied_s: When the node last answered a request.
+        probed_s: When the last probe ended.
+        failure: That probe's error, unless a request has been answered since it began.
     """
 
     def __init__(self, timeout_s: float) -> None:
         self.replied_s = -math.inf
         self._open_s = min(timeout_s, _OPEN_MAX_S)
         self._next_trial_s = -math.inf
-        self._is_probing = False
-        self._probed_s = -math.inf
-        self._failure: Exception | None = None
+        self.is_probing = False
+        self.probed_s = -math.inf
+        self.failure: Exception | None = None
+
+    @property
+    def is_open(self) -> bool:
+        return isinstance(self.failure, NodeDownError)
 
     def admit(self) -> None:
         """Raise NodeDownError while open, except for the trial requests by which a client finds a new primary."""
-        if isinstance(failure := self._failure, NodeDownError):
+        if self.is_open:
             if time.monotonic() < self._next_trial_s:
-                raise copy(failure)
+                self.check(since_s=-math.inf)
             self._next_trial_s = time.monotonic() + self._open_s
 
     def record_reply(self) -> None:
-        self.replied_s, self._failure = time.monotonic(), None
+        self.replied_s, self.failure = time.monotonic(), None
 
-    def check(self, probe: Callable[[], Exception | None], *, since_s: float) -> Operation[None]:
-        """Raise the error of a probe that began after `since_s`, unless a request was answered. Callers share one."""
-        while self._is_probing and self._probed_s < since_s:
-            yield Sleep(_POLL_S)
-        if self._probed_s < since_s:
-            started_s = time.monotonic()
-            try:
-                self._is_probing = True
-                failure = yield CallBlocking(probe)
-                self._failure = failure if self.replied_s < started_s else None
-                self._probed_s, self._next_trial_s = started_s, time.monotonic() + self._open_s
-            finally:
-                self._is_probing = False
-        if (failure := self._failure) is not None:
+    def check(self, *, since_s: float) -> None:
+        """Raise `failure` if it was found after `since_s`."""
+        if (failure := self.failure) is not None and self.probed_s > since_s:
             raise copy(failure)
+
+    def update(self, probe: Callable[[], Exception | None]) -> Operation[None]:
+        """Run a probe, or wait for the one that is running."""
+        started_s = time.monotonic()
+        while self.is_probing and self.probed_s < started_s:
+            yield Sleep(_POLL_S)
+        if self.probed_s < started_s:
+            try:
+                self.is_probing = True
+                failure = yield CallBlocking(probe)
+                self.failure = failure if self.replied_s < started_s else None
+                self.probed_s = time.monotonic()
+                self._next_trial_s = self.probed_s + self._open_s
+            finally:
+                self.is_probing = False

@@ -12,6 +12,8 @@ from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
+from ..transport.socket_stream import WATCHDOG, Address, Watchdog
+from .breaker import Breaker
 from .effects import CallBlocking, Effect, Operation, Request, Sleep, T
 from .errors import OverloadedError
 from .sender import Sender
@@ -46,7 +48,7 @@ class BlockingDriver:
 
     def _perform(self, effect: Effect) -> Any:
         if isinstance(effect, Request):
-            return self.run(self._sender.send(effect))
+            return copy_context().run(self._send, effect)
         if isinstance(effect, Sleep):
             return time.sleep(effect.duration_s)
         result = effect.function()
@@ -54,6 +56,19 @@ class BlockingDriver:
             result.close()
             raise TypeError(f"Cannot await {result.__qualname__}() with a blocking client: use an async client")
         return result
+
+    def _send(self, request: Request) -> Any:
+        sender, breaker = self._sender, self._sender.admit(request)
+
+        def check(awaited: Address | None) -> None:
+            sender.check_late(request, breaker)
+            if sender.is_probe_due(request) and not sender.is_rerouting(request, awaited):
+                self.run(sender.probe_node(request.key))
+                if awaited is None:  # No reply can have arrived meanwhile.
+                    sender.check_late(request, breaker)
+
+        WATCHDOG.set(Watchdog(sender.tick_s * 1000, check))
+        return self.run(sender.send(request))
 
 
 class AsyncDriver:
@@ -91,23 +106,41 @@ class AsyncDriver:
 
     async def _send(self, request: Request) -> Any:
         """Send a request even if the caller is cancelled, so that no invalidation or release of a lease is lost."""
+        breaker = self._sender.admit(request)
         task = _DetachedTask(partial(self._send_in_turn, request))
         try:
-            await task.done.wait()
+            await self._watch(request, breaker, task)
         except GeneratorExit:  # The caller is being destroyed, and can start no task.
             raise
-        except BaseException:
+        except BaseException as error:
+            request.is_abandoned = isinstance(error, Exception)
             _DetachedTask(partial(self._undo, request, task))
             raise
         if isinstance(task.outcome, Exception):
             raise task.outcome
         return task.outcome
 
+    async def _watch(self, request: Request, breaker: Breaker, task: _DetachedTask) -> None:
+        """Wait for a task, or give up and leave it running: redis-py looks for a new primary only after its timeout."""
+        sender = self._sender
+        wait_s = sender.tick_s
+        while not await task.wait(wait_s):
+            sender.check_late(request, breaker)
+            if sender.is_probe_due(request):
+                _DetachedTask(partial(self._probe_if_due, request))
+            # If all callers of a burst woke at each tick, the event loop would have no time to serve them.
+            wait_s = sender.tick_s + (0 if request.is_started else sender.timeout_s)
+
+    async def _probe_if_due(self, request: Request) -> None:
+        if self._sender.is_probe_due(request):  # Another task may have been first.
+            await self.run(self._sender.probe_node(request.key))
+
     async def _send_in_turn(self, request: Request) -> Any:
         library = _current_library()
         loop = asyncio.get_running_loop() if library is asyncio else library.lowlevel.current_trio_token()
         name = loop, self._sender.find_breaker(request.key)
         async with self._semaphores.setdefault(name, library.Semaphore(RUNNING_MAX)):
+            request.is_started = True
             return await self.run(self._sender.send(request))
 
     async def _undo(self, request: Request, task: _DetachedTask) -> None:
@@ -128,6 +161,17 @@ class _DetachedTask:
             task.add_done_callback(_tasks.discard)
         else:
             library.lowlevel.spawn_system_task(self._run, function, context=copy_context())
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Return whether the task is done within a time limit."""
+        if (library := _current_library()) is asyncio:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await self.done.wait()
+        else:
+            with library.move_on_after(timeout_s):
+                await self.done.wait()
+        return bool(self.done.is_set())
 
     async def _run(self, function: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         try:

@@ -24,6 +24,8 @@ class Request:
         fallback: A command to send instead if the reply is NOSCRIPT.
         undo: A command to send if this one may have run, but the caller does not get its reply.
         can_resend: Whether to send it once more if it gets no reply from a healthy node.
+        is_started: Whether it has had its turn among the requests for an async client.
+        is_abandoned: Whether the caller has given up, so that it must no longer be sent.
     """
 
     command: Command
@@ -31,6 +33,8 @@ class Request:
     fallback: Command | None = None
     undo: Command | None = None
     can_resend: bool = False
+    is_started: bool = False
+    is_abandoned: bool = False
     created_s: float = field(default_factory=time.monotonic)
 
 

@@ -1,4 +1,4 @@
-"""Find out whether a node is healthy after a request has failed.
+"""Find out whether a node is healthy when a request is late or has failed.
 
 A probe has a connection of its own. It bypasses the client's pool and retries, so its timeouts measure the node,
 however busy the application is.
@@ -57,6 +57,26 @@ def find_primary(client: Any, key: bytes) -> Address | None:
         nodes = client.nodes_manager.slots_cache.get(key_slot(key))
         return (nodes[0].host, nodes[0].port) if nodes else None
     return None
+
+
+def report_unreachable(client: Any, address: Address | None) -> None:
+    """Make a bundled client ask the other nodes, before its next request, whether a primary has been replaced."""
+    if address and hasattr(client, "operations"):
+        client.operations.router.on_unreachable(address, client.operations.clock_ms())
+
+
+def take_inherited(client: Any, key: bytes) -> bool:
+    """Return True once for each primary that a bundled client knows only from before a fork."""
+    inherited = client.operations.inherited_primaries.get() if hasattr(client, "operations") else None
+    if not inherited or (primary := find_primary(client, key)) not in inherited:
+        return False
+    inherited.discard(primary)
+    return True
+
+
+def has_fixed_address(client: Any) -> bool:
+    """Return whether this is a redis-py client for neither a cluster nor Sentinel."""
+    return hasattr(client, "connection_pool") and not hasattr(client.connection_pool, "master_address")
 
 
 def has_timeout(client: Any) -> bool:

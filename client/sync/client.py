@@ -22,6 +22,7 @@ from ..core.routing import Router
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
+from ..transport.socket_stream import WATCHDOG
 from .pool import BlockingPools, exchange_together, listen
 from .pubsub import PubSub
 
@@ -259,6 +260,8 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             else:
                 self._exchange_many(effect.batches)
         elif isinstance(effect, Sleep):
+            if watchdog := WATCHDOG.get():
+                watchdog.check(None)
             time.sleep(effect.duration_ms / 1000)
         elif isinstance(effect, Lease):
             try:

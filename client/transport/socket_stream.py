@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from contextvars import ContextVar
 from os import getpid
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..protocol.errors import ConnectionLostError, ProtocolViolationError, RequestTimeoutError, TransportError
 from ..protocol.resp import INCOMPLETE, PushNotification, ReplyDecoder
@@ -30,6 +31,21 @@ DEFAULT_KEEPALIVE: Keepalive = {
     for name, value in (("TCP_KEEPIDLE", 30), ("TCP_KEEPALIVE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
     if hasattr(socket, name)
 }
+
+
+class Watchdog(NamedTuple):
+    """Lets the caller of a blocking client give up before the client does.
+
+    Attributes:
+        check: Called every `interval_ms` with the node whose reply is awaited, and with None before a retry. It may
+            raise an exception to end the call.
+    """
+
+    interval_ms: float
+    check: Callable[[Address | None], None]
+
+
+WATCHDOG: ContextVar[Watchdog | None] = ContextVar("watchdog", default=None)
 
 
 def configure_socket(sock: socket.socket | TlsSocket, keepalive: Keepalive | None = DEFAULT_KEEPALIVE) -> None:
@@ -96,17 +112,22 @@ class Wire:
     def finish(self, timeout_ms: float) -> list[Any]:
         """Block until the exchange is complete and return its replies, or raise TransportError."""
         deadline = time.monotonic() + timeout_ms / 1000
+        watchdog = WATCHDOG.get()
         while True:
             left_ms = (deadline - time.monotonic()) * 1000
+            wait_ms = min(left_ms, watchdog.interval_ms) if watchdog else left_ms
             if self.wants_write:
-                ready = self.wait_any(left_ms)
+                ready = self.wait_any(wait_ms)
                 self.on_writable()
             else:
-                ready = self.wait_readable(left_ms)
-            if not ready:
+                ready = self.wait_readable(wait_ms)
+            if ready:
+                if self.on_readable():
+                    return self.replies
+            elif watchdog and wait_ms < left_ms:
+                watchdog.check(self.address)
+            else:
                 raise self.close_as_timed_out(timeout_ms)
-            if self.on_readable():
-                return self.replies
 
     @property
     def wants_write(self) -> bool:

@@ -135,7 +135,7 @@ def test_a_childs_first_hit_finds_a_frozen_primarys_successor() -> None:
     with LocalCluster(shards=1, replicas=1) as cluster:
         apps = [Application(kind, cluster.url) for kind in CLIENTS]
         for app in apps:
-            connect = partial(app.call, app.connect(socket_timeout=1.5).connect)
+            connect = partial(app.call, app.connect(socket_connect_timeout=PATIENT_S).connect)
             wait_until(lambda connect=connect: connect().get_replicas(), "the client knows the replica")
         (replica,) = cluster.replicas_of(primary := cluster.primary_for("k"))
         primary.freeze()

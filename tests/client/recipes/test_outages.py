@@ -1,4 +1,4 @@
-"""In an outage, the recipes follow `on_outage` once the client gives up. Overload and mistakes never fail open."""
+"""In an outage, the recipes follow `on_outage` after their timeout. Overload and mistakes never fail open."""
 
 from __future__ import annotations
 
@@ -17,10 +17,9 @@ import redis
 import trio
 import trio.testing
 from pyredis_cluster import ClusterClient, TrioClusterClient
-from pyredis_cluster.client.recipes import breaker, probe
+from pyredis_cluster.client.recipes import base, breaker, drivers, probe
 from pyredis_cluster.recipes import Cache, Decision, FixedWindow, OverloadedError, UnavailableError, WriteBehindCache
 from pyredis_cluster.testing import LocalCluster, LocalNode
-from redis.asyncio.retry import Retry as AsyncRetry
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
@@ -41,11 +40,23 @@ def one_shard(starts_processes: None) -> Iterator[LocalCluster]:
 
 
 def give_up_after(kind: str, timeout_s: float) -> dict[str, Any]:
-    """Return the options of a client that does not retry."""
-    retries = {"retry_timeout_ms": timeout_s * 1000}
-    if not kind.startswith("bundled"):
-        retries = {"retry": (AsyncRetry if kind.endswith("asyncio") else Retry)(ConstantBackoff(0), 0)}
-    return {"socket_timeout": timeout_s, "socket_connect_timeout": timeout_s, **retries}
+    """Return the options that make a blocking redis-py client give up. A recipe does not wait for the others."""
+    if kind not in ("redis-py", "redis-py-cluster"):
+        return {}
+    return {"socket_timeout": timeout_s, "socket_connect_timeout": timeout_s, "retry": Retry(ConstantBackoff(0), 0)}
+
+
+async def wait_for_abandoned_requests(kind: str) -> None:
+    """Let the requests in the background finish, so that closing the client closes their connections."""
+
+    def is_running() -> bool:
+        if kind.endswith("trio"):
+            nurseries = trio.lowlevel.current_root_task().child_nurseries
+            return any(drivers.__name__ in task.name for nursery in nurseries for task in nursery.child_tasks)
+        return any(task.get_loop() is asyncio.get_running_loop() for task in drivers._tasks)
+
+    while is_running():
+        await (trio if kind.endswith("trio") else asyncio).sleep(0.001)
 
 
 async def check_policies(client: Any, timeout: float) -> None:
@@ -80,10 +91,13 @@ def test_a_frozen_server_is_an_outage_until_it_thaws(one_shard: LocalCluster, ki
         cache = Cache(client, "test", ttl=3600, lease=3600, on_outage="open", timeout=AMPLE_S)
         await resolve(cache.get(kind))
         node.freeze()
+        started_s = time.monotonic()
         assert await resolve(cache.get_or_load(kind, lambda: "first")) == "first"
         assert await resolve(cache.invalidate("k")) is False
-        await check_policies(client, AMPLE_S)
+        await check_policies(client, BRIEF_S)
+        assert time.monotonic() - started_s < PATIENT_S / 2, "the client's own timeout ended a call"
         node.thaw()
+        await wait_for_abandoned_requests(kind)
         while not await resolve(cache.invalidate("k")):
             pass
         # The request that timed out has now taken a lease of an hour, which must have been released.
@@ -143,6 +157,7 @@ def test_a_burst_is_not_an_outage(one_shard: LocalCluster, kind: str) -> None:
         decisions = await gather(kind, lambda: limiter.hit(kind), 8000 if hasattr(client, "aclose") else 300)
         assert sum(map(bool, decisions)) <= 10  # Under load, the server may count a hit whose reply times out.
         assert not has_failed_open(decisions)
+        await wait_for_abandoned_requests(kind)
 
     run_with_client(kind, one_shard.url, scenario)
 
@@ -177,7 +192,7 @@ def test_a_full_pool_is_not_an_outage(tmp_path: Path, monkeypatch: pytest.Monkey
         monkeypatch.chdir(tmp_path)
         Path("node").symlink_to(path)  # The path of a Unix socket must be short.
         clients = [
-            ClusterClient.from_url(node.url, max_connections=1, pool_wait_ms=500),
+            ClusterClient.from_url(node.url, max_connections=1),
             ClusterClient.from_url(node.url, max_connections=1, pool_wait_ms=1),
             redis.Redis.from_url(node.url, max_connections=1),
             redis.Redis(unix_socket_path="node", password="secret", max_connections=1),
@@ -203,6 +218,7 @@ def test_an_outage_affects_only_the_keys_of_its_shard(redis_cluster: LocalCluste
             assert sum(map(bool, await gather(kind, lambda: limiter.hit("{b}"), 5))) == 1
         finally:
             paused.call("CLIENT", "UNPAUSE")
+        await wait_for_abandoned_requests(kind)
 
     run_with_client(kind, redis_cluster.url, scenario, **give_up_after(kind, 2 * AMPLE_S))
 
@@ -212,6 +228,7 @@ def test_reaching_maxclients_is_not_an_outage(redis_node: LocalNode, kind: str) 
     async def scenario(client: Any) -> None:
         limiter = FixedWindow(client, limit=1, period=3600, on_outage="open")
         assert not has_failed_open(await gather(kind, lambda: limiter.hit("k"), 30))
+        await wait_for_abandoned_requests(kind)
 
     redis_node.call("CONFIG", "SET", "maxclients", 8)
     run_with_client(kind, redis_node.url, scenario)
@@ -257,7 +274,7 @@ def test_a_gateway_is_probed_in_the_clients_database(redis_cluster: LocalCluster
 @pytest.mark.system
 def test_requests_that_end_with_their_event_loop_still_find_a_frozen_primarys_successor() -> None:
     with LocalCluster(shards=1, replicas=1) as cluster:
-        client = TrioClusterClient.from_url(cluster.url)
+        client = TrioClusterClient.from_url(cluster.url, socket_timeout=PATIENT_S, socket_connect_timeout=PATIENT_S)
         wait_until(lambda: trio.run(client.connect).get_replicas(), "the client knows the replica")
         primary = cluster.primary_for("k")
         (replica,) = cluster.replicas_of(primary)
@@ -266,6 +283,18 @@ def test_requests_that_end_with_their_event_loop_still_find_a_frozen_primarys_su
         limiter = FixedWindow(client, limit=1, period=1, timeout=0.1)
         wait_until(lambda: not trio.run(limiter.hit, "k").degraded, "the limiter recovers")
         trio.run(client.aclose)
+
+
+@pytest.mark.system
+def test_a_blocking_call_that_is_interrupted_still_finds_a_frozen_primarys_successor() -> None:
+    with LocalCluster(shards=1, replicas=1) as cluster, ClusterClient.from_url(cluster.url) as client:
+        wait_until(lambda: client.connect().get_replicas(), "the client knows the replica")
+        (replica,) = cluster.replicas_of(primary := cluster.primary_for("k"))
+        primary.freeze()
+        limiter = FixedWindow(client, limit=1, period=1, timeout=0.1)
+        assert limiter.hit("k").degraded
+        replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+        wait_until(lambda: not limiter.hit("k").degraded, "the limiter recovers")
 
 
 def test_an_outage_is_detected_without_blocking_credentials() -> None:
@@ -277,10 +306,46 @@ def test_an_outage_is_detected_without_blocking_credentials() -> None:
     run_with_client("bundled-trio", url, lambda each: check_policies(each, PATIENT_S), credential_provider=Provider())
 
 
-def test_a_slow_server_is_an_outage(redis_node: LocalNode) -> None:
-    redis_node.slow(500)
-    with redis.Redis.from_url(redis_node.url, socket_timeout=BRIEF_S) as client:
-        assert FixedWindow(client, limit=1, period=1, on_outage="open").hit("k") == Decision(True, 0, 0, True)
+@pytest.mark.parametrize("kind", ["bundled", "bundled-trio", "redis-py", "redis-py-asyncio"])
+def test_a_slow_server_is_an_outage(redis_node: LocalNode, kind: str) -> None:
+    async def scenario(client: Any) -> None:
+        redis_node.slow(500)
+        limiter = FixedWindow(client, limit=1, period=1, on_outage="open", timeout=BRIEF_S)
+        assert await resolve(limiter.hit("k")) == Decision(True, 0, 0, True)
+        await wait_for_abandoned_requests(kind)
+
+    run_with_client(kind, redis_node.url, scenario, **give_up_after(kind, BRIEF_S))
+
+
+@pytest.mark.parametrize("kind", ["bundled", "bundled-trio", "redis-py-asyncio"])
+def test_a_late_hit_is_counted_once(redis_node: LocalNode, kind: str) -> None:
+    async def scenario(client: Any) -> None:
+        limiter = FixedWindow(client, limit=5, period=10**6, on_outage="open", timeout=4)
+        await resolve(limiter.hit("k"))
+        redis_node.call("CLIENT", "PAUSE", 600, "WRITE")
+        assert (await resolve(limiter.hit("k"))).remaining == 3
+        await wait_for_abandoned_requests(kind)
+
+    run_with_client(kind, redis_node.url, scenario)
+
+
+@pytest.mark.system
+def test_abandoned_requests_are_bounded(one_shard: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(drivers, "RUNNING_MAX", 3)
+    (node,) = one_shard.nodes
+
+    async def scenario(client: Any) -> None:
+        patient, hasty = (FixedWindow(client, limit=20, period=10**6, timeout=each) for each in (PATIENT_S, AMPLE_S))
+        await patient.hit("bounded")
+        node.freeze()
+        try:
+            assert all(each.degraded for each in await gather("trio", lambda: hasty.hit("bounded"), 10))
+        finally:
+            node.thaw()
+        await wait_for_abandoned_requests("trio")
+        assert (await patient.hit("bounded")).remaining == 20 - 2 - 3
+
+    run_with_client("bundled-trio", one_shard.url, scenario)
 
 
 @pytest.mark.system
@@ -296,6 +361,7 @@ def test_a_client_with_a_longer_timeout_still_finds_a_frozen_primarys_successor(
             while (await limiter.hit("k")).degraded:
                 await asyncio.sleep(0)
         primary.thaw()
+        await wait_for_abandoned_requests("asyncio")
 
     with LocalCluster(shards=1, replicas=2) as cluster:
         run_with_client("redis-py-cluster-asyncio", cluster.url, scenario, socket_timeout=0.3)
@@ -388,9 +454,11 @@ def test_calls_are_not_sent_to_a_node_that_is_down(monkeypatch: pytest.MonkeyPat
     assert has_failed_open([limiter.hit("other")])
 
 
-def test_a_client_without_a_timeout_is_rejected() -> None:
-    with pytest.raises(ValueError, match="socket_timeout"):
+def test_a_client_without_a_timeout_gets_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+    base._warn_of_missing_timeout.cache_clear()
+    for _ in range(2):
         FixedWindow(redis.Redis(socket_timeout=None), limit=1, period=1)
+    assert caplog.text.count("socket_timeout") == 1
 
 
 def test_an_exception_that_the_caller_is_handling_is_not_taken_for_the_cause() -> None:
