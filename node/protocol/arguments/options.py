@@ -14,7 +14,7 @@ As in Redis, arguments are read from left to right and the first invalid one det
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from inspect import isfunction
 from typing import Any, ClassVar, Self, TypeVar, cast
@@ -51,6 +51,7 @@ class _Declaration:
     repeats: bool = False
     group: str = ""
     once: bool = False
+    alternatives: tuple[_Declaration, ...] = ()
 
 
 _Keyword = tuple[str, Any, Callable[..., Any], Takes, bool, int, int]
@@ -95,8 +96,16 @@ def repeated(word: str, parse: Callable[..., T], *, takes: Takes = 1) -> Sequenc
     return cast("Sequence[T]", _Declaration({word: None}, (), parse, takes, repeats=True))
 
 
+def any_of(first: T, *others: T) -> T:
+    """Declare options that set the same attribute, which has the default of the first.
+
+    The last one given wins. If they are `repeated`, their values are collected in the order given.
+    """
+    return cast(T, replace(cast(_Declaration, first), alternatives=cast("tuple[_Declaration, ...]", others)))
+
+
 class Options:
-    """The base class for a command's options. Options that are not given keep their defaults."""
+    """The base class for a command's options. Options that are not given keep their defaults, and are not in `vars`."""
 
     _declared: ClassVar[dict[str, _Declaration]] = {}
     _words: ClassVar[dict[bytes, _Keyword]] = {}
@@ -109,17 +118,20 @@ class Options:
         for name, each in own.items():
             # Without staticmethod, a function default would be bound as a method.
             setattr(cls, name, staticmethod(each.default) if isfunction(each.default) else each.default)
-        keywords = [(name, each, word) for name, each in cls._declared.items() for word in each.words]
+        declared = [(name, each) for name, first in cls._declared.items() for each in (first, *first.alternatives)]
+        keywords = [(name, each, word) for name, each in declared for word in each.words]
+        first_bits: dict[str, int] = {}
         cls._words = {}
         for index, (name, each, word) in enumerate(keywords):
             conflicts = 0
-            for other_index, (other_name, other, other_word) in enumerate(keywords):
-                is_repetition = other_name == name and (other_word == word or not each.takes)
+            for other_index, (_, other, other_word) in enumerate(keywords):
+                is_repetition = other is each and (other_word == word or not each.takes)
                 if each.once if is_repetition else each.group and other.group == each.group:
                     conflicts |= 1 << other_index
             tag = each.words[word]
             parse = each.parse if tag is None or each.parse is bytes else partial(each.parse, tag)
-            keyword = (name, tag, parse, each.takes, each.repeats, 1 << index, conflicts)
+            bit = first_bits.setdefault(name, 1 << index) if each.repeats else 1 << index
+            keyword = (name, tag, parse, each.takes, each.repeats, bit, conflicts)
             cls._words[word.upper().encode()] = cls._words[word.lower().encode()] = keyword
 
     @classmethod
@@ -174,6 +186,11 @@ class Options:
                     found.append(at)
                 at += takes if isinstance(takes, int) else takes([*args], at)
         return found
+
+    @classmethod
+    def is_keyword(cls, word: bytes) -> bool:
+        """Return whether an argument names one of the options."""
+        return word.upper() in cls._words
 
     @classmethod
     def rejection(cls, word: bytes) -> CommandError:

@@ -11,6 +11,7 @@ from pyredis_cluster.node.protocol.arguments import options as options_module
 from pyredis_cluster.node.protocol.arguments.numbers import parse_integer
 from pyredis_cluster.node.protocol.arguments.options import (
     Options,
+    any_of,
     as_given,
     choice,
     everything,
@@ -111,3 +112,12 @@ def test_c_and_python_parse_alike(args: list[bytes]) -> None:
         except CommandError as error:
             results.append(str(error))
     assert results[0] == results[1]
+
+
+def test_alternatives_share_an_attribute() -> None:
+    class Shared(Options):
+        last = any_of(option("A", bytes, b"", once=True), choice({"B": b"b"}, b"", once=True))
+        collected = any_of(repeated("C", as_given), repeated("D", as_given, takes=2))
+
+    options, stopped = Shared.leading(b"A a D 1 2 B C 3 D 4 5 B".split(), 0)
+    assert (options.last, options.collected, stopped) == (b"b", [(b"1", b"2"), (b"3",), (b"4", b"5")], 11)

@@ -4,71 +4,54 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self
 
 import numpy as np
-from pyredis_cluster.node.modules.api import CommandError, parse_float, parse_integer
+from pyredis_cluster.node.modules.api import (
+    CommandError,
+    Options,
+    any_of,
+    as_given,
+    choice,
+    flag,
+    option,
+    parse_float,
+    parse_integer,
+)
 
 from ..base import TIME_MAX_MS
 from .aggregation import AGGREGATORS, REDUCERS
-from .chunks import TIME
+from .chunks import TIME, Array
 from .query import Query
 from .series import CHUNK_SIZES, ENCODINGS, POLICIES, Labels, Rule, Settings
 
-Options = dict[bytes, Sequence[bytes]]
-Syntax = dict[bytes, int | Callable[[Sequence[bytes], int], int]]
-"""For each keyword, the number of its arguments, or a function that finds their end from their start."""
-
 AGGREGATORS_MAX: Final = 16
 _BAD_FILTER: Final = "TSDB: failed parsing labels"
-_LABEL_HALVES: Final = {b"-": 0, b"start": 0, b"low": 0, b"~": 1, b"mid": 1, b"+": 2, b"end": 2, b"high": 2}
+_LABEL_HALVES: Final = {"-": 0, "start": 0, "low": 0, "~": 1, "mid": 1, "+": 2, "end": 2, "high": 2}
 
 
-def _until(is_end: Callable[[bytes], bool], step: int = 1) -> Callable[[Sequence[bytes], int], int]:
-    return lambda args, start: next((at for at in range(start, len(args), step) if is_end(args[at])), len(args))
+class _SeriesOptions(Options):
+    @classmethod
+    def read(cls, args: Sequence[bytes]) -> Self:
+        """Parse all arguments, with the errors of RedisTimeSeries."""
+        options, at = cls.leading([*args], 0)
+        if at == len(args):
+            return options
+        if cls.is_keyword(args[at]) and cls.leading([*args], at)[1] == at:  # It lacks arguments.
+            raise CommandError(_cannot_parse(args[at].upper().decode()))
+        raise CommandError(f"TSDB: unknown or repeated argument '{args[at][:64].decode(errors='replace')}'")
 
 
-# redis-py sends some options after the labels. In lower case, their keywords remain available as label names.
-ALTER: Final[Syntax] = {
-    **dict.fromkeys((b"RETENTION", b"CHUNK_SIZE", b"DUPLICATE_POLICY"), 1),
-    b"IGNORE": 2,
-    b"LABELS": _until(lambda word: word in ADD or word in INCREMENT, 2),
-}
-CREATE: Final[Syntax] = {**ALTER, b"ENCODING": 1, b"COMPRESSED": 0, b"UNCOMPRESSED": 0}
-ADD: Final[Syntax] = {**CREATE, b"ON_DUPLICATE": 1}
-INCREMENT: Final[Syntax] = {**CREATE, b"TIMESTAMP": 1}
-
-_RANGE: Final[Syntax] = {
-    **dict.fromkeys((b"LATEST", b"EMPTY"), 0),
-    **dict.fromkeys((b"COUNT", b"ALIGN", b"BUCKETTIMESTAMP"), 1),
-    **dict.fromkeys((b"FILTER_BY_VALUE", b"AGGREGATION"), 2),
-    b"FILTER_BY_TS": _until(lambda word: not word.isdigit()),
-}
-_MGET: Final[Syntax] = {
-    **dict.fromkeys((b"LATEST", b"WITHLABELS"), 0),
-    **dict.fromkeys((b"SELECTED_LABELS", b"FILTER"), _until(lambda word: word.upper() in _MGET)),
-}
-_MRANGE: Final[Syntax] = {
-    **_RANGE,
-    **dict.fromkeys((b"SELECTED_LABELS", b"FILTER"), _until(lambda word: word.upper() in _MRANGE)),
-    b"WITHLABELS": 0,
-    b"GROUPBY": 3,
-}
+def _once(word: str, parse: Callable[..., Any], takes: int | Callable[[list[bytes], int], int] = 1) -> Any:
+    return option(word, parse, None, takes=takes, once=True)
 
 
-def split_options(args: Sequence[bytes], syntax: Syntax) -> Options:
-    """Return the arguments of each keyword."""
-    options: Options = {}
-    at = 0
-    while at < len(args):
-        keyword = args[at].upper()
-        if (size := syntax.get(keyword)) is None or keyword in options:
-            raise CommandError(f"TSDB: unknown or repeated argument '{args[at][:64].decode(errors='replace')}'")
-        start, at = at + 1, at + 1 + size if isinstance(size, int) else size(args, at + 1)
-        if at > len(args):
-            raise CommandError(f"TSDB: Couldn't parse {keyword.decode()}")
-        options[keyword] = args[start:at]
-    return options
+def _until(is_end: Callable[[bytes], bool], step: int = 1) -> Callable[[list[bytes], int], int]:
+    return lambda args, first: next((at for at in range(first, len(args), step) if is_end(args[at])), len(args)) - first
+
+
+def _cannot_parse(word: str) -> str:
+    return f"TSDB: Couldn't parse {word}"
 
 
 def parse_natural(text: bytes, message: str, minimum: int = 0) -> int:
@@ -86,35 +69,61 @@ def _parse_word(text: bytes, words: Collection[str], message: str) -> str:
 # Writes
 
 
-def parse_policy(text: bytes) -> str:
+def _parse_policy(text: bytes) -> str:
     return _parse_word(text, POLICIES, "TSDB: Unknown DUPLICATE_POLICY")
 
 
-def parse_settings(options: Options, defaults: Settings) -> Settings:
-    changes: dict[str, Any] = {}
-    for keyword, args in options.items():
-        match keyword:
-            case b"RETENTION":
-                changes["retention_ms"] = parse_natural(args[0], "TSDB: Couldn't parse RETENTION")
-            case b"ENCODING" | b"COMPRESSED" | b"UNCOMPRESSED":
-                name = args[0] if args else keyword
-                changes["encoding"] = _parse_word(name, ENCODINGS, "TSDB: unknown ENCODING parameter")
-            case b"CHUNK_SIZE":
-                changes["chunk_bytes"] = parse_integer(args[0], "TSDB: Couldn't parse CHUNK_SIZE")
-                if changes["chunk_bytes"] not in CHUNK_SIZES:
-                    raise CommandError("TSDB: CHUNK_SIZE value must be a multiple of 8 in the range [48 .. 1048576]")
-            case b"DUPLICATE_POLICY":
-                changes["policy"] = parse_policy(args[0])
-            case b"IGNORE":
-                changes["ignore_ms"] = parse_integer(args[0], "TSDB: Couldn't parse IGNORE")
-                changes["ignore_difference"] = parse_float(args[1], "TSDB: Couldn't parse IGNORE")
-                if changes["ignore_ms"] < 0 or changes["ignore_difference"] < 0:
-                    raise CommandError("TSDB: IGNORE arguments cannot be negative")
-            case b"LABELS":
-                if len(args) % 2 or not all(args):
-                    raise CommandError("TSDB: Couldn't parse LABELS")
-                changes["labels"] = dict(zip(args[::2], args[1::2], strict=True))
-    return defaults._replace(**changes) if changes else defaults
+def _parse_chunk_size(text: bytes) -> int:
+    if (size := parse_integer(text, _cannot_parse("CHUNK_SIZE"))) not in CHUNK_SIZES:
+        raise CommandError("TSDB: CHUNK_SIZE value must be a multiple of 8 in the range [48 .. 1048576]")
+    return size
+
+
+def _parse_ignore(duration: bytes, difference: bytes) -> tuple[int, float]:
+    limits = parse_integer(duration, _cannot_parse("IGNORE")), parse_float(difference, _cannot_parse("IGNORE"))
+    if min(limits) < 0:
+        raise CommandError("TSDB: IGNORE arguments cannot be negative")
+    return limits
+
+
+def _parse_labels(*args: bytes) -> Labels:
+    if len(args) % 2 or not all(args):
+        raise CommandError(_cannot_parse("LABELS"))
+    return dict(zip(args[::2], args[1::2], strict=True))
+
+
+def _is_end_of_labels(word: bytes) -> bool:
+    # redis-py sends some options after the labels. In lower case, their keywords remain available as label names.
+    return word.isupper() and (AddOptions.is_keyword(word) or IncrementOptions.is_keyword(word))
+
+
+class AlterOptions(_SeriesOptions):
+    retention_ms: int | None = _once("RETENTION", lambda text: parse_natural(text, _cannot_parse("RETENTION")))
+    chunk_bytes: int | None = _once("CHUNK_SIZE", _parse_chunk_size)
+    policy: str | None = _once("DUPLICATE_POLICY", _parse_policy)
+    ignore: tuple[int, float] | None = _once("IGNORE", _parse_ignore, 2)
+    labels: Labels | None = _once("LABELS", _parse_labels, _until(_is_end_of_labels, 2))
+
+    def to_settings(self, defaults: Settings) -> Settings:
+        changes = {name: value for name, value in vars(self).items() if name in Settings._fields}
+        if self.ignore:
+            changes["ignore_ms"], changes["ignore_difference"] = self.ignore
+        return defaults._replace(**changes)
+
+
+class CreateOptions(AlterOptions):
+    encoding: str | None = any_of(
+        _once("ENCODING", lambda text: _parse_word(text, ENCODINGS, "TSDB: unknown ENCODING parameter")),
+        *(choice({name: name}, None, once=True) for name in ENCODINGS),
+    )
+
+
+class AddOptions(CreateOptions):
+    on_duplicate: str | None = _once("ON_DUPLICATE", _parse_policy)
+
+
+class IncrementOptions(CreateOptions):
+    timestamp: bytes = option("TIMESTAMP", bytes, b"*", once=True)
 
 
 def parse_rule(aggregator: bytes, duration: bytes, alignment: bytes) -> Rule:
@@ -140,35 +149,52 @@ def parse_span(start: bytes, end: bytes) -> tuple[int, int]:
     )
 
 
+def _parse_aggregation(names: bytes, duration: bytes) -> tuple[tuple[str, ...], int]:
+    if names.count(b",") >= AGGREGATORS_MAX:
+        raise CommandError(f"TSDB: at most {AGGREGATORS_MAX} aggregators are allowed")
+    return tuple(map(_parse_aggregator, names.split(b","))), _parse_duration(duration)
+
+
+def _parse_label_halves(text: bytes) -> int:
+    return _LABEL_HALVES[_parse_word(text, _LABEL_HALVES, _cannot_parse("BUCKETTIMESTAMP"))]
+
+
+def _parse_values(*args: bytes) -> tuple[float, ...]:
+    return tuple(parse_float(each, _cannot_parse("FILTER_BY_VALUE")) for each in args)
+
+
+def _parse_timestamps(*args: bytes) -> Array:
+    return np.array(sorted(parse_natural(each, _cannot_parse("FILTER_BY_TS")) for each in args), TIME)
+
+
+class _RangeOptions(_SeriesOptions):
+    latest: bool = flag("LATEST", once=True)
+    count: int | None = _once("COUNT", lambda text: parse_natural(text, _cannot_parse("COUNT"), 1))
+    value_range: tuple[float, float] | None = _once("FILTER_BY_VALUE", _parse_values, 2)
+    timestamps: Array | None = _once("FILTER_BY_TS", _parse_timestamps, _until(lambda word: not word.isdigit()))
+    aggregation: tuple[tuple[str, ...], int] | None = _once("AGGREGATION", _parse_aggregation, 2)
+    align: bytes | None = _once("ALIGN", bytes.lower)
+    label_halves: int | None = _once("BUCKETTIMESTAMP", _parse_label_halves)
+    empty: bool = flag("EMPTY", once=True)
+
+    def to_query(self, start: bytes, end: bytes, *, reverse: bool) -> Query:
+        query = Query(*parse_span(start, end), reverse=reverse, latest=self.latest, empty=self.empty)
+        query.count, query.value_range, query.timestamps = self.count or query.count, self.value_range, self.timestamps
+        if self.timestamps is not None and not self.timestamps.size:
+            raise CommandError(_cannot_parse("FILTER_BY_TS"))
+        if self.aggregation:
+            query.aggregators, query.bucket_ms = self.aggregation
+            query.align_ms = 0 if self.align is None else _parse_alignment(self.align, start, end)
+            query.label_ms = query.bucket_ms * (self.label_halves or 0) // 2
+            return query
+        for word, value in ("ALIGN", self.align), ("BUCKETTIMESTAMP", self.label_halves), ("EMPTY", self.empty or None):
+            if value is not None:
+                raise CommandError(f"TSDB: {word} parameter can only be used with AGGREGATION")
+        return query
+
+
 def parse_range(args: Sequence[bytes], *, reverse: bool) -> Query:
-    return _parse_query(args[0], args[1], split_options(args[2:], _RANGE), reverse)
-
-
-def _parse_query(start: bytes, end: bytes, options: Options, reverse: bool) -> Query:
-    query = Query(*parse_span(start, end), reverse=reverse, latest=b"LATEST" in options, empty=b"EMPTY" in options)
-    if aggregation := options.get(b"AGGREGATION"):
-        if aggregation[0].count(b",") >= AGGREGATORS_MAX:
-            raise CommandError(f"TSDB: at most {AGGREGATORS_MAX} aggregators are allowed")
-        query.aggregators = tuple(map(_parse_aggregator, aggregation[0].split(b",")))
-        query.bucket_ms = _parse_duration(aggregation[1])
-    for keyword, args in options.items():
-        message = f"TSDB: Couldn't parse {keyword.decode()}"
-        match keyword:
-            case b"ALIGN" | b"BUCKETTIMESTAMP" | b"EMPTY" if not aggregation:
-                raise CommandError(f"TSDB: {keyword.decode()} parameter can only be used with AGGREGATION")
-            case b"ALIGN":
-                query.align_ms = _parse_alignment(args[0].lower(), start, end)
-            case b"BUCKETTIMESTAMP" if args[0].lower() in _LABEL_HALVES:
-                query.label_ms = query.bucket_ms * _LABEL_HALVES[args[0].lower()] // 2
-            case b"COUNT":
-                query.count = parse_natural(args[0], message, 1)
-            case b"FILTER_BY_VALUE":
-                query.value_range = parse_float(args[0], message), parse_float(args[1], message)
-            case b"FILTER_BY_TS" if args:
-                query.timestamps = np.array(sorted(parse_natural(each, message) for each in args), TIME)
-            case b"BUCKETTIMESTAMP" | b"FILTER_BY_TS":
-                raise CommandError(message)
-    return query
+    return _RangeOptions.read(args[2:]).to_query(args[0], args[1], reverse=reverse)
 
 
 def _parse_alignment(text: bytes, start: bytes, end: bytes) -> int:
@@ -209,34 +235,56 @@ class Selection:
     reducer: str = ""
 
 
+def _parse_grouping(label: bytes, keyword: bytes, reducer: bytes) -> tuple[bytes, str]:
+    if keyword.upper() != b"REDUCE":
+        raise CommandError(_cannot_parse("GROUPBY"))
+    return label, _parse_word(reducer, REDUCERS, "TSDB: Invalid reducer type")
+
+
+def _count_mget_words(args: list[bytes], first: int) -> int:
+    return _until(_MgetOptions.is_keyword)(args, first)
+
+
+def _count_mrange_words(args: list[bytes], first: int) -> int:
+    return _until(_MrangeOptions.is_keyword)(args, first)
+
+
+class _MgetOptions(_SeriesOptions):
+    latest: bool = flag("LATEST", once=True)
+    with_labels: bool = flag("WITHLABELS", once=True)
+    selected: Sequence[bytes] | None = _once("SELECTED_LABELS", as_given, _count_mget_words)
+    filters: Sequence[bytes] | None = _once("FILTER", as_given, _count_mget_words)
+
+    def to_selection(self, command: str, query: Query) -> Selection:
+        filters = _parse_filters(self.filters or ())
+        if self.selected is None:
+            return Selection(command, filters, query, None if self.with_labels else ())
+        if self.with_labels:
+            raise CommandError("TSDB: cannot accept WITHLABELS and SELECTED_LABELS together")
+        if not self.selected:
+            raise CommandError("TSDB: SELECTED_LABELS should have at least 1 parameter")
+        return Selection(command, filters, query, self.selected)
+
+
+class _MrangeOptions(_MgetOptions, _RangeOptions):
+    selected = _once("SELECTED_LABELS", as_given, _count_mrange_words)
+    filters = _once("FILTER", as_given, _count_mrange_words)
+    grouping: tuple[bytes, str] | None = _once("GROUPBY", _parse_grouping, 3)
+
+
 def parse_selection(command: str, args: Sequence[bytes]) -> Selection:
     if command == "queryindex":
         return Selection(command, _parse_filters(args))
     if command == "mget":
-        options = split_options(args, _MGET)
-        query = Query(latest=b"LATEST" in options)
-    else:
-        options = split_options(args[2:], _MRANGE)
-        query = _parse_query(args[0], args[1], options, command == "mrevrange")
-    selection = Selection(command, _parse_filters(options.get(b"FILTER", ())), query, _parse_labels(options))
-    if b"GROUPBY" in options:
-        selection.group_by, keyword, reducer = options[b"GROUPBY"]
-        if keyword.upper() != b"REDUCE":
-            raise CommandError("TSDB: Couldn't parse GROUPBY")
-        if query.width > 1:
+        mget = _MgetOptions.read(args)
+        return mget.to_selection(command, Query(latest=mget.latest))
+    options = _MrangeOptions.read(args[2:])
+    selection = options.to_selection(command, options.to_query(args[0], args[1], reverse=command == "mrevrange"))
+    if options.grouping:
+        if selection.query.width > 1:
             raise CommandError("TSDB: GROUPBY is not allowed when multiple aggregators are specified")
-        selection.reducer = _parse_word(reducer, REDUCERS, "TSDB: Invalid reducer type")
+        selection.group_by, selection.reducer = options.grouping
     return selection
-
-
-def _parse_labels(options: Options) -> Sequence[bytes] | None:
-    if (selected := options.get(b"SELECTED_LABELS")) is None:
-        return None if b"WITHLABELS" in options else ()
-    if b"WITHLABELS" in options:
-        raise CommandError("TSDB: cannot accept WITHLABELS and SELECTED_LABELS together")
-    if not selected:
-        raise CommandError("TSDB: SELECTED_LABELS should have at least 1 parameter")
-    return selected
 
 
 def _parse_filters(args: Sequence[bytes]) -> list[Filter]:

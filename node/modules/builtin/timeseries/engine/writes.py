@@ -10,8 +10,8 @@ from typing import Final
 from pyredis_cluster.node.modules.api import CommandError, Context, WritableKey, WrongTypeError, parse_float
 
 from ..base import INVALID_TIMESTAMP, TimeSeries, require_value
-from . import arguments, compaction
-from .arguments import Options, parse_natural, parse_policy, parse_settings, split_options
+from . import compaction
+from .arguments import AddOptions, AlterOptions, CreateOptions, IncrementOptions, parse_natural, parse_span
 from .series import Series, Settings
 
 _DEFAULTS: Final = Settings()
@@ -20,7 +20,7 @@ _INVALID_INCREMENT: Final = "TSDB: invalid increase/decrease value"
 
 
 def create(key: WritableKey[TimeSeries], args: Sequence[bytes]) -> None:
-    settings = parse_settings(split_options(args, arguments.CREATE), _DEFAULTS)
+    settings = CreateOptions.read(args).to_settings(_DEFAULTS)
     try:
         exists = key.get() is not None
     except WrongTypeError:
@@ -32,15 +32,14 @@ def create(key: WritableKey[TimeSeries], args: Sequence[bytes]) -> None:
 
 def alter(key: WritableKey[TimeSeries], args: Sequence[bytes]) -> None:
     stored = require_value(key)
-    stored.series.alter(parse_settings(split_options(args, arguments.ALTER), stored.series.settings))
+    stored.series.alter(AlterOptions.read(args).to_settings(stored.series.settings))
     key.set(stored)
 
 
 def add(context: Context, key: WritableKey[TimeSeries], time_ms: int, value: float, args: Sequence[bytes]) -> int:
-    options = split_options(args, arguments.ADD)
-    policy = parse_policy(options[b"ON_DUPLICATE"][0]) if b"ON_DUPLICATE" in options else None
+    options = AddOptions.read(args)
     request = b"TS.ADD", key.name, b"%d" % time_ms, b"%r" % value, *args
-    return _create_or_write(context, key, options, request, time_ms, value, policy)
+    return _create_or_write(context, key, options, request, time_ms, value, options.on_duplicate)
 
 
 def add_to_existing(context: Context, key: WritableKey[TimeSeries], time_ms: int, value: float) -> int:
@@ -53,9 +52,8 @@ def increment(
 ) -> int:
     if not isfinite(amount := parse_float(text, _INVALID_INCREMENT)):
         raise CommandError(_INVALID_INCREMENT)
-    options = split_options(args, arguments.INCREMENT)
-    [timestamp] = options.pop(b"TIMESTAMP", [b"*"])
-    time_ms = context.now_ms if timestamp == b"*" else parse_natural(timestamp, INVALID_TIMESTAMP)
+    options = IncrementOptions.read(args)
+    time_ms = context.now_ms if options.timestamp == b"*" else parse_natural(options.timestamp, INVALID_TIMESTAMP)
     value = 0.0
     if (stored := key.get()) is not None and (samples := stored.series.samples).values:
         if time_ms < samples.last_ms:
@@ -63,13 +61,15 @@ def increment(
         if isnan(value := samples.values[-1]):
             raise CommandError("TSDB: cannot increment/decrement NaN value")
     value = _check_overflow(value + amount if command == b"TS.INCRBY" else value - amount)
-    others = [word for keyword, words in options.items() for word in (keyword, *words)]
-    request = command, key.name, text, b"TIMESTAMP", b"%d" % time_ms, *others
+    if found := IncrementOptions.locate(args, 0, "timestamp"):  # It stays in its place, where it may end the labels.
+        request = command, key.name, text, *args[: found[0]], b"%d" % time_ms, *args[found[0] + 1 :]
+    else:
+        request = command, key.name, text, b"TIMESTAMP", b"%d" % time_ms, *args
     return _create_or_write(context, key, options, request, time_ms, value, "last")
 
 
 def delete(context: Context, key: WritableKey[TimeSeries], start: bytes, end: bytes) -> int:
-    from_ms, to_ms = arguments.parse_span(start, end)
+    from_ms, to_ms = parse_span(start, end)
     series = (stored := require_value(key)).series
     count = series.samples.count(max(from_ms, series.retained_from_ms), to_ms)
     if count and series.rules:
@@ -83,16 +83,15 @@ def delete(context: Context, key: WritableKey[TimeSeries], start: bytes, end: by
 def _create_or_write(
     context: Context,
     key: WritableKey[TimeSeries],
-    options: Options,
+    options: CreateOptions,
     request: Sequence[bytes],
     time_ms: int,
     value: float,
     policy: str | None,
 ) -> int:
-    settings = parse_settings(options, _DEFAULTS)
     if (stored := key.get()) is not None:
         return _write(context, stored.series, request, time_ms, value, policy)
-    _check_timestamp(series := Series(settings), time_ms)
+    _check_timestamp(series := Series(options.to_settings(_DEFAULTS)), time_ms)
     series.put(time_ms, value)
     key.set(TimeSeries(series))
     context.replicate_as(*request)
