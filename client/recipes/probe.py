@@ -20,6 +20,7 @@ from typing import Any
 
 from pyredis_cluster.gossip.model.slots import key_slot
 
+from ..core.routing import Deployment
 from ..protocol.resp import Argument, encode_command, to_args
 from ..transport.tls import make_context
 from .errors import OUTAGES, Failure, UnavailableError, classify
@@ -75,7 +76,9 @@ def take_inherited(client: Any, key: bytes) -> bool:
 
 
 def has_fixed_address(client: Any) -> bool:
-    """Return whether this is a redis-py client for neither a cluster nor Sentinel."""
+    """Return whether a client uses neither a cluster nor Sentinel, and so has no new primary to find."""
+    if hasattr(client, "operations"):
+        return client.operations.router.topology in (Deployment.STANDALONE, Deployment.RING)
     return hasattr(client, "connection_pool") and not hasattr(client.connection_pool, "master_address")
 
 
