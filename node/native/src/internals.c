@@ -37,10 +37,10 @@ static bool check_array(void) {
     return ok;
 }
 
-/* native_append and native_clear change the size of a bytearray in place. */
+/* native_append changes the size of a bytearray in place. */
 static bool check_bytearray(void) {
-    PyObject *array = PyByteArray_FromStringAndSize("before", 6), *expected = PyBytes_FromString("new");
-    bool ok = array != NULL && expected != NULL && native_clear(array) == 0
+    PyObject *array = PyByteArray_FromStringAndSize("before", 6), *expected = PyBytes_FromString("before-new");
+    bool ok = array != NULL && expected != NULL && native_append(array, (Slice){"-", 1}, 8) == 0
         && native_append(array, (Slice){"new", 3}, 0) == 0 && PyObject_RichCompareBool(array, expected, Py_EQ) == 1;
     Py_XDECREF(array);
     Py_XDECREF(expected);

@@ -478,8 +478,6 @@ PyObject *native_take_error(void);
 #define EVENTS_MAX 256
 typedef struct {
     PyObject *reactor;
-    PyObject *stats; /* receives the counters below; NULL until the first connection is counted */
-    long long input_bytes, output_bytes, reads;
     PyObject *ready[EVENTS_MAX]; /* connections with pending output */
     size_t count;
     long long started_ns;
@@ -512,10 +510,8 @@ PyObject *native_parse_input(const ReadResult *input, Py_ssize_t *end);
 /* Step 3: run the commands and return None. Steals `commands`, which is NULL if step 2 was skipped. */
 PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize_t end);
 
-/* Append to, or empty, a client's output bytearray. A small buffer keeps its memory for the next reply, and one that must
-   grow gets `spare_bytes` more. */
+/* Append to a client's output bytearray. If it must grow, it gets `spare_bytes` more. */
 int native_append(PyObject *out, Slice string, Py_ssize_t spare_bytes);
-int native_clear(PyObject *out);
 
 /* Encode bytes objects as a RESP array of bulk strings. */
 PyObject *native_encode_array(PyObject *const *words, Py_ssize_t count);

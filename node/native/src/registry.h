@@ -76,7 +76,7 @@
 #define REACTOR_SLOTS(X) \
     X(_events_max) X(_handlers) X(_pending) X(_poller_fd) X(_working) X(before_send) X(busy_ns) \
     X(clock) X(commit_barrier) X(cycles) X(flush_or_hold) X(linger_ms) X(update_clock)
-#define OPEN_BLOCK_SLOTS(X) X(bytes_max) X(deleted) X(entries) X(id) X(ids)
+#define OPEN_BLOCK_SLOTS(X) X(bytes_max) X(deleted) X(entries) X(ids)
 #define STREAM_VALUE_SLOTS(X) X(_blocks) X(entries_added) X(last_id) X(length)
 #define RUNNER_SLOTS(X) X(_client) X(_wrote)
 #define HASH_SLOTS(X) X(encoding) X(expiries) X(fields)
@@ -210,7 +210,6 @@
     X("execution.histogram", TIME_MAX_NS) \
     X("storage.types.list.format", NODE_MAX_BYTES) \
     X("storage.codecs.rdb", OPCODE_EXPIRETIME_MS) \
-    X("storage.codecs.rdb", OPCODE_RESIZEDB) \
     X("storage.codecs.rdb", OPCODE_SLOT_INFO) \
     X("storage.codecs.rdb", QUICKLIST_NODE_PACKED) \
     X("storage.codecs.rdb", TYPE_HASH) \

@@ -18,9 +18,13 @@ from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.server import data_node as server  # noqa: F401 - binds the C extension
 from pyredis_cluster.node.storage.expiry_index import ExpiryIndex
 from pyredis_cluster.node.storage.lazy_free import LazyFree
-from pyredis_cluster.node.storage.table import CompactDict, Table
+from pyredis_cluster.node.storage.table import Table
 from pyredis_cluster.node.storage.types.hash.value import Hash
 from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet
+
+from tests.support.requirements import ROOT
+
+from .compact import build_compact_dict
 
 MB = 1 << 20
 IS_SANITIZED = "libasan" in os.environ.get("LD_PRELOAD", "")
@@ -83,7 +87,9 @@ def _defragment(root: object, between_steps: Callable[[], object] = lambda: None
 
 def short_and_long_strings_are_compacted() -> None:
     for size in (200, 1000):
-        values = [CompactDict(zip(_strings(n, 3), _strings(-n, 3, size), strict=True)) for n in range(10_000)][::5]
+        values = [build_compact_dict(zip(_strings(n, 3), _strings(-n, 3, size), strict=True)) for n in range(10_000)][
+            ::5
+        ]
         _assert_compacts(values)
         assert all(
             dict(value.items()) == dict(zip(_strings(5 * n, 3), _strings(-5 * n, 3, size), strict=True))
@@ -99,7 +105,7 @@ def hash_fields_and_ttls_are_compacted() -> None:
     for key in set(keys) - set(keys[::5]):
         value.fields.pop(key)
         index.discard(key)
-    _assert_compacts([CompactDict([(b"hash", value)]), index])
+    _assert_compacts([build_compact_dict([(b"hash", value)]), index])
     assert dict(value.fields.items()) == {key: key for key in keys[::5]}
     assert all(index.get(key) == 1000 for key in keys[::5])
 
@@ -111,7 +117,9 @@ def _assert_compacts(root: object) -> None:
 
 
 def python_objects_do_not_move() -> None:
-    values = [CompactDict([(b"list", deque(_strings(n, 2))), (b"bytes", bytearray(900))]) for n in range(5000)][::5]
+    values = [build_compact_dict([(b"list", deque(_strings(n, 2))), (b"bytes", bytearray(900))]) for n in range(5000)][
+        ::5
+    ]
     before = [[*map(id, (*value.values(), *value[b"list"]))] for value in values]
     _defragment(values)
     assert [[*map(id, (*value.values(), *value[b"list"]))] for value in values] == before
@@ -161,8 +169,8 @@ def write_past_the_end() -> None:
 
 def _run(scenario: Callable[[], None]) -> subprocess.CompletedProcess[str]:
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONMALLOC"}
-    command = [sys.executable, "-P", __file__, scenario.__name__]
-    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    command = [sys.executable, "-m", "tests.node.native.test_allocator", scenario.__name__]
+    return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize(

@@ -11,12 +11,13 @@ from hypothesis import strategies as st
 from pyredis_cluster.node.protocol.arguments import long_double
 from pyredis_cluster.node.protocol.errors import NotFloatError
 from pyredis_cluster.node.storage.keyspace import slots
-from pyredis_cluster.node.storage.table import CompactDict, Table
+from pyredis_cluster.node.storage.table import Table
 from pyredis_cluster.node.storage.types.hyperloglog import value as hyperloglog
 from pyredis_cluster.node.storage.types.sorted_set import geohash
 from pyredis_cluster.node.storage.types.sorted_set.score_index import ScoreIndex
 from pyredis_cluster.node.storage.types.string import bits
 
+from .compact import build_compact_dict
 from .pure_python import in_python
 
 pytestmark = pytest.mark.c_extension
@@ -147,7 +148,7 @@ def test_geohashes_match(point: geohash.Point, score: float) -> None:
     prefix=st.sampled_from([b"", b"a", b"ab"]),
 )
 def test_slot_scans_match(contents: list[tuple[bool, list[bytes]]], cursor: int, count: int, prefix: bytes) -> None:
-    dicts = [(is_large, CompactDict((key, b"") for key in keys)) for is_large, keys in contents]
+    dicts = [(is_large, build_compact_dict((key, b"") for key in keys)) for is_large, keys in contents]
     mappings = [Table(keys) if is_large else keys for is_large, keys in dicts]
     arguments = mappings, cursor, count, len(mappings), prefix
     assert slots.scan_slots(*arguments) == PYTHON_SLOTS.scan_slots(*arguments)

@@ -752,34 +752,11 @@ static PyObject *iterate_keys(PyObject *self) {
     return iterate(self, native_key_of);
 }
 
-static int add_pairs(PyObject *self, PyObject *pairs) {
-    PyObject *iterator = PyObject_GetIter(pairs), *pair;
-    while (iterator != NULL && (pair = PyIter_Next(iterator)) != NULL) {
-        bool is_pair = PyTuple_CheckExact(pair) && PyTuple_GET_SIZE(pair) == 2;
-        if (!is_pair) {
-            PyErr_SetString(PyExc_TypeError, "expected CompactDict(iterable of (key, value) tuples)");
-        } else {
-            assign(self, PyTuple_GET_ITEM(pair, 0), PyTuple_GET_ITEM(pair, 1));
-        }
-        Py_DECREF(pair);
-        if (PyErr_Occurred()) {
-            break;
-        }
-    }
-    Py_XDECREF(iterator);
-    return PyErr_Occurred() ? -1 : 0;
-}
-
 static PyObject *new_dict(PyTypeObject *type, PyObject *args, PyObject *kwargs) {
-    PyObject *pairs = NULL;
-    if (kwargs != NULL || !PyArg_ParseTuple(args, "|O", &pairs)) {
-        return PyErr_Format(PyExc_TypeError, "expected CompactDict(iterable of (key, value) tuples)");
+    if (kwargs != NULL || PyTuple_GET_SIZE(args) != 0) {
+        return PyErr_Format(PyExc_TypeError, "CompactDict() takes no arguments");
     }
-    PyObject *result = (PyObject *)native_compact_new(0, false);
-    if (result != NULL && pairs != NULL && add_pairs(result, pairs) < 0) {
-        Py_CLEAR(result);
-    }
-    return result;
+    return (PyObject *)native_compact_new(0, false);
 }
 
 static void free_dict(PyObject *self) {

@@ -39,44 +39,17 @@ static bool can_read_fast(PyObject *self) {
         && IS(FIELD(self, connection, stats), stats) && IS(FIELD(self, connection, reactor), reactor);
 }
 
-/* Return the current iteration if it belongs to this connection's reactor and statistics, else NULL. */
-static Iteration *current_iteration(PyObject *self) {
-    Iteration *iteration = native_iteration;
-    if (iteration == NULL || iteration->reactor != FIELD(self, connection, reactor)) {
-        return NULL;
-    }
-    PyObject *stats = FIELD(self, connection, stats);
-    if (iteration->stats == NULL) {
-        iteration->stats = Py_NewRef(stats);
-    }
-    return iteration->stats == stats ? iteration : NULL;
-}
-
-/* Client.count_read */
-static int count_client_read(PyObject *client, Py_ssize_t size, Py_ssize_t requests) {
-    bool failed = native_add(&FIELD(client, client, net_input_bytes), size) < 0
+/* The accounting of Connection._on_received. */
+static int count_read(PyObject *self, Py_ssize_t size, Py_ssize_t requests) {
+    PyObject *client = FIELD(self, connection, client), *stats = FIELD(self, connection, stats);
+    store_ref(&FIELD(client, client, last_interaction_ms), FIELD(FIELD(self, connection, clock), clock, monotonic_ms));
+    bool failed = native_add(&FIELD(stats, stats, net_input_bytes), size) < 0
+        || native_add(&FIELD(stats, stats, reads_processed), 1) < 0
+        || native_add(&FIELD(client, client, net_input_bytes), size) < 0
         || native_add(&FIELD(client, client, reads_processed), 1) < 0
         || native_add(&FIELD(client, client, pipelines), requests > 0) < 0
         || native_add(&FIELD(client, client, pipelined_commands), requests) < 0;
     return failed ? -1 : 0;
-}
-
-static int count_read(PyObject *self, Py_ssize_t size) {
-    Iteration *iteration = current_iteration(self);
-    PyObject *stats = FIELD(self, connection, stats);
-    PyObject *now_ms = FIELD(FIELD(self, connection, clock), clock, monotonic_ms);
-    if (now_ms != NULL) {
-        store(&FIELD(FIELD(self, connection, client), client, last_interaction_ms), Py_NewRef(now_ms));
-    }
-    if (iteration != NULL) {
-        iteration->input_bytes += size;
-        iteration->reads++;
-        return 0;
-    }
-    if (native_add(&FIELD(stats, stats, net_input_bytes), size) < 0) {
-        return -1;
-    }
-    return native_add(&FIELD(stats, stats, reads_processed), 1);
 }
 
 /* Run commands on the connection's dispatcher, which may be a gateway's. Returns how many were run. */
@@ -142,15 +115,12 @@ static int schedule_flush(PyObject *self) {
         || (!is_pending && FIELD(self, connection, close_after_reply) != Py_True)) {
         return 0;
     }
-    Iteration *iteration = current_iteration(self);
-    if (iteration != NULL && iteration->count < EVENTS_MAX && !iteration->is_flushing) {
+    Iteration *iteration = native_iteration;
+    PyObject *reactor = FIELD(self, connection, reactor);
+    if (iteration != NULL && iteration->reactor == reactor && iteration->count < EVENTS_MAX
+        && !iteration->is_flushing) {
         iteration->ready[iteration->count++] = Py_NewRef(self);
         return 0;
-    }
-    PyObject *reactor = FIELD(self, connection, reactor);
-    PyObject *pending = FIELD(reactor, reactor, _pending);
-    if (FIELD(reactor, reactor, _working) == Py_True && pending != NULL && PyDict_CheckExact(pending)) {
-        return PyDict_SetItem(pending, self, Py_None);
     }
     return status_of(native_call(reactor, name_schedule, self, NULL));
 }
@@ -197,7 +167,7 @@ static PyObject *process_input(PyObject *self, PyObject *commands, Slice rest, P
         result = hand_to_python(self, commands, size);
     } else if (needs_python == 0) {
         Py_INCREF(self);
-        int failed = count_read(self, size) < 0 || count_client_read(client, size, PyList_GET_SIZE(commands)) < 0
+        int failed = count_read(self, size, PyList_GET_SIZE(commands)) < 0
             || (PyList_GET_SIZE(commands) > 0 && run(self, commands) < 0) || schedule_flush(self) < 0;
         Py_DECREF(self);
         result = failed ? NULL : Py_NewRef(Py_None);
@@ -298,13 +268,8 @@ static PyObject *finish_flush(PyObject *self, PyObject *out, Py_ssize_t sent) {
     if (!is_done) {
         return call_stealing(self, name__on_sent, PyLong_FromSsize_t(sent));
     }
-    Iteration *iteration = current_iteration(self);
-    if (iteration != NULL) {
-        iteration->output_bytes += sent;
-    } else if (native_add(&FIELD(FIELD(self, connection, stats), stats, net_output_bytes), sent) < 0) {
-        return NULL;
-    }
-    if (native_add(&FIELD(client, client, net_output_bytes), sent) < 0 || native_clear(out) < 0) {
+    if (native_add(&FIELD(FIELD(self, connection, stats), stats, net_output_bytes), sent) < 0
+        || native_add(&FIELD(client, client, net_output_bytes), sent) < 0 || PyByteArray_Resize(out, 0) < 0) {
         return NULL;
     }
     Py_RETURN_NONE;

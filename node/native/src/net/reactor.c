@@ -138,16 +138,6 @@ static int flush_iteration(PyObject *self, Iteration *iteration) {
     return result;
 }
 
-static int count_traffic(const Iteration *iteration) {
-    PyObject *stats = iteration->stats;
-    return stats == NULL ? 0
-        : native_add(&FIELD(stats, stats, net_input_bytes), iteration->input_bytes) < 0
-            || native_add(&FIELD(stats, stats, net_output_bytes), iteration->output_bytes) < 0
-            || native_add(&FIELD(stats, stats, reads_processed), iteration->reads) < 0
-        ? -1
-        : 0;
-}
-
 typedef struct {
     const struct epoll_event *at;
     int count;
@@ -299,9 +289,6 @@ static int run_iteration(PyObject *self, const Events *events, Iteration *iterat
     if (result == 0) {
         result = flush_iteration(self, iteration);
     }
-    if (result == 0) {
-        result = count_traffic(iteration);
-    }
     store(&FIELD(self, reactor, _working), Py_NewRef(Py_False));
     return result;
 }
@@ -309,8 +296,6 @@ static int run_iteration(PyObject *self, const Events *events, Iteration *iterat
 static int drain(PyObject *self, const Events *events) {
     Iteration iteration;
     iteration.reactor = self;
-    iteration.stats = NULL;
-    iteration.input_bytes = iteration.output_bytes = iteration.reads = 0;
     iteration.count = 0;
     iteration.started_ns = native_now_ns();
     iteration.is_flushing = false;
@@ -321,7 +306,6 @@ static int drain(PyObject *self, const Events *events) {
     for (size_t i = 0; i < iteration.count; i++) {
         Py_DECREF(iteration.ready[i]);
     }
-    Py_XDECREF(iteration.stats);
     return result;
 }
 
@@ -360,47 +344,27 @@ PyObject *reactor__drain(PyObject *self, PyObject *list) {
     Py_RETURN_NONE;
 }
 
-/* Totals over several iterations. */
-typedef struct {
-    long long cycles, busy_ns;
-    int events_max; /* events per poll, adapted to the duration of the last iteration */
-} Totals;
-
-static void record_iteration(Totals *totals, long long took_ns) {
-    totals->cycles++;
-    totals->busy_ns += took_ns;
-    if (took_ns > constants.DRAIN_TARGET_NS) {
-        totals->events_max = totals->events_max / 2 > constants.EVENTS_PER_POLL_MIN ? totals->events_max / 2
-                                                                                    : constants.EVENTS_PER_POLL_MIN;
-    } else if (totals->events_max < constants.EVENTS_PER_POLL) {
-        totals->events_max =
-            2 * totals->events_max < constants.EVENTS_PER_POLL ? 2 * totals->events_max : constants.EVENTS_PER_POLL;
-    }
-}
-
-static int store_totals(PyObject *self, const Totals *totals) {
-    PyObject *events_max = PyLong_FromLong(totals->events_max);
-    if (events_max == NULL) {
-        return -1;
-    }
-    store(&FIELD(self, reactor, _events_max), events_max);
-    return native_add(&FIELD(self, reactor, cycles), totals->cycles) < 0
-            || native_add(&FIELD(self, reactor, busy_ns), totals->busy_ns) < 0
-        ? -1
-        : 0;
+/* Count an iteration, and adapt the number of events per poll to its duration. */
+static int record_iteration(PyObject *self, long long took_ns) {
+    Py_ssize_t events_max = int_of(FIELD(self, reactor, _events_max));
+    events_max = took_ns > constants.DRAIN_TARGET_NS ? Py_MAX(events_max / 2, constants.EVENTS_PER_POLL_MIN)
+                                                     : Py_MIN(events_max * 2, constants.EVENTS_PER_POLL);
+    bool failed = native_store_number(&FIELD(self, reactor, _events_max), events_max) < 0
+        || native_add(&FIELD(self, reactor, cycles), 1) < 0 || native_add(&FIELD(self, reactor, busy_ns), took_ns) < 0;
+    return failed ? -1 : 0;
 }
 
 PyObject *reactor__iterate_until(PyObject *self, PyObject *until_ns) {
     int epoll_fd = int_of(FIELD(self, reactor, _poller_fd));
     long long until = PyLong_AsLongLong(until_ns);
     int linger_ms = int_of(FIELD(self, reactor, linger_ms));
-    Totals totals = {.events_max = int_of(FIELD(self, reactor, _events_max))};
     bool is_idle = false, is_due = false;
     while (!is_idle && !is_due && !PyErr_Occurred()) {
         struct epoll_event at[EVENTS_MAX];
         Events events = {.at = at};
+        int events_max = int_of(FIELD(self, reactor, _events_max));
         Py_BEGIN_ALLOW_THREADS
-        events.count = epoll_wait(epoll_fd, at, totals.events_max, linger_ms);
+        events.count = epoll_wait(epoll_fd, at, events_max, linger_ms);
         Py_END_ALLOW_THREADS
         if (events.count < 0 && errno != EINTR) {
             return PyErr_SetFromErrno(PyExc_OSError);
@@ -415,8 +379,10 @@ PyObject *reactor__iterate_until(PyObject *self, PyObject *until_ns) {
             return NULL;
         }
         long long ended_ns = native_now_ns();
-        record_iteration(&totals, ended_ns - started_ns);
+        if (record_iteration(self, ended_ns - started_ns) < 0) {
+            return NULL;
+        }
         is_due = ended_ns > until;
     }
-    return PyErr_Occurred() || store_totals(self, &totals) < 0 ? NULL : PyBool_FromLong(!is_idle);
+    return PyErr_Occurred() ? NULL : PyBool_FromLong(!is_idle);
 }

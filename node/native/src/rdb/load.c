@@ -335,15 +335,7 @@ static bool read_opcode(Loader *loader, PyObject **expiry_ms) {
         in->at += 1 + sizeof when_ms;
         return true;
     }
-    int lengths = opcode == constants.OPCODE_SLOT_INFO ? 3 : opcode == constants.OPCODE_RESIZEDB ? 2 : 0;
-    const unsigned char *start = in->at++;
-    uint64_t length;
-    bool passed = lengths > 0;
-    for (int i = 0; passed && i < lengths; i++) {
-        passed = native_read_rdb_length(in, &length);
-    }
-    in->at = passed ? in->at : start;
-    return passed;
+    return false;
 }
 
 /* Read one entry. Returns false, with the position unchanged, if Python must continue. */

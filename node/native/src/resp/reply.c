@@ -76,8 +76,6 @@ static PyObject *bulk(PyObject *module, PyObject *value) {
     return data != NULL ? native_bulk(data, size) : NULL;
 }
 
-#define OUTPUT_KEPT_BYTES 256
-
 /* Whether a bytearray can be resized in place: it has no exported buffers and no deleted prefix. This relies on CPython
    internals, which native_check_internals verifies. */
 static inline bool is_simple(const PyByteArrayObject *bytes) {
@@ -93,16 +91,6 @@ int native_append(PyObject *out, Slice string, Py_ssize_t spare_bytes) {
     Py_SET_SIZE(bytes, size);
     memcpy(PyByteArray_AS_STRING(out) + before, string.data, (size_t)string.size);
     PyByteArray_AS_STRING(out)[size] = '\0';
-    return 0;
-}
-
-int native_clear(PyObject *out) {
-    PyByteArrayObject *bytes = (PyByteArrayObject *)out;
-    if (!is_simple(bytes) || bytes->ob_alloc > OUTPUT_KEPT_BYTES) {
-        return PyByteArray_Resize(out, 0);
-    }
-    Py_SET_SIZE(bytes, 0);
-    bytes->ob_start[0] = '\0';
     return 0;
 }
 
@@ -268,8 +256,6 @@ static PyObject *scored_array(PyObject *module, PyObject *const *args, Py_ssize_
     _PyBytes_Resize(&reply, at - PyBytes_AS_STRING(reply));
     return reply;
 }
-
-#define PACKED_HEADER_MAX_BYTES 5
 
 unsigned char *native_put_packed_header(unsigned char *at, size_t count, unsigned char small, size_t small_max,
                                         unsigned char large) {

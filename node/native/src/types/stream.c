@@ -15,8 +15,6 @@
 #define DIGITS_MAX 20
 #define ID_TEXT_MAX_BYTES (2 * DIGITS_MAX + 1)
 #define INTEGERS_MAX_BYTES 64              /* five integers of 9 bytes, each with a back length */
-#define NEAR 4096
-#define NEAR_ENTRY_MAX_BYTES 17            /* flags (2), two ID deltas and two counts (3 each), and a margin */
 #define SAME_FIELDS 2
 #define DELETED 1
 
@@ -392,16 +390,12 @@ PyObject *stream_value_append(PyObject *self, PyObject *const *args, Py_ssize_t 
     for (Py_ssize_t i = 0; i < elements; i++) {
         string += PyBytes_Size(PyTuple_GET_ITEM(args[1], i));
     }
-    Id id, block_id;
     if (PyErr_Occurred() || added == PY_SSIZE_T_MAX || used + string >= constants.DATA_MAX_BYTES
-        || (bytes_max && used + string >= bytes_max) || (entries_max && held >= entries_max) || !read_id(args[0], &id)
-        || !read_id(FIELD(block, open_block, id), &block_id)) {
+        || (bytes_max && used + string >= bytes_max) || (entries_max && held >= entries_max)) {
         PyErr_Clear();
         return native_fallback_args(ORIGINAL(stream_value_append), self, args, count);
     }
-    /* An ID close to the block's ID has shorter deltas. */
-    bool is_near = id.ms - block_id.ms < NEAR && id.sequence - block_id.sequence < NEAR;
-    used += string + (is_near ? NEAR_ENTRY_MAX_BYTES : constants.ENTRY_MAX_BYTES)
+    used += string + constants.ENTRY_MAX_BYTES
         + elements * (string <= constants.SHORT_MAX_BYTES ? constants.SHORT_OVERHEAD : constants.LONG_OVERHEAD);
     if (PyList_Append(ids, args[0]) < 0 || PyList_Append(entries, args[1]) < 0
         || native_store_number(&FIELD(block, open_block, bytes_max), used) < 0
