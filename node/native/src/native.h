@@ -2,7 +2,7 @@
 
    Most functions here override a Python method and implement only its common case, the fast path. In any other case
    they call the Python method, before changing anything. A `bool *fast_path` parameter reports which of the two
-   applies.
+   applies. Arguments are checked, but the slots of our own classes are trusted to have their annotated types.
 
    Commands and policies belong in Python. The exceptions are inner loops that C repeats for speed: writes to packed
    collections, GEOSEARCH, BITOP and HyperLogLog. Tests compare both versions.
@@ -308,11 +308,8 @@ bool native_read_bound(PyObject *tuple, Scored *bound, bool *inclusive);
 
 /* -- Keys of a database */
 
-/* Return the CompactDict or Table of the key's hash slot (borrowed), or NULL if it is of another type. */
+/* Return the CompactDict or Table of the key's hash slot (borrowed), or NULL if the key is not bytes. */
 PyObject *native_slot_mapping(PyObject *database, PyObject *key);
-
-/* The same without the type check, which could cause a cache miss. */
-PyObject *native_slot_item(PyObject *database, PyObject *key);
 
 /* Fill `entry` and return true if the key exists. `*fast_path` is false if the key may have expired. */
 bool native_lookup(PyObject *database, PyObject *key, Entry *entry, bool *fast_path);
@@ -372,15 +369,13 @@ CompactDict *native_compact_for_key(PyObject *mapping, PyObject *key);
 CompactDict *native_partition_at(PyObject *mapping, size_t index, bool *is_repeated);
 
 /* Return the value, or NULL without an exception if the key does not exist. */
-PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path);
+PyObject *native_mapping_get(PyObject *mapping, PyObject *key);
 
-/* mapping[key] = value. Arguments and result are those of native_compact_store. */
-int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool flat_only, PyObject **before,
-                       bool *fast_path);
+/* mapping[key] = value, for a bytes key. Arguments and result are those of native_compact_store. */
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool flat_only, PyObject **before);
 
 /* The same with a prepared entry, for a CompactDict or Table only. */
-int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool flat_only, PyObject **before,
-                         bool *fast_path);
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool flat_only, PyObject **before);
 
 /* Whether one more entry fits without converting a dict to a Table. */
 static inline bool native_mapping_has_capacity(PyObject *mapping) {
@@ -570,7 +565,6 @@ extern PyMethodDef native_lua_functions[];
 extern PyMethodDef native_slab_functions[];
 extern PyMethodDef native_packed_functions[];
 extern PyMethodDef native_parse_functions[], native_permit_functions[], native_prefetch_functions[];
-extern PyMethodDef native_slot_functions[];
 extern PyMethodDef native_stream_functions[];
 
 #endif

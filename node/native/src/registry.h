@@ -192,7 +192,6 @@
     X("storage.keyspace.accesses", METADATA_MAX) \
     X("storage.keyspace.accesses", TICK_SHIFT) \
     X("execution.memory.eviction", LARGE_BYTES) \
-    X("storage.keyspace.database", SLOT_COUNT) \
     X("storage.keyspace.database", SLOT_DICT_MAX_ENTRIES) \
     X("execution.client", CLIENT_CLOSING) \
     X("execution.client", CLIENT_BLOCKED) \
@@ -205,7 +204,6 @@
     X("networking.reactor", STALL_NS) \
     X("networking.reactor", EVENTS_PER_POLL) \
     X("networking.reactor", EVENTS_PER_POLL_MIN) \
-    X("execution.histogram", BUCKETS) \
     X("execution.histogram", STEP_BITS) \
     X("execution.histogram", TIME_MAX_NS) \
     X("storage.types.list.format", NODE_MAX_BYTES) \

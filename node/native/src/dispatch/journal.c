@@ -3,11 +3,6 @@
 
 #include "../native.h"
 
-static bool is_active(PyObject *journal) {
-    PyObject *subscribers = IS(journal, journal) ? FIELD(journal, journal, subscribers) : NULL;
-    return subscribers != NULL && PyList_CheckExact(subscribers) && FIELD(journal, journal, active) == Py_True;
-}
-
 /* Return the backlog (borrowed) if it is the journal's only subscriber, else NULL. */
 static PyObject *sole_backlog(PyObject *journal) {
     PyObject *subscribers = FIELD(journal, journal, subscribers);
@@ -15,18 +10,7 @@ static PyObject *sole_backlog(PyObject *journal) {
         return NULL;
     }
     PyObject *backlog = PyList_GET_ITEM(subscribers, 0);
-    PyObject *tail = IS(backlog, backlog) ? FIELD(backlog, backlog, _tail) : NULL;
-    return tail != NULL && PyByteArray_CheckExact(tail) && FIELD(backlog, backlog, _on_data) != NULL ? backlog : NULL;
-}
-
-/* Append a command to the backlog and return its size, or 0 if it does not fit in the last block. */
-static Py_ssize_t append(PyObject *backlog, PyObject *entry) {
-    PyObject *block = FIELD(backlog, backlog, _block_bytes);
-    Py_ssize_t block_bytes = block == NULL ? 0 : PyLong_AsSsize_t(block);
-    if (block_bytes == -1 && PyErr_Occurred()) {
-        return -1;
-    }
-    return native_append_command(FIELD(backlog, backlog, _tail), entry, block_bytes);
+    return IS(backlog, backlog) ? backlog : NULL;
 }
 
 static int wake_readers(PyObject *backlog) {
@@ -40,7 +24,9 @@ static int wake_readers(PyObject *backlog) {
 /* Encode a command and pass it to each subscriber. */
 static int emit(PyObject *journal, PyObject *index, PyObject *entry) {
     PyObject *backlog = sole_backlog(journal);
-    Py_ssize_t size = backlog == NULL ? 0 : append(backlog, entry);
+    Py_ssize_t size = backlog == NULL
+        ? 0
+        : native_append_command(FIELD(backlog, backlog, _tail), entry, int_of(FIELD(backlog, backlog, _block_bytes)));
     if (size > 0) {
         return native_add(&FIELD(journal, journal, offset), size) < 0 ? -1 : wake_readers(backlog);
     }
@@ -52,9 +38,7 @@ static int emit(PyObject *journal, PyObject *index, PyObject *entry) {
     PyObject *offset = Py_XNewRef(FIELD(journal, journal, offset));
     for (Py_ssize_t i = 0; result == 0 && i < PyList_GET_SIZE(subscribers); i++) {
         PyObject *stack[] = {PyList_GET_ITEM(subscribers, i), data, offset, index, entry};
-        PyObject *returned = PyObject_VectorcallMethod(name_journal_entry, stack, 5, NULL);
-        result = returned == NULL ? -1 : 0;
-        Py_XDECREF(returned);
+        result = status_of(PyObject_VectorcallMethod(name_journal_entry, stack, 5, NULL));
     }
     Py_XDECREF(offset);
     Py_DECREF(subscribers);
@@ -66,7 +50,8 @@ PyObject *journal_append(PyObject *self, PyObject *const *args, Py_ssize_t count
     if (count != 2) {
         return PyErr_Format(PyExc_TypeError, "expected append(database, args)");
     }
-    PyObject *held = is_active(self) && PyList_CheckExact(args[1]) ? FIELD(self, journal, held) : NULL;
+    PyObject *held =
+        FIELD(self, journal, active) == Py_True && PyList_CheckExact(args[1]) ? FIELD(self, journal, held) : NULL;
     int result;
     if (held == Py_None && int_of(args[0]) == int_of(FIELD(self, journal, database))) {
         result = emit(self, args[0], args[1]);

@@ -38,7 +38,7 @@ static Py_ssize_t begin(PyObject *database, PyObject *const *keys, Py_ssize_t gi
     Py_ssize_t count = 0;
     for (Py_ssize_t i = 0; i < given; i++) {
         if (PyBytes_CheckExact(keys[i])) {
-            count = add(lookups, count, keys[i], native_slot_item(database, keys[i]));
+            count = add(lookups, count, keys[i], native_slot_mapping(database, keys[i]));
         }
     }
     return count;

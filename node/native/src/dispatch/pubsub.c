@@ -14,10 +14,8 @@ static bool can_append_directly(PyObject *client, Py_ssize_t size) {
     }
     bool must_defer =
         FIELD(client, client, running) != Py_False && (PyLong_AsLong(flags) & constants.CLIENT_RECEIVES_PUSHES);
-    PyObject *out = FIELD(client, client, out), *reactor = FIELD(connection, connection, reactor);
-    return !must_defer && out != NULL && PyByteArray_CheckExact(out)
-        && PyObject_Size(FIELD(connection, connection, messages)) == 0 && IS(reactor, reactor)
-        && FIELD(reactor, reactor, _working) == Py_True;
+    return !must_defer && PyObject_Size(FIELD(connection, connection, messages)) == 0
+        && FIELD(FIELD(connection, connection, reactor), reactor, _working) == Py_True;
 }
 
 /* Return the message as a RESP3 push (borrowed). It is created once and cached in `*pushed`. */

@@ -84,34 +84,19 @@ static PyObject *key_slot_function(PyObject *module, PyObject *key) {
     return PyLong_FromUnsignedLong(native_key_slot(key));
 }
 
-PyObject *native_slot_item(PyObject *database, PyObject *key) {
-    PyObject *slots = FIELD(database, database, slots);
-    if (!PyBytes_CheckExact(key) || slots == NULL || !PyList_CheckExact(slots)
-        || PyList_GET_SIZE(slots) != constants.SLOT_COUNT) {
-        return NULL;
-    }
-    return PyList_GET_ITEM(slots, native_key_slot(key));
-}
-
 PyObject *native_slot_mapping(PyObject *database, PyObject *key) {
-    PyObject *keys = native_slot_item(database, key);
-    return is_compact(keys) || IS(keys, table) ? keys : NULL;
+    return PyBytes_CheckExact(key) ? PyList_GET_ITEM(FIELD(database, database, slots), native_key_slot(key)) : NULL;
 }
 
-/* Whether the key has no TTL or expires in the future. False if unsure. */
+/* Whether the key has no TTL or expires in the future. */
 static bool is_unexpired(PyObject *database, const Entry *entry) {
-    if (!entry->has_expiry) {
-        return true;
-    }
-    PyObject *keyspace = FIELD(database, database, keyspace);
-    PyObject *clock = IS(keyspace, keyspace) ? FIELD(keyspace, keyspace, clock) : NULL;
-    PyObject *now = IS(clock, clock) ? FIELD(clock, clock, unix_ms) : NULL;
-    return now != NULL && PyLong_CheckExact(now) && entry->expiry_ms > int_of(now);
+    PyObject *clock = FIELD(FIELD(database, database, keyspace), keyspace, clock);
+    return !entry->has_expiry || entry->expiry_ms > int_of(FIELD(clock, clock, unix_ms));
 }
 
 bool native_lookup(PyObject *database, PyObject *key, Entry *entry, bool *fast_path) {
     native_before_lookup(database, key);
-    const CompactDict *keys = native_compact_for_key(native_slot_item(database, key), key);
+    const CompactDict *keys = native_compact_for_key(native_slot_mapping(database, key), key);
     bool is_present = keys != NULL && native_compact_find(keys, slice_of(key), PyObject_Hash(key), entry);
     *fast_path = keys != NULL && (!is_present || is_unexpired(database, entry));
     return is_present;
@@ -129,7 +114,7 @@ static PyObject *read_key(PyObject *self, PyObject *key, PyObject *original, boo
     Entry entry;
     bool is_present = native_lookup(self, key, &entry, &fast_path);
     PyObject *keyspace = FIELD(self, database, keyspace);
-    if (!fast_path || !IS(keyspace, keyspace) || (!is_present && FIELD(keyspace, keyspace, on_miss) != Py_None)) {
+    if (!fast_path || (!is_present && FIELD(keyspace, keyspace, on_miss) != Py_None)) {
         return native_fallback(original, self, key, NULL);
     }
     if (!is_present) {
@@ -163,11 +148,7 @@ PyObject *database_lookup_write(PyObject *self, PyObject *key) {
 }
 
 static KeyExpiries *expiries_of(PyObject *database) {
-    return as_key_expiries(FIELD(database, database, expires));
-}
-
-static bool has_keyspace(PyObject *database) {
-    return IS(FIELD(database, database, keyspace), keyspace);
+    return (KeyExpiries *)FIELD(database, database, expires);
 }
 
 static bool has_no_listener(PyObject *database) {
@@ -194,9 +175,6 @@ PyObject *database_mark_modified(PyObject *self, PyObject *const *args, Py_ssize
     if (count < 1 || count > 2) {
         return PyErr_Format(PyExc_TypeError, "expected modified(key, event)");
     }
-    if (!has_keyspace(self)) {
-        return native_fallback_args(ORIGINAL(database_mark_modified), self, args, count);
-    }
     if (signal_modified(self, args[0], false, count == 2 ? args[1] : NULL) < 0) {
         return NULL;
     }
@@ -206,7 +184,7 @@ PyObject *database_mark_modified(PyObject *self, PyObject *const *args, Py_ssize
 /* Return the mapping to store a key in (borrowed), or NULL if the fast path does not apply. Empty hash slots share one
    mapping, so an empty slot gets its own first. */
 static PyObject *mapping_for(PyObject *database, PyObject *key) {
-    PyObject *keys = has_keyspace(database) ? native_slot_mapping(database, key) : NULL;
+    PyObject *keys = native_slot_mapping(database, key);
     if (!is_compact(keys)) {
         return keys;
     }
@@ -230,9 +208,8 @@ static int finish_store(PyObject *database, PyObject *key, int done, PyObject *e
 static PyObject *put(PyObject *self, PyObject *key, PyObject *value, PyObject *event) {
     bool is_simple = PyBytes_CheckExact(value) || PyUnicode_CheckExact(value) || PyByteArray_CheckExact(value);
     PyObject *keys = is_simple ? mapping_for(self, key) : NULL;
-    bool fast_path = keys != NULL;
-    int done = fast_path ? native_mapping_put(keys, key, value, true, NULL, &fast_path) : PUT_SKIPPED;
-    if (!fast_path || done == PUT_SKIPPED) {
+    int done = keys != NULL ? native_mapping_put(keys, key, value, true, NULL) : PUT_SKIPPED;
+    if (done == PUT_SKIPPED) {
         PyObject *args[] = {key, value, event};
         return native_fallback_args(ORIGINAL(database_put), self, args, event == NULL ? 2 : 3);
     }
@@ -246,17 +223,13 @@ PyObject *database_put(PyObject *self, PyObject *const *args, Py_ssize_t count) 
     return put(self, args[0], args[1], count == 3 ? args[2] : NULL);
 }
 
-static bool reports_overwrites(PyObject *database) {
-    PyObject *keyspace = FIELD(database, database, keyspace);
-    return IS(keyspace, keyspace) && FIELD(keyspace, keyspace, reports_overwrites) == Py_True;
-}
-
 PyObject *database_set(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) {
         return PyErr_Format(PyExc_TypeError, "expected set(key, value)");
     }
     KeyExpiries *expires = expiries_of(self);
-    bool fast_path = expires != NULL && (has_no_listener(self) || !reports_overwrites(self));
+    bool fast_path =
+        has_no_listener(self) || FIELD(FIELD(self, database, keyspace), keyspace, reports_overwrites) != Py_True;
     if (fast_path && expires->count > 0 && !has_no_listener(self)) {
         native_lookup(self, args[0], &(Entry){0}, &fast_path);
     }
@@ -272,7 +245,7 @@ PyObject *database_set(PyObject *self, PyObject *const *args, Py_ssize_t count) 
 
 /* Remove a key that exists and has no field TTLs. */
 static int remove_key(PyObject *self, PyObject *key, bool has_expiry, PyObject *event) {
-    if (has_expiry && expiries_of(self) != NULL) {
+    if (has_expiry) {
         native_count_expiry(expiries_of(self), key, -1, NEVER_MS);
     }
     bool failed =
@@ -284,8 +257,7 @@ PyObject *database_remove(PyObject *self, PyObject *const *args, Py_ssize_t coun
     bool fast_path = false;
     Entry entry;
     bool is_present = count == 2 && native_lookup(self, args[0], &entry, &fast_path);
-    if (!is_present || !has_keyspace(self)
-        || (!native_is_flat(&entry) && PyObject_Size(FIELD(self, database, subexpires)) != 0)) {
+    if (!is_present || (!native_is_flat(&entry) && PyObject_Size(FIELD(self, database, subexpires)) != 0)) {
         return native_fallback_args(ORIGINAL(database_remove), self, args, count);
     }
     PyObject *value = native_value_of(&entry);
@@ -305,7 +277,7 @@ PyObject *database_delete(PyObject *self, PyObject *const *args, Py_ssize_t coun
     if (fast_path && !is_present) {
         Py_RETURN_FALSE;
     }
-    if (!fast_path || !native_is_flat(&entry) || !has_keyspace(self)) {
+    if (!fast_path || !native_is_flat(&entry)) {
         return native_fallback_args(ORIGINAL(database_delete), self, args, count);
     }
     return remove_key(self, args[0], entry.has_expiry, native_del_event) < 0 ? NULL : Py_NewRef(Py_True);
@@ -320,7 +292,7 @@ PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t
     }
     bool has_elements = IS(args[1], list) ? !is_zero(FIELD(args[1], list, length))
                                           : native_mapping_size(native_collection_mapping(args[1])) > 0;
-    if (!has_elements || !has_keyspace(self)) {
+    if (!has_elements) {
         return native_fallback_args(ORIGINAL(database_mark_shrunk), self, args, count);
     }
     if (signal_modified(self, args[0], false, count == 3 ? args[2] : NULL) < 0) {
@@ -328,11 +300,6 @@ PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t
     }
     Py_RETURN_NONE;
 }
-
-PyMethodDef native_slot_functions[] = {
-    {"key_slot", key_slot_function, METH_O},
-    {NULL},
-};
 
 /* -- Loading */
 
@@ -367,17 +334,17 @@ static void prefetch_entries(PyObject *database, PyObject *entries, Py_ssize_t f
 static int put_entry(PyObject *database, PyObject *item, PyObject *expired_before_ms) {
     PyObject *key = PyTuple_GET_ITEM(item, 1), *expiry_ms = PyTuple_GET_ITEM(item, 3);
     int overflow = 0;
-    bool has_expiry = expiry_ms != Py_None, fast_path;
+    bool has_expiry = expiry_ms != Py_None;
     long long when_ms = has_expiry ? PyLong_AsLongLongAndOverflow(expiry_ms, &overflow) : NEVER_MS;
     bool has_expired = expired_before_ms != Py_None && when_ms < PyLong_AsLongLong(expired_before_ms);
-    PyObject *keys = overflow != 0 || has_expired || expiries_of(database) == NULL ? NULL : mapping_for(database, key);
+    PyObject *keys = overflow != 0 || has_expired ? NULL : mapping_for(database, key);
     if (keys == NULL) {
         return 0;
     }
     Entry entry = native_entry_of(key, PyTuple_GET_ITEM(item, 2));
     entry.has_expiry = has_expiry;
     entry.expiry_ms = when_ms;
-    int done = native_mapping_store(keys, key, &entry, true, NULL, &fast_path);
+    int done = native_mapping_store(keys, key, &entry, true, NULL);
     if (done != PUT_ADDED) {
         return done == PUT_FAILED ? -1 : 0;
     }
@@ -406,6 +373,7 @@ static PyObject *put_entries(PyObject *module, PyObject *const *args, Py_ssize_t
 }
 
 PyMethodDef native_keyspace_functions[] = {
+    {"key_slot", key_slot_function, METH_O},
     {"put_entries", (PyCFunction)put_entries, METH_FASTCALL},
     {NULL},
 };

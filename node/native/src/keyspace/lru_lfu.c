@@ -51,7 +51,7 @@ typedef struct {
 static bool locate(PyObject *accesses, PyObject *database, PyObject *key, KeyInfo *info) {
     Entry entry;
     bool is_valid = IS(accesses, accesses) && IS(database, database) && PyBytes_CheckExact(key);
-    info->keys = is_valid ? native_compact_for_key(native_slot_item(database, key), key) : NULL;
+    info->keys = is_valid ? native_compact_for_key(native_slot_mapping(database, key), key) : NULL;
     if (info->keys == NULL || !native_compact_locate(info->keys, key, &info->at, &entry)) {
         return false;
     }

@@ -8,39 +8,28 @@ typedef struct {
     Py_ssize_t mask;
 } TableView;
 
+/* Returns false for another type, or a Table that lazy freeing has begun to take apart. */
 static bool open_table(PyObject *self, TableView *table) {
-    PyObject *mask = FIELD(self, table, _mask);
-    table->self = self;
-    table->partitions = FIELD(self, table, _partitions);
-    table->depths = FIELD(self, table, _depths);
-    if (mask == NULL || !PyLong_CheckExact(mask) || table->partitions == NULL || !PyList_CheckExact(table->partitions)
-        || table->depths == NULL || !PyList_CheckExact(table->depths)) {
+    if (!IS(self, table)) {
         return false;
     }
-    table->mask = PyLong_AsSsize_t(mask);
-    if (table->mask == -1 && PyErr_Occurred()) {
-        PyErr_Clear();
-        return false;
-    }
+    *table = (TableView){self, FIELD(self, table, _partitions), FIELD(self, table, _depths),
+                         int_of(FIELD(self, table, _mask))};
     return PyList_GET_SIZE(table->partitions) == table->mask + 1 && PyList_GET_SIZE(table->depths) == table->mask + 1;
 }
 
-/* Return the number of hash bits that select a partition, or -1 if it is invalid. */
+/* Return the number of hash bits that select a partition. */
 static long depth_of(const TableView *table, Py_ssize_t index) {
-    PyObject *depth = PyList_GET_ITEM(table->depths, index);
-    long bits = PyLong_CheckExact(depth) ? PyLong_AsLong(depth) : -1;
-    return bits >= 0 && bits <= constants.DEPTH_MAX ? bits : -1;
+    return int_of(PyList_GET_ITEM(table->depths, index));
 }
 
 static CompactDict *partition_at(const TableView *table, Py_ssize_t index) {
-    PyObject *partition = PyList_GET_ITEM(table->partitions, index);
-    return is_compact(partition) ? (CompactDict *)partition : NULL;
+    return (CompactDict *)PyList_GET_ITEM(table->partitions, index);
 }
 
-/* Return the index of the key's partition, or -1 if the fast path does not apply. */
+/* Return the index of the key's partition, or -1 if the key is not bytes. */
 static Py_ssize_t index_of(const TableView *table, PyObject *key) {
-    Py_ssize_t index = PyBytes_CheckExact(key) ? PyObject_Hash(key) & table->mask : -1;
-    return index >= 0 && partition_at(table, index) != NULL ? index : -1;
+    return PyBytes_CheckExact(key) ? PyObject_Hash(key) & table->mask : -1;
 }
 
 CompactDict *native_compact_for_key(PyObject *mapping, PyObject *key) {
@@ -48,7 +37,7 @@ CompactDict *native_compact_for_key(PyObject *mapping, PyObject *key) {
     if (is_compact(mapping)) {
         return PyBytes_CheckExact(key) ? (CompactDict *)mapping : NULL;
     }
-    Py_ssize_t index = IS(mapping, table) && open_table(mapping, &table) ? index_of(&table, key) : -1;
+    Py_ssize_t index = open_table(mapping, &table) ? index_of(&table, key) : -1;
     return index < 0 ? NULL : partition_at(&table, index);
 }
 
@@ -58,12 +47,10 @@ CompactDict *native_partition_at(PyObject *mapping, size_t index, bool *is_repea
     if (is_compact(mapping)) {
         return index == 0 ? (CompactDict *)mapping : NULL;
     }
-    bool exists = IS(mapping, table) && open_table(mapping, &table) && index <= (size_t)table.mask;
-    long depth = exists ? depth_of(&table, (Py_ssize_t)index) : -1;
-    if (depth < 0) {
+    if (!open_table(mapping, &table) || index > (size_t)table.mask) {
         return NULL;
     }
-    *is_repeated = index >> depth != 0;
+    *is_repeated = index >> depth_of(&table, (Py_ssize_t)index) != 0;
     return partition_at(&table, (Py_ssize_t)index);
 }
 
@@ -74,8 +61,7 @@ Py_ssize_t native_mapping_size(PyObject *mapping) {
     if (is_compact(mapping)) {
         return ((CompactDict *)mapping)->size;
     }
-    PyObject *size = IS(mapping, table) ? FIELD(mapping, table, _size) : NULL;
-    return size != NULL && PyLong_CheckExact(size) ? PyLong_AsSsize_t(size) : -1;
+    return IS(mapping, table) ? int_of(FIELD(mapping, table, _size)) : -1;
 }
 
 /* -- Iteration */
@@ -91,18 +77,12 @@ bool native_iter_entries(PyObject *mapping, EntryIter *entries) {
 
 /* A partition appears at several indexes. Visit it only at the lowest one. */
 static bool next_partition(EntryIter *entries) {
-    TableView table;
-    if (!IS(entries->mapping, table) || !open_table(entries->mapping, &table)) {
-        return false;
-    }
-    while (entries->next <= table.mask) {
-        Py_ssize_t index = entries->next++;
-        long depth = depth_of(&table, index);
-        if (depth < 0) {
-            return false;
-        }
-        if (index >> depth == 0) {
-            entries->partition = PyList_GET_ITEM(table.partitions, index);
+    CompactDict *partition;
+    bool is_repeated;
+    while (IS(entries->mapping, table)
+           && (partition = native_partition_at(entries->mapping, (size_t)entries->next++, &is_repeated))) {
+        if (!is_repeated) {
+            entries->partition = (PyObject *)partition;
             entries->at = 0;
             return true;
         }
@@ -150,12 +130,8 @@ static int install(const TableView *table, Py_ssize_t first, long depth, PyObjec
         return -1;
     }
     for (Py_ssize_t at = first; at <= table->mask; at += (Py_ssize_t)1 << depth) {
-        PyObject *before = PyList_GET_ITEM(table->partitions, at);
-        PyList_SET_ITEM(table->partitions, at, Py_NewRef(partition));
-        Py_DECREF(before);
-        before = PyList_GET_ITEM(table->depths, at);
-        PyList_SET_ITEM(table->depths, at, Py_NewRef(bits));
-        Py_DECREF(before);
+        store_ref(&PyList_GET_ITEM(table->partitions, at), partition);
+        store_ref(&PyList_GET_ITEM(table->depths, at), bits);
     }
     Py_DECREF(bits);
     return 0;
@@ -168,19 +144,14 @@ static int double_directory(TableView *table) {
         || PyList_SetSlice(table->depths, size, size, table->depths) < 0) {
         return -1;
     }
-    PyObject *mask = PyLong_FromSsize_t(2 * size - 1);
-    if (mask == NULL) {
-        return -1;
-    }
-    store(&FIELD(table->self, table, _mask), mask);
     table->mask = 2 * size - 1;
-    return 0;
+    return native_store_number(&FIELD(table->self, table, _mask), table->mask);
 }
 
 static int split(TableView *table, Py_ssize_t index) {
     long depth = depth_of(table, index);
     CompactDict *old = partition_at(table, index);
-    if (depth < 0 || depth >= constants.DEPTH_MAX) {
+    if (depth >= constants.DEPTH_MAX) {
         return 0;
     }
     Py_ssize_t bit = (Py_ssize_t)1 << depth;
@@ -210,7 +181,7 @@ static int merge(TableView *table, Py_ssize_t index) {
     Py_ssize_t bit = (Py_ssize_t)1 << (depth - 1);
     Py_ssize_t buddy = index ^ bit;
     CompactDict *one = partition_at(table, index), *other = partition_at(table, buddy);
-    if (depth_of(table, buddy) != depth || other == NULL || one->size + other->size > constants.MERGED_MAX_ENTRIES) {
+    if (depth_of(table, buddy) != depth || one->size + other->size > constants.MERGED_MAX_ENTRIES) {
         return 0;
     }
     CompactDict *merged = native_compact_new(one->size + other->size, one->has_scores || other->has_scores);
@@ -235,16 +206,16 @@ static int count_insertion(PyObject *mapping, PyObject *key) {
 
 /* -- Single entries */
 
-PyObject *native_mapping_get(PyObject *mapping, PyObject *key, bool *fast_path) {
+PyObject *native_mapping_get(PyObject *mapping, PyObject *key) {
     Entry entry;
-    if (mapping != NULL && PyDict_CheckExact(mapping)) {
-        *fast_path = PyBytes_CheckExact(key);
-        return *fast_path ? Py_XNewRef(PyDict_GetItemWithError(mapping, key)) : NULL;
+    if (PyDict_CheckExact(mapping)) {
+        return Py_XNewRef(PyDict_GetItemWithError(mapping, key));
     }
     CompactDict *dict = native_compact_for_key(mapping, key);
-    *fast_path = dict != NULL;
-    return *fast_path && native_compact_find(dict, slice_of(key), PyObject_Hash(key), &entry) ? native_value_of(&entry)
-                                                                                              : NULL;
+    if (dict == NULL) {
+        return PyErr_Format(PyExc_TypeError, "expected a mapping and a bytes key");
+    }
+    return native_compact_find(dict, slice_of(key), PyObject_Hash(key), &entry) ? native_value_of(&entry) : NULL;
 }
 
 static int put_into_dict(PyObject *dict, PyObject *key, PyObject *value, PyObject **before) {
@@ -257,30 +228,27 @@ static int put_into_dict(PyObject *dict, PyObject *key, PyObject *value, PyObjec
                                                                     : PUT_REPLACED;
 }
 
-int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool flat_only, PyObject **before,
-                         bool *fast_path) {
+int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool flat_only, PyObject **before) {
     CompactDict *dict = native_compact_for_key(mapping, key);
-    *fast_path = dict != NULL;
-    int done = dict == NULL ? PUT_REPLACED : native_compact_store(dict, PyObject_Hash(key), entry, flat_only, before);
+    if (dict == NULL) {
+        PyErr_SetString(PyExc_TypeError, "expected a mapping and a bytes key");
+        return PUT_FAILED;
+    }
+    int done = native_compact_store(dict, PyObject_Hash(key), entry, flat_only, before);
     return done == PUT_ADDED && IS(mapping, table) && count_insertion(mapping, key) < 0 ? PUT_FAILED : done;
 }
 
-int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool flat_only, PyObject **before,
-                       bool *fast_path) {
-    *fast_path = PyBytes_CheckExact(key) && !(flat_only && mapping != NULL && PyDict_CheckExact(mapping));
-    if (!*fast_path) {
-        return PUT_REPLACED;
-    }
-    if (mapping != NULL && PyDict_CheckExact(mapping)) {
+int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool flat_only, PyObject **before) {
+    if (PyDict_CheckExact(mapping)) {
         return put_into_dict(mapping, key, value, before);
     }
     Entry entry = native_entry_of(key, value);
-    return native_mapping_store(mapping, key, &entry, flat_only, before, fast_path);
+    return native_mapping_store(mapping, key, &entry, flat_only, before);
 }
 
 int native_delete(PyObject *mapping, PyObject *key) {
     TableView table;
-    Py_ssize_t index = IS(mapping, table) && open_table(mapping, &table) ? index_of(&table, key) : -1;
+    Py_ssize_t index = open_table(mapping, &table) ? index_of(&table, key) : -1;
     if (index < 0) {
         return PyObject_DelItem(mapping, key);
     }
@@ -309,11 +277,7 @@ PyObject *table_get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
         return PyErr_Format(PyExc_TypeError, "expected get(key, default)");
     }
     PyObject *missing = count == 2 ? args[1] : Py_None;
-    bool fast_path;
-    PyObject *value = native_mapping_get(self, args[0], &fast_path);
-    if (!fast_path) {
-        return native_fallback(ORIGINAL(table_get), self, args[0], missing);
-    }
+    PyObject *value = native_mapping_get(self, args[0]);
     return value != NULL || PyErr_Occurred() ? value : Py_NewRef(missing);
 }
 
@@ -339,8 +303,7 @@ static uint64_t next_below(uint64_t *state, uint64_t below) {
     return (next_random(state) >> 32) * below >> 32;
 }
 
-/* Pick a partition with probability proportional to its size, by rejection sampling. Returns NULL if the fast path does
-   not apply. */
+/* Pick a partition with probability proportional to its size, by rejection sampling. */
 static CompactDict *draw_partition(const TableView *table, Py_ssize_t size, uint64_t *state) {
     uint64_t bound = constants.SAMPLE_BOUND_FACTOR * (uint64_t)size;
     while (true) {
@@ -348,9 +311,6 @@ static CompactDict *draw_partition(const TableView *table, Py_ssize_t size, uint
         Py_ssize_t index = (Py_ssize_t)(bits & (uint64_t)table->mask);
         CompactDict *partition = partition_at(table, index);
         long depth = depth_of(table, index);
-        if (partition == NULL || depth < 0) {
-            return NULL;
-        }
         if ((bits >> 32) * bound >> 32 < (uint64_t)partition->size << depth) {
             return partition;
         }

@@ -14,29 +14,12 @@ static PyObject *call_stealing(PyObject *self, PyObject *name, PyObject *argumen
     return result;
 }
 
-/* Return the connection's file descriptor, or -1. Never raises. */
-static int file_descriptor(PyObject *self) {
-    PyObject *fd = FIELD(self, connection, fd);
-    long value = fd != NULL && PyLong_CheckExact(fd) ? PyLong_AsLong(fd) : -1;
-    if (value < 0 && PyErr_Occurred()) {
-        PyErr_Clear();
-    }
-    return (int)value;
-}
-
 /* Whether new input can be run immediately. */
 static bool can_read_fast(PyObject *self) {
     PyObject *client = FIELD(self, connection, client);
     PyObject *parser = FIELD(self, connection, parser);
-    PyObject *queued = FIELD(self, connection, queued);
-    if (!IS(client, client) || has_flag(client, ~constants.DIRECT_READ_FLAGS) || !IS(parser, parser) || queued == NULL
-        || PyObject_Size(queued) != 0) {
-        PyErr_Clear();
-        return false;
-    }
-    return FIELD(parser, parser, authenticated) == Py_True && is_zero(FIELD(parser, parser, tail_bytes))
-        && FIELD(self, connection, dispatcher) != NULL && IS(FIELD(self, connection, clock), clock)
-        && IS(FIELD(self, connection, stats), stats) && IS(FIELD(self, connection, reactor), reactor);
+    return !has_flag(client, ~constants.DIRECT_READ_FLAGS) && PyObject_Size(FIELD(self, connection, queued)) == 0
+        && FIELD(parser, parser, authenticated) == Py_True && is_zero(FIELD(parser, parser, tail_bytes));
 }
 
 /* The accounting of Connection._on_received. */
@@ -69,26 +52,16 @@ static Py_ssize_t run_slice(PyObject *self, PyObject *commands, Py_ssize_t slice
     long long began = native_now_ns();
     Py_ssize_t done = dispatch(self, commands);
     long long took_ns = native_now_ns() - began;
-    Py_ssize_t next = slice;
-    if (took_ns > constants.BATCH_NS) {
-        next = (Py_ssize_t)(slice * constants.BATCH_NS / took_ns);
-        next = next > 1 ? next : 1;
-    } else if (slice < constants.BATCH_COMMANDS_MAX) {
-        next = 2 * slice < constants.BATCH_COMMANDS_MAX ? 2 * slice : constants.BATCH_COMMANDS_MAX;
-    }
-    return done < 0 || next == slice || native_store_number(&FIELD(self, connection, batch_commands), next) == 0 ? done
-                                                                                                                 : -1;
+    Py_ssize_t next = took_ns > constants.BATCH_NS ? Py_MAX(1, slice * constants.BATCH_NS / took_ns)
+                                                   : Py_MIN(2 * slice, constants.BATCH_COMMANDS_MAX);
+    return done < 0 || native_store_number(&FIELD(self, connection, batch_commands), next) < 0 ? -1 : done;
 }
 
 /* Run commands, and hand those that could not run yet back to the connection's queue. */
 static int run(PyObject *self, PyObject *commands) {
     Py_ssize_t count = PyList_GET_SIZE(commands);
-    PyObject *batch_commands = FIELD(self, connection, batch_commands);
-    Py_ssize_t slice = batch_commands == NULL ? -1 : PyLong_AsSsize_t(batch_commands);
+    Py_ssize_t slice = int_of(FIELD(self, connection, batch_commands));
     Py_ssize_t done;
-    if (slice < 0 && PyErr_Occurred()) {
-        return -1;
-    }
     if (count == 1) {
         done = dispatch(self, commands);
     } else if (count <= slice) {
@@ -110,7 +83,7 @@ static int run(PyObject *self, PyObject *commands) {
 /* Send the connection's output at the end of the iteration. */
 static int schedule_flush(PyObject *self) {
     PyObject *out = FIELD(FIELD(self, connection, client), client, out);
-    bool is_pending = out != NULL && PyByteArray_CheckExact(out) && PyByteArray_GET_SIZE(out) > 0;
+    bool is_pending = PyByteArray_GET_SIZE(out) > 0;
     if (FIELD(self, connection, closed) == Py_True
         || (!is_pending && FIELD(self, connection, close_after_reply) != Py_True)) {
         return 0;
@@ -178,7 +151,7 @@ static PyObject *process_input(PyObject *self, PyObject *commands, Slice rest, P
 
 bool native_receive(PyObject *self, ReadResult *input) {
     input->connection = self;
-    input->fd = file_descriptor(self);
+    input->fd = int_of(FIELD(self, connection, fd));
     if (input->fd < 0 || !can_read_fast(self)) {
         return false;
     }
@@ -194,9 +167,8 @@ PyObject *native_parse_input(const ReadResult *input, Py_ssize_t *end) {
 
 PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize_t end) {
     PyObject *self = input->connection;
-    PyObject *flags = FIELD(FIELD(self, connection, client), client, flags);
     if (FIELD(self, connection, closed) == Py_True
-        || (!is_zero(flags) && (PyLong_AsLong(flags) & constants.CLIENT_CLOSING))) {
+        || has_flag(FIELD(self, connection, client), constants.CLIENT_CLOSING)) {
         Py_XDECREF(commands); /* another client closed this connection after its input was read */
         Py_RETURN_NONE;
     }
@@ -276,16 +248,15 @@ static PyObject *finish_flush(PyObject *self, PyObject *out, Py_ssize_t sent) {
 }
 
 PyObject *connection_flush(PyObject *self, PyObject *Py_UNUSED(ignored)) {
-    PyObject *client = FIELD(self, connection, client), *out = IS(client, client) ? FIELD(client, client, out) : NULL;
-    Py_ssize_t size = out != NULL && PyByteArray_CheckExact(out) ? PyByteArray_GET_SIZE(out) : -1;
+    PyObject *client = FIELD(self, connection, client), *out = FIELD(client, client, out);
+    Py_ssize_t size = PyByteArray_GET_SIZE(out);
     /* A connection can be scheduled more than once in an iteration. */
     if (size == 0 && FIELD(self, connection, close_after_reply) == Py_False
         && FIELD(self, connection, writing) == Py_False) {
         Py_RETURN_NONE;
     }
-    int fd = file_descriptor(self);
-    if (size <= 0 || fd < 0 || FIELD(self, connection, closed) != Py_False
-        || !IS(FIELD(self, connection, stats), stats)) {
+    int fd = int_of(FIELD(self, connection, fd));
+    if (size <= 0 || fd < 0 || FIELD(self, connection, closed) != Py_False) {
         return native_fallback(ORIGINAL(connection_flush), self, NULL, NULL);
     }
     if (IS(self, connection)) {

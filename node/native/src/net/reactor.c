@@ -16,8 +16,7 @@ static int report_fault(PyObject *self, PyObject *handler) {
     PyObject *error = native_take_error();
     PyObject *returned = native_call(self, name_fault, handler, error);
     Py_DECREF(error);
-    Py_XDECREF(returned);
-    return returned == NULL ? -1 : 0;
+    return status_of(returned);
 }
 
 /* Discard a handler's return value, or report its exception. */
@@ -72,10 +71,6 @@ static int flush_all(PyObject *self, PyObject *const *handlers, size_t count) {
 static int flush_pending(PyObject *self) {
     for (;;) {
         PyObject *pending = FIELD(self, reactor, _pending);
-        if (pending == NULL || !PyDict_CheckExact(pending)) {
-            PyErr_SetString(PyExc_TypeError, "Reactor._pending must be a dict");
-            return -1;
-        }
         if (PyDict_GET_SIZE(pending) == 0) {
             return 0;
         }
@@ -98,12 +93,9 @@ static int flush_pending(PyObject *self) {
 
 static int update_clock(PyObject *self);
 
-static bool is_empty_list(PyObject *list) {
-    return list != NULL && PyList_CheckExact(list) && PyList_GET_SIZE(list) == 0;
-}
-
 static int before_send(PyObject *self) {
-    if (is_empty_list(FIELD(self, reactor, before_send)) && is_empty_list(FIELD(self, reactor, commit_barrier))) {
+    if (PyList_GET_SIZE(FIELD(self, reactor, before_send)) == 0
+        && PyList_GET_SIZE(FIELD(self, reactor, commit_barrier)) == 0) {
         return 0;
     }
     return status_of(native_call(self, name__before_send, NULL, NULL));
@@ -123,7 +115,7 @@ static int flush_committed(PyObject *self, const Iteration *iteration) {
    invalidation messages for it have been sent. */
 static int flush_iteration(PyObject *self, Iteration *iteration) {
     PyObject *pending = FIELD(self, reactor, _pending);
-    if (iteration->count == 0 && pending != NULL && PyDict_CheckExact(pending) && PyDict_GET_SIZE(pending) == 0) {
+    if (iteration->count == 0 && PyDict_GET_SIZE(pending) == 0) {
         return 0;
     }
     if (native_now_ns() - iteration->started_ns > constants.STALL_NS && update_clock(self) < 0) {
@@ -259,31 +251,16 @@ static int handle_events(PyObject *self, PyObject *handlers, const Events *event
    run, because a slow command may have set it. */
 static int update_clock(PyObject *self) {
     static _Thread_local long long updated_ms;
-    PyObject *clock = FIELD(self, reactor, clock);
-    if (IS(clock, clock)) {
-        long long now_ms = native_now_ns() / 1000000;
-        PyObject *known_ms = FIELD(clock, clock, monotonic_ms);
-        if (now_ms == updated_ms && known_ms != NULL && PyLong_CheckExact(known_ms)
-            && PyLong_AsLongLong(known_ms) == now_ms) {
-            return 0;
-        }
-        PyErr_Clear();
-        updated_ms = now_ms;
+    long long now_ms = native_now_ns() / 1000000;
+    if (now_ms == updated_ms && now_ms == int_of(FIELD(FIELD(self, reactor, clock), clock, monotonic_ms))) {
+        return 0;
     }
-    PyObject *update = FIELD(self, reactor, update_clock);
-    if (update == NULL) {
-        PyErr_SetString(PyExc_AttributeError, "update_clock");
-        return -1;
-    }
-    return status_of(PyObject_CallNoArgs(update));
+    updated_ms = now_ms;
+    return status_of(PyObject_CallNoArgs(FIELD(self, reactor, update_clock)));
 }
 
 static int run_iteration(PyObject *self, const Events *events, Iteration *iteration) {
     PyObject *handlers = FIELD(self, reactor, _handlers);
-    if (handlers == NULL || !PyDict_CheckExact(handlers)) {
-        PyErr_SetString(PyExc_TypeError, "the reactor is not initialized");
-        return -1;
-    }
     store(&FIELD(self, reactor, _working), Py_NewRef(Py_True));
     int result = update_clock(self) < 0 ? -1 : handle_events(self, handlers, events);
     if (result == 0) {

@@ -1,4 +1,4 @@
-/* Fast paths of Hash, List and Set (node/values/), for writes that change neither the encoding nor the type of
+/* Fast paths of Hash, List and Set (node/storage/types/), for writes that change neither the encoding nor the type of
    mapping or the number of nodes. */
 
 #include "../native.h"
@@ -25,9 +25,12 @@ static PyObject *update(PyObject *original, PyObject *self, PyObject *const *arg
     }
     for (Py_ssize_t i = 0; i + width <= Py_SIZE(args[0]); i += width) {
         PyObject *const *item = &PyList_GET_ITEM(args[0], i);
-        int done = native_mapping_put(mapping, item[0], width == 2 ? item[1] : Py_None, false, NULL, &fast_path);
-        if (done == PUT_FAILED || !fast_path) {
-            return fast_path ? NULL : PyErr_Format(PyExc_TypeError, "expected a list of bytes");
+        if (!PyBytes_CheckExact(item[0])) {
+            return PyErr_Format(PyExc_TypeError, "expected a list of bytes");
+        }
+        int done = native_mapping_put(mapping, item[0], width == 2 ? item[1] : Py_None, false, NULL);
+        if (done == PUT_FAILED) {
+            return NULL;
         }
         added += done == PUT_ADDED;
     }

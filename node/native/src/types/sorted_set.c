@@ -186,16 +186,11 @@ static int count(const Index *index, Py_ssize_t at, int change) {
     return native_add(&FIELD(index->self, score_index, _size), change);
 }
 
-static int replace_item(PyObject *list, Py_ssize_t at, PyObject *item) {
-    return PyList_SetItem(list, at, Py_NewRef(item));
-}
-
 static int insert_score(PyObject *array, Py_ssize_t offset, PyObject *score) {
     PyObject *place = PyLong_FromSsize_t(offset);
     PyObject *done = place == NULL ? NULL : native_call(array, name_insert, place, score);
     Py_XDECREF(place);
-    Py_XDECREF(done);
-    return done == NULL ? -1 : 0;
+    return status_of(done);
 }
 
 static PyObject *insert(PyObject *self, PyObject *member, PyObject *score) {
@@ -208,9 +203,9 @@ static PyObject *insert(PyObject *self, PyObject *member, PyObject *score) {
     if (insert_score(block.array, offset, score) < 0 || PyList_Insert(block.members, offset, member) < 0) {
         return NULL;
     }
-    if (offset == block.size
-        && (replace_item(index.max_scores, at, score) < 0 || replace_item(index.max_members, at, member) < 0)) {
-        return NULL;
+    if (offset == block.size) {
+        store_ref(&PyList_GET_ITEM(index.max_scores, at), score);
+        store_ref(&PyList_GET_ITEM(index.max_members, at), member);
     }
     if (count(&index, at, 1) < 0) {
         return NULL;
@@ -252,7 +247,7 @@ static int remove_at(const Index *index, Py_ssize_t at, Py_ssize_t offset, const
         PyObject *maximum = PyFloat_FromDouble(left_max);
         PyObject *member = PyList_GET_ITEM(block->members, offset - 1);
         if (maximum == NULL || PyList_SetItem(index->max_scores, at, maximum) < 0
-            || replace_item(index->max_members, at, member) < 0) {
+            || PyList_SetItem(index->max_members, at, Py_NewRef(member)) < 0) {
             return -1;
         }
     }
@@ -333,11 +328,7 @@ PyObject *sorted_set_pop_lowest(PyObject *self, PyObject *Py_UNUSED(ignored)) {
 PyObject *sorted_set_remove(PyObject *self, PyObject *member) {
     PyObject *scores = FIELD(self, sorted_set, scores);
     PyObject *index = FIELD(self, sorted_set, _index);
-    bool fast_path = index == Py_None || IS(index, score_index);
-    PyObject *score = fast_path ? native_mapping_get(scores, member, &fast_path) : NULL;
-    if (!fast_path) {
-        return native_fallback(ORIGINAL(sorted_set_remove), self, member, NULL);
-    }
+    PyObject *score = native_mapping_get(scores, member);
     if (score == NULL) {
         return PyErr_Occurred() ? NULL : Py_NewRef(Py_False);
     }
@@ -361,13 +352,10 @@ static int reorder(PyObject *index, PyObject *member, PyObject *before, PyObject
     if (index == Py_None) {
         return 0;
     }
-    PyObject *done = before == NULL ? Py_NewRef(Py_None) : remove_entry(index, member, before);
-    if (done != NULL) {
-        Py_DECREF(done);
-        done = insert(index, member, score);
+    if (before != NULL && status_of(remove_entry(index, member, before)) < 0) {
+        return -1;
     }
-    Py_XDECREF(done);
-    return done == NULL ? -1 : 0;
+    return status_of(insert(index, member, score));
 }
 
 /* Python handles negative zero, which a listpack cannot store. */
@@ -383,17 +371,16 @@ PyObject *sorted_set_put(PyObject *self, PyObject *const *args, Py_ssize_t count
     PyObject *member = args[0], *score = args[1];
     PyObject *scores = FIELD(self, sorted_set, scores);
     PyObject *index = FIELD(self, sorted_set, _index);
-    bool fast_path = PyFloat_CheckExact(score) && !is_negative_zero(score) && native_mapping_size(scores) >= 0
-        && can_add_in_place(scores, index);
-    PyObject *before = NULL;
-    int done = fast_path ? native_mapping_put(scores, member, score, false, &before, &fast_path) : PUT_FAILED;
-    if (!fast_path) {
+    if (!PyBytes_CheckExact(member) || !PyFloat_CheckExact(score) || is_negative_zero(score)
+        || !can_add_in_place(scores, index)) {
         return native_fallback(ORIGINAL(sorted_set_put), self, member, score);
     }
+    PyObject *before = NULL;
+    int done = native_mapping_put(scores, member, score, false, &before);
     bool is_same =
         before != NULL && PyFloat_CheckExact(before) && PyFloat_AS_DOUBLE(before) == PyFloat_AS_DOUBLE(score);
     if (is_same && is_negative_zero(before)) { /* -0 equals 0, so restore the old score */
-        done = native_mapping_put(scores, member, before, false, NULL, &fast_path);
+        done = native_mapping_put(scores, member, before, false, NULL);
     }
     if (done == PUT_FAILED || (!is_same && reorder(index, member, before, score) < 0)) {
         Py_XDECREF(before);
