@@ -443,22 +443,6 @@ static inline Py_ssize_t native_parse_length(const char **at, const char *end, i
     return number;
 }
 
-/* Parse an argument as a canonical non-negative number of up to 9 digits. Returns -1 if it is not one. */
-static inline Py_ssize_t native_parse_count(PyObject *argument) {
-    Py_ssize_t digits = PyBytes_CheckExact(argument) ? PyBytes_GET_SIZE(argument) : 0, number = 0;
-    const char *string = digits > 0 ? PyBytes_AS_STRING(argument) : "";
-    if (digits == 0 || digits > COUNT_DIGITS_MAX || (digits > 1 && string[0] == '0')) {
-        return -1;
-    }
-    for (Py_ssize_t i = 0; i < digits; i++) {
-        if (string[i] < '0' || string[i] > '9') {
-            return -1;
-        }
-        number = number * 10 + (string[i] - '0');
-    }
-    return number;
-}
-
 /* `Options.leading` and `Options.parse` (node/protocol/arguments/options.py). */
 PyObject *native_parse_leading_options(PyObject *module, PyObject *const *args, Py_ssize_t count);
 PyObject *native_parse_options(PyObject *module, PyObject *const *args, Py_ssize_t count);
@@ -508,8 +492,8 @@ PyObject *native_run_input(const ReadResult *input, PyObject *commands, Py_ssize
 /* Append to a client's output bytearray. If it must grow, it gets `spare_bytes` more. */
 int native_append(PyObject *out, Slice string, Py_ssize_t spare_bytes);
 
-/* Encode bytes objects as a RESP array of bulk strings. */
-PyObject *native_encode_array(PyObject *const *words, Py_ssize_t count);
+/* Encode bytes objects as a RESP array of bulk strings. If `null` is given, it replaces other objects. */
+PyObject *native_encode_array(PyObject *values, PyObject *null);
 
 /* Append a RESP-encoded command to a bytearray and return its size. Returns 0, and appends nothing, if the bytearray
    would reach `limit` bytes. */

@@ -17,8 +17,9 @@ static inline Keys keys_of(PyObject *command, PyObject *args) {
         return (Keys){last <= first ? last == first : (last - first) / step + 1, first, step};
     }
     Py_ssize_t at = int_of(FIELD(command, command, key_count));
-    Py_ssize_t count = 0 < at && at < size ? native_parse_count(PyList_GET_ITEM(args, at)) : -1;
-    if (0 <= count && at + count < size) {
+    Slice text = 0 < at && at < size ? slice_of(PyList_GET_ITEM(args, at)) : (Slice){"", 0};
+    long long count;
+    if (native_int64(text.data, text.size, &count) && 0 <= count && count < size - at) {
         return (Keys){count, at + 1, 1};
     }
     PyObject *positions = native_call(command, name_key_positions, args, NULL);

@@ -593,17 +593,8 @@ static bool is_key(PyObject *key) {
     return true;
 }
 
-/* Return the value, or NULL without an exception if the key is absent. */
-static PyObject *get(CompactDict *self, PyObject *key) {
-    Entry entry;
-    if (!is_key(key)) {
-        return NULL;
-    }
-    return native_compact_find(self, slice_of(key), PyObject_Hash(key), &entry) ? native_value_of(&entry) : NULL;
-}
-
 static PyObject *subscript(PyObject *self, PyObject *key) {
-    PyObject *value = get((CompactDict *)self, key);
+    PyObject *value = native_mapping_get(self, key);
     if (value == NULL && !PyErr_Occurred()) {
         PyErr_SetObject(PyExc_KeyError, key);
     }
@@ -615,9 +606,7 @@ static int assign(PyObject *self, PyObject *key, PyObject *value) {
         return -1;
     }
     if (value != NULL) {
-        Entry entry = native_entry_of(key, value);
-        return native_compact_store((CompactDict *)self, PyObject_Hash(key), &entry, false, NULL) == PUT_FAILED ? -1
-                                                                                                                : 0;
+        return native_mapping_put(self, key, value, false, NULL) == PUT_FAILED ? -1 : 0;
     }
     if (!native_compact_remove((CompactDict *)self, key)) {
         PyErr_SetObject(PyExc_KeyError, key);
@@ -636,16 +625,8 @@ static Py_ssize_t length(PyObject *self) {
     return ((CompactDict *)self)->size;
 }
 
-static PyObject *get_method(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    if (count < 1 || count > 2) {
-        return PyErr_Format(PyExc_TypeError, "expected get(key, default)");
-    }
-    PyObject *value = get((CompactDict *)self, args[0]);
-    return value != NULL || PyErr_Occurred() ? value : Py_NewRef(count == 2 ? args[1] : Py_None);
-}
-
 static PyObject *pop_method(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    PyObject *value = get_method(self, args, count);
+    PyObject *value = table_get(self, args, count);
     if (value != NULL) {
         native_compact_remove((CompactDict *)self, args[0]);
     }
@@ -653,11 +634,7 @@ static PyObject *pop_method(PyObject *self, PyObject *const *args, Py_ssize_t co
 }
 
 static PyObject *pair_of(const Entry *entry) {
-    PyObject *key = native_key_of(entry), *value = native_value_of(entry);
-    PyObject *pair = key == NULL || value == NULL ? NULL : PyTuple_Pack(2, key, value);
-    Py_XDECREF(key);
-    Py_XDECREF(value);
-    return pair;
+    return native_pair(native_key_of(entry), native_value_of(entry));
 }
 
 static PyObject *popitem_method(PyObject *self, PyObject *Py_UNUSED(ignored)) {
@@ -887,7 +864,7 @@ PyMethodDef native_compact_functions[] = {
 };
 
 static PyMethodDef methods[] = {
-    {"get", (PyCFunction)get_method, METH_FASTCALL},
+    {"get", (PyCFunction)table_get, METH_FASTCALL},
     {"pop", (PyCFunction)pop_method, METH_FASTCALL},
     {"popitem", popitem_method, METH_NOARGS},
     {"clear", clear_method, METH_NOARGS},

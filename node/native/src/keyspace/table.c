@@ -272,6 +272,7 @@ PyObject *table___contains__(PyObject *self, PyObject *key) {
     return PyBool_FromLong(native_compact_find(partition, slice_of(key), PyObject_Hash(key), &entry));
 }
 
+/* This is also CompactDict.get. */
 PyObject *table_get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     if (count < 1 || count > 2) {
         return PyErr_Format(PyExc_TypeError, "expected get(key, default)");

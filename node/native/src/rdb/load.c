@@ -93,13 +93,8 @@ static void add_name(Loader *loader, Slice string) {
 }
 
 static void add_score(Loader *loader, double score) {
-    unsigned char bytes[9] = {0xCB};
-    uint64_t bits;
-    score += 0.0; /* a listpack has no negative zero */
-    memcpy(&bits, &score, sizeof bits);
-    for (int i = 0; i < 8; i++) {
-        bytes[i + 1] = (unsigned char)(bits >> (56 - 8 * i));
-    }
+    unsigned char bytes[SCORE_BYTES];
+    native_put_score(bytes, score);
     loader->valid = loader->valid && !isnan(score);
     native_put(&loader->body, bytes, sizeof bytes);
 }

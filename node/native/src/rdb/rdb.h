@@ -112,6 +112,16 @@ bool native_next_packed(PackedIter *packed, Slice *string);
 bool native_next_score(PackedIter *packed, double *score);
 bool native_next_scored(PackedIter *packed, Scored *scored);
 
+/* Write a score of a packed sorted set. */
+#define SCORE_BYTES 9
+static inline void native_put_score(unsigned char *at, double score) {
+    uint64_t bits;
+    score += 0.0; /* a listpack has no negative zero */
+    memcpy(&bits, &score, sizeof bits);
+    *at = 0xCB;
+    memcpy(at + 1, &(uint64_t){__builtin_bswap64(bits)}, sizeof bits);
+}
+
 /* -- Values (save_values.c) */
 
 /* A state machine that writes one value in bounded steps. */

@@ -146,16 +146,7 @@ static inline void put_array(char *at, PyObject *const *item, Py_ssize_t count, 
     }
 }
 
-PyObject *native_encode_array(PyObject *const *words, Py_ssize_t count) {
-    Py_ssize_t size = array_size(words, count, NULL);
-    PyObject *encoded = size < 0 ? NULL : PyBytes_FromStringAndSize(NULL, size);
-    if (encoded != NULL) {
-        put_array(PyBytes_AS_STRING(encoded), words, count, NULL);
-    }
-    return encoded;
-}
-
-static PyObject *encoded_array(PyObject *values, PyObject *null) {
+PyObject *native_encode_array(PyObject *values, PyObject *null) {
     PyObject *items = PySequence_Fast(values, "expected a sequence of bytes");
     if (items == NULL) {
         return NULL;
@@ -190,7 +181,7 @@ static PyObject *reply_array(PyObject *module, PyObject *replies) {
 }
 
 static PyObject *bulk_array(PyObject *module, PyObject *values) {
-    return encoded_array(values, NULL);
+    return native_encode_array(values, NULL);
 }
 
 static PyObject *nullable_array(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -198,7 +189,7 @@ static PyObject *nullable_array(PyObject *module, PyObject *const *args, Py_ssiz
         PyErr_SetString(PyExc_TypeError, "expected nullable_array(values, null)");
         return NULL;
     }
-    return encoded_array(args[0], args[1]);
+    return native_encode_array(args[0], args[1]);
 }
 
 Py_ssize_t native_append_command(PyObject *to, PyObject *args, Py_ssize_t limit) {

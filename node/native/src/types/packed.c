@@ -11,8 +11,6 @@
 #define NEVER_STAMP ((1LL << 8 * STAMP_BYTES) - 1)
 #define NO_TTL -1
 #define NO_FIELD -2
-#define SCORE_BYTES 9
-#define SCORE_MARK 0xCB
 
 /* -- The edit buffer: a collection's elements, preceded by HEAD_BYTES of space for its header */
 
@@ -62,15 +60,6 @@ static unsigned char *put_string(unsigned char *at, Slice string) {
     at = native_put_packed_header(at, (size_t)string.size, 0xA0, 31, 0xDA);
     memcpy(at, string.data, (size_t)string.size);
     return at + string.size;
-}
-
-static void put_score(unsigned char *at, double score) {
-    uint64_t bits;
-    memcpy(&bits, &score, sizeof bits);
-    *at = SCORE_MARK;
-    for (int i = 1; i < SCORE_BYTES; i++) {
-        at[i] = (unsigned char)(bits >> (8 * (SCORE_BYTES - 1 - i)));
-    }
 }
 
 /* native_next_packed, with short strings inlined. */
@@ -495,7 +484,7 @@ static double put_scored(const Shape *shape, Scored new) {
     }
     unsigned char *data = splice(place, 0, size);
     if (data != NULL) {
-        put_score(put_string(data, new.member), new.score + 0.0); /* a listpack has no negative zero */
+        native_put_score(put_string(data, new.member), new.score);
         edited.count += old_place == 0;
     }
     return before;

@@ -224,37 +224,27 @@ static PyObject *stream_encoded(PyObject *module, PyObject *const *args, Py_ssiz
     return result;
 }
 
-static bool next_number(const unsigned char **at, const unsigned char *end, int64_t *number) {
+static bool next_number(Input *in, int64_t *number) {
     Element element;
-    bool found = native_next_element(at, end, &element) && element.string == NULL;
+    bool found = native_next_element(&in->at, in->end, &element) && element.string == NULL;
     *number = element.number;
     return found;
 }
 
-static PyObject *next_string(const unsigned char **at, const unsigned char *end) {
-    Element element;
-    if (!native_next_element(at, end, &element)) {
-        return NULL;
-    }
-    if (element.string != NULL) {
-        return PyBytes_FromStringAndSize((const char *)element.string, element.number);
-    }
-    char digits[DIGITS_MAX + 1] = "-";
-    uint64_t size = element.number < 0 ? 0 - (uint64_t)element.number : (uint64_t)element.number;
-    char *stop = put_digits(digits + 1, size);
-    char *start = digits + (element.number >= 0);
-    return PyBytes_FromStringAndSize(start, stop - start);
+static PyObject *next_string(Input *in) {
+    Slice string;
+    return native_next_listpack_string(in, &string) ? PyBytes_FromStringAndSize(string.data, string.size) : NULL;
 }
 
 /* Read `count` strings into a tuple, interleaved with `fields` if given. Returns NULL, possibly with an exception
    set. */
-static PyObject *next_strings(const unsigned char **at, const unsigned char *end, int64_t count, PyObject *fields) {
-    if (count < 0 || count > end - *at) {
+static PyObject *next_strings(Input *in, int64_t count, PyObject *fields) {
+    if (count < 0 || count > in->end - in->at) {
         return NULL;
     }
     PyObject *strings = PyTuple_New(fields == NULL ? count : 2 * count);
     for (Py_ssize_t i = 0; strings != NULL && i < count; i++) {
-        PyObject *string = next_string(at, end);
+        PyObject *string = next_string(in);
         if (string == NULL) {
             Py_CLEAR(strings);
         } else if (fields == NULL) {
@@ -269,25 +259,26 @@ static PyObject *next_strings(const unsigned char **at, const unsigned char *end
 
 /* Decode an entry and append it, unless it is deleted or `*skipped` more live entries are to be skipped. Returns its
    number of listpack elements, or 0 on any failure. */
-static int64_t decode_entry(const unsigned char **at, const unsigned char *end, const Id *block, PyObject *fields,
-                            PyObject *ids, PyObject *entries, Py_ssize_t *skipped) {
+static int64_t decode_entry(Input *in, const Id *block, PyObject *fields, PyObject *ids, PyObject *entries,
+                            Py_ssize_t *skipped) {
     int64_t flags, ms, sequence, elements = 0, width = PyTuple_GET_SIZE(fields);
-    if (!next_number(at, end, &flags) || !next_number(at, end, &ms) || !next_number(at, end, &sequence)) {
+    if (!next_number(in, &flags) || !next_number(in, &ms) || !next_number(in, &sequence)) {
         return 0;
     }
     bool same = flags & SAME_FIELDS;
-    if (!same && (!next_number(at, end, &width) || width < 0 || width > end - *at)) {
+    if (!same && (!next_number(in, &width) || width < 0 || width > in->end - in->at)) {
         return 0;
     }
     if (*skipped > 0) {
         Element element;
         *skipped -= !(flags & DELETED);
-        for (int64_t left = same ? width : 2 * width; left > 0 && native_next_element(at, end, &element); left--) {
+        for (int64_t left = same ? width : 2 * width; left > 0 && native_next_element(&in->at, in->end, &element);
+             left--) {
         }
-        return next_number(at, end, &elements) && elements > 0 && elements < INT32_MAX ? elements + 1 : 0;
+        return next_number(in, &elements) && elements > 0 && elements < INT32_MAX ? elements + 1 : 0;
     }
-    PyObject *entry = next_strings(at, end, same ? width : 2 * width, same ? fields : NULL);
-    bool valid = entry != NULL && next_number(at, end, &elements) && elements == (same ? width + 3 : 2 * width + 4);
+    PyObject *entry = next_strings(in, same ? width : 2 * width, same ? fields : NULL);
+    bool valid = entry != NULL && next_number(in, &elements) && elements == (same ? width + 3 : 2 * width + 4);
     if (valid && !(flags & DELETED)) {
         PyObject *id = new_id(block->ms + (uint64_t)ms, block->sequence + (uint64_t)sequence);
         valid = native_append_item(ids, id) == 0 && PyList_Append(entries, entry) == 0;
@@ -303,29 +294,25 @@ static PyObject *stream_decoded(PyObject *module, PyObject *args) {
     if (!PyArg_ParseTuple(args, "OS|nn", &block_id, &blob, &start, &stop) || !read_id(block_id, &block)) {
         return NULL;
     }
-    const unsigned char *at = (const unsigned char *)PyBytes_AS_STRING(blob);
-    const unsigned char *end = at + PyBytes_GET_SIZE(blob) - 1;
-    if (end - at < LISTPACK_HEADER_BYTES || *end != 0xFF) {
+    Input in = {0};
+    Py_ssize_t header_count;
+    if (!native_open_listpack(slice_of(blob), &in, &header_count)) {
         return Py_NewRef(Py_None);
     }
-    unsigned header_count = at[4] | (unsigned)at[5] << 8;
-    uint64_t size = at[0] | (uint64_t)at[1] << 8 | (uint64_t)at[2] << 16 | (uint64_t)at[3] << 24;
-    at += LISTPACK_HEADER_BYTES;
     int64_t live, deleted, width, zero;
     PyObject *ids = PyList_New(0), *entries = PyList_New(0), *fields = NULL;
-    bool valid = ids != NULL && entries != NULL && size == (uint64_t)PyBytes_GET_SIZE(blob)
-        && next_number(&at, end, &live) && next_number(&at, end, &deleted) && next_number(&at, end, &width) && live >= 0
-        && deleted >= 0 && live <= end - at && deleted <= end - at
-        && (fields = next_strings(&at, end, width, NULL)) != NULL && next_number(&at, end, &zero) && zero == 0;
+    bool valid = ids != NULL && entries != NULL && next_number(&in, &live) && next_number(&in, &deleted)
+        && next_number(&in, &width) && live >= 0 && deleted >= 0 && live <= in.end - in.at && deleted <= in.end - in.at
+        && (fields = next_strings(&in, width, NULL)) != NULL && next_number(&in, &zero) && zero == 0;
     int64_t elements = valid ? width + 4 : 0;
     Py_ssize_t skipped = start;
     for (int64_t i = 0; valid && i < live + deleted && start + PyList_GET_SIZE(ids) < stop; i++) {
-        int64_t entry_elements = decode_entry(&at, end, &block, fields, ids, entries, &skipped);
+        int64_t entry_elements = decode_entry(&in, &block, fields, ids, entries, &skipped);
         valid = entry_elements != 0;
         elements += entry_elements;
     }
     if (stop == PY_SSIZE_T_MAX) {
-        valid = valid && at == end && start + PyList_GET_SIZE(ids) == live
+        valid = valid && in.at == in.end && start + PyList_GET_SIZE(ids) == live
             && (header_count == elements || header_count == LISTPACK_COUNT_UNKNOWN);
     }
     PyObject *result = valid ? PyTuple_Pack(2, ids, entries) : PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
@@ -353,11 +340,7 @@ static PyObject *stream_blocks(PyObject *module, PyObject *const *args, Py_ssize
         if (!PyBytes_CheckExact(block) || !read_id(PyList_GET_ITEM(args[0], place), &id)) {
             break;
         }
-        char name[ID_BYTES];
-        for (int i = 0; i < 8; i++) {
-            name[i] = (char)(id.ms >> (56 - 8 * i));
-            name[i + 8] = (char)(id.sequence >> (56 - 8 * i));
-        }
+        uint64_t name[] = {__builtin_bswap64(id.ms), __builtin_bswap64(id.sequence)};
         native_put_rdb_length(&out, ID_BYTES);
         native_put(&out, name, ID_BYTES);
         native_put_rdb_length(&out, (uint64_t)PyBytes_GET_SIZE(block));
