@@ -47,12 +47,12 @@ GC_CYCLES = 3
 
 NO_MEMORY = b"ERR not enough memory"
 
-DIRECT_ARGUMENTS_MAX = 200
-"""More arguments are passed as one RESP string. lupa slows down with many, and Lua's stack holds only 8,000."""
+ARGUMENT_OVERHEAD_BYTES = 96
+"""An upper bound of Lua's memory for a string in a table, apart from its contents. It may use half of the reserve."""
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 
-CallResult = bytes | int | bool | tuple[bytes, int]
+CallResult = bytes | bool | tuple[bytes, int]
 """The result of a call from Lua: a value, or a (string, kind) pair.
 
 The kinds are ENCODED for a RESP reply that Lua must decode, FAILED for an error message, OUT_OF_MEMORY, and
@@ -147,7 +147,6 @@ class Engine:
         "_lua",
         "_memory_max_bytes",
         "_run",
-        "_run_packed",
         "_set_memory_max_kb",
     )
 
@@ -197,7 +196,6 @@ class Engine:
         self._interpreter: bytes | None = exports[b"interpreter"]
         """The C extension's handle of the interpreter, or None if all calls go through lupa."""
         self._run = exports[b"run"]
-        self._run_packed = exports[b"run_packed"]
         self._compile = exports[b"compile"]
         self._load_library = exports[b"load"]
         self._set_memory_max_kb = exports[b"set_memory_max_kb"]
@@ -255,14 +253,11 @@ class Engine:
         The first `keys` items of `keys_and_arguments` are keys. With `is_eval`, they are also set as the globals KEYS
         and ARGV.
         """
+        overhead_bytes = max(0, len(keys_and_arguments) * ARGUMENT_OVERHEAD_BYTES - RESERVE_BYTES // 2)
         try:
-            self._require_memory(sum(map(len, keys_and_arguments)))
-            if len(keys_and_arguments) <= DIRECT_ARGUMENTS_MAX:
-                result = self._run(function[0], is_eval, resp, keys, *keys_and_arguments)
-            else:
-                request = b"*%d\r\n%b" % (len(keys_and_arguments), b"".join(map(bulk, keys_and_arguments)))
-                self._require_memory(len(request))
-                result = self._run_packed(function[0], is_eval, resp, keys, request)
+            self._require_memory(sum(map(len, keys_and_arguments)) + overhead_bytes)
+            tables = map(self._lua.table_from, (keys_and_arguments[:keys], keys_and_arguments[keys:]))
+            result = self._run(function[0], is_eval, resp, *tables)
         except (LuaMemoryError, ScriptError):
             return NO_MEMORY, False, b"", 0
         except LuaError as error:
@@ -270,9 +265,7 @@ class Engine:
         kind = type(result)
         if kind is bytes:
             return bulk(result)
-        if kind is int:
-            return integer(result)
-        if kind is float:
+        if kind in (int, float):
             return integer(_truncate(result))
         return result[0] if len(result) == 2 else result  # type: ignore[no-any-return]
 

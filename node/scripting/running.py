@@ -269,12 +269,10 @@ class ScriptRunner:
         return self._decode_reply(reply) if self.interrupt() is None else (b"", INTERRUPTED)
 
     def _decode_reply(self, reply: bytes) -> CallResult:
-        """Convert a RESP reply for Lua. Aggregate replies are decoded in Lua."""
+        """Convert a RESP reply for Lua. Only strings, which may be large, and errors are decoded here."""
         if len(reply) > UNCHECKED_STRING_BYTES and not self.engine.has_memory_for(len(reply)):
             return b"", OUT_OF_MEMORY
         kind = reply[:1]
-        if kind == b":":
-            return int(reply[1:-2])
         if kind == b"$":
             return reply[reply.index(b"\n") + 1 : -2] if reply[1] != 45 else False  # 45 is the `-` of a null.
         if kind == b"-":

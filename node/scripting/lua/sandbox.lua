@@ -407,7 +407,7 @@ local host_call, host_call_packed, decode = host.call, host.call_packed, replies
 -- Run a command. Return the result and its kind (see CallResult in engine.py): nil for a value, 1 for an encoded reply,
 -- 2 for an error, and higher if the script must stop.
 local function run_command(...)
-    if interruption or gcinfo() > UNCHECKED_HEAP_KB then check_call(...) end
+    check_call(...)
     local count = select("#", ...)
     if count <= DIRECT_ARGUMENTS_MAX and count > 0 then return host_call(...) end
     local request, problem = pack(...)
@@ -420,8 +420,9 @@ local function abort(kind)
     poll_host()
 end
 
--- Convert a result that has a kind. An error is returned if `is_caught`, and raised otherwise.
+-- Convert the result of a command. An error is returned if `is_caught`, and raised otherwise.
 local function read(value, kind, is_caught)
+    if not kind then return value end
     if kind == 1 then return decode(value) end
     if kind > 2 then abort(kind) end
     local problem = {err = value, ignore_error_stats_update = true}
@@ -430,13 +431,11 @@ end
 
 local function call(...)
     local value, kind = run_command(...)
-    if not kind then return value end
     return read(value, kind)
 end
 
 local function pcall_(...)
     local value, kind = run_command(...)
-    if not kind then return value end
     return read(value, kind, true)
 end
 
@@ -585,38 +584,13 @@ local function run_protected(body)
     return text, counted, source, line
 end
 
-local function split(count, ...)
-    if count == 0 then return {}, {...} end
-    if count == select("#", ...) then return {...}, {} end
-    if count == 1 then return {(...)}, {select(2, ...)} end
-    return {unpack({...}, 1, count)}, {select(count + 1, ...)}
-end
-
 local exports = {}
 
-local function start(script, is_eval, resp, new_keys, new_arguments)
+function exports.run(script, is_eval, resp, new_keys, new_arguments)
     callable, client_resp, script_resp = script, resp, 2
     keys, arguments = new_keys, new_arguments
     if is_eval then base.KEYS, base.ARGV = keys, arguments end
     return run_protected(run)
-end
-
--- Run a script. The first `count` variable arguments are keys.
-function exports.run(script, is_eval, resp, count, ...)
-    return start(script, is_eval, resp, split(count, ...))
-end
-
--- The same with the arguments as a RESP array, for more than fit on Lua's stack.
-function exports.run_packed(script, is_eval, resp, count, request)
-    callable, client_resp, script_resp = script, resp, 2
-    return run_protected(function()
-        is_running, keys, arguments = true, {}, {}
-        for at, text in ipairs(replies.decode(request)) do
-            if at <= count then keys[at] = text else arguments[at - count] = text end
-        end
-        if is_eval then base.KEYS, base.ARGV = keys, arguments end
-        return run()
-    end)
 end
 
 -- Return the compiled function and its number, or nil and an error message.
@@ -643,7 +617,7 @@ function exports.set_memory_max_kb(size) memory_max_kb = size end
 -- Install the C extension's fast paths (node/native/src/lua/lua.c).
 local open = extension_path and package.loadlib(extension_path, "pyredis_lua_open")
 if open then
-    local overrides = {open(start, functions, call, pcall_, replies.encode, read, memory_max_kb)}
+    local overrides = {open(exports.run, functions, call, pcall_, replies.encode, read, memory_max_kb)}
     if overrides[1] then
         redis.call, redis.pcall, replies.encode, on_stop, exports.interpreter = unpack(overrides, 1, 5)
         codecs.encode_json, codecs.decode_json, codecs.pack, codecs.unpack = unpack(overrides, 6)

@@ -54,10 +54,8 @@ _SHORT_PREFIXES: Final = [bytes((0x80 | length,)) for length in range(_SHORT_STR
 _SMALL_INTEGERS: Final = {b"%d" % value: _integer_entry(value) for value in range(-256, 1024)}
 
 
-def _string_entry(string: bytes) -> bytes:
+def _long_string_entry(string: bytes) -> bytes:
     length = len(string)
-    if length < _SHORT_STRING_BYTES:
-        return b"%b%b%b" % (_SHORT_PREFIXES[length], string, _BACK_LENGTHS[length + 1])
     if length < 4096:
         head = (0xE000 | length).to_bytes(2, "big")
     else:
@@ -82,7 +80,7 @@ def encode(items: Iterable[bytes]) -> bytes:
         elif (length := len(string)) < _SHORT_STRING_BYTES:
             append(prefixes[length] + string + back_lengths[length + 1])
         else:
-            append(_string_entry(string))
+            append(_long_string_entry(string))
     entries = b"".join(parts)
     return b"".join((_HEADER.pack(HEADER_BYTES + len(entries) + 1, min(len(parts), COUNT_UNKNOWN)), entries, b"\xff"))
 

@@ -60,11 +60,7 @@ def decompress(data: bytes, size: int) -> bytes:
             start = len(out) - distance
             if start < 0:
                 raise RdbFormatError("LZF back reference points before the start", position)
-            if distance >= length:
-                out += out[start : start + length]
-            else:
-                pattern = bytes(out[start:])
-                out += (pattern * (length // distance + 1))[:length]
+            out += (out[start : start + length] * (length // distance + 1))[:length]  # An overlap repeats.
     except IndexError:
         raise RdbFormatError("LZF back reference is truncated", position) from None
     if len(out) != size:

@@ -46,7 +46,7 @@ static PyObject *bind_lua(PyObject *module, PyObject *path) {
 /* A Lua state and references into its registry. The Engine stores this struct as bytes. */
 typedef struct {
     lua_State *state;
-    int start;     /* `start` in sandbox.lua */
+    int start;     /* `exports.run` in sandbox.lua */
     int functions; /* the table of scripts by number */
     int enter;     /* `enter` below */
 } Interpreter;

@@ -69,8 +69,6 @@ static int push_call_result(lua_State *L, PyObject *call_result) {
     PyObject *value = PyTuple_CheckExact(call_result) ? PyTuple_GET_ITEM(call_result, 0) : call_result;
     if (PyBytes_CheckExact(value)) {
         lua.pushlstring(L, PyBytes_AS_STRING(value), (size_t)PyBytes_GET_SIZE(value));
-    } else if (PyLong_CheckExact(value)) {
-        lua.pushnumber(L, (double)PyLong_AsLongLong(value));
     } else {
         lua.pushboolean(L, value == Py_True);
     }

@@ -150,20 +150,12 @@ class ScoreIndex:
         del self._scores[at][start:stop]
         return removed
 
-    def pop_first(self) -> tuple[bytes, float]:
-        """Remove and return the lowest entry of a non-empty index. O(1)."""
-        member = self._members[0].pop(0)
-        score = self._scores[0].pop(0)
+    def pop(self, end: int) -> tuple[bytes, float]:
+        """Remove and return the lowest (`end` 0) or highest (-1) entry of a non-empty index. O(1)."""
+        member = self._members[end].pop(end)
+        score = self._scores[end].pop(end)
         self._size -= 1
-        self._repair_block(0, 1)
-        return member, score
-
-    def pop_last(self) -> tuple[bytes, float]:
-        """Remove and return the highest entry of a non-empty index. O(1)."""
-        member = self._members[-1].pop()
-        score = self._scores[-1].pop()
-        self._size -= 1
-        self._repair_block(len(self._members) - 1, 1)
+        self._repair_block(end % len(self._members), 1)
         return member, score
 
     def _split(self, at: int) -> None:

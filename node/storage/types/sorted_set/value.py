@@ -133,13 +133,13 @@ class SortedSet:
     @overridden_in_c("sorted_set_pop_lowest")
     def pop_lowest(self) -> tuple[bytes, float]:
         """Remove and return the lowest member and its score. The set must not be empty."""
-        pair = self.index.pop_first()
+        pair = self.index.pop(0)
         del self.scores[pair[0]]
         return pair
 
     def pop_highest(self) -> tuple[bytes, float]:
         """Remove and return the highest member and its score. The set must not be empty."""
-        pair = self.index.pop_last()
+        pair = self.index.pop(-1)
         del self.scores[pair[0]]
         return pair
 

@@ -60,19 +60,12 @@ def _distance(of: int, from_: int) -> int:
 def encode_entries(block_id: int, fields: Entry, ids: list[int], entries: list[Entry]) -> bytes:
     """Return the listpack of a block whose header has `fields`. O(n)."""
     elements = [b"%d" % len(ids), b"0", b"%d" % len(fields), *fields, b"0"]
-    same_count = b"%d" % (len(fields) + 3)
     for entry_id, entry in zip(ids, entries, strict=True):
         same = entry[::2] == fields
         ms = _distance(entry_id >> SEQUENCE_BITS, block_id >> SEQUENCE_BITS)
         sequence = _distance(entry_id & UINT64_MAX, block_id & UINT64_MAX)
-        elements += (b"2" if same else b"0", b"%d" % ms, b"%d" % sequence)
-        if same:
-            elements += entry[1::2]
-            elements.append(same_count)
-        else:
-            elements.append(b"%d" % (len(entry) // 2))
-            elements += entry
-            elements.append(b"%d" % (len(entry) + 4))
+        strings = entry[1::2] if same else (b"%d" % (len(entry) // 2), *entry)
+        elements += (b"2" if same else b"0", b"%d" % ms, b"%d" % sequence, *strings, b"%d" % (len(strings) + 3))
     return listpack.encode(elements)
 
 
