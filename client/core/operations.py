@@ -123,7 +123,7 @@ class Operations:
         """Fetch the slot map before a command for many nodes. No redirect would reveal that one is missing from it."""
         if not self.router.has_slot_map:
             yield from self.connect()
-        elif self.router.topology is not Deployment.STANDALONE:
+        elif self.router.deployment is not Deployment.STANDALONE:
             yield from self._refresh()
 
     def _refresh(self) -> Operation[ClientError | None]:
@@ -230,7 +230,7 @@ class Operations:
     def _is_for_replica(self, spec: CommandSpec) -> bool:
         """Return whether a command for a standalone server is a read of keys that its replicas may serve."""
         uses_replicas = (
-            self.router.topology is Deployment.SENTINEL and self.router.options.read_from is not ReadFrom.PRIMARY
+            self.router.deployment is Deployment.SENTINEL and self.router.options.read_from is not ReadFrom.PRIMARY
         )
         return uses_replicas and spec.replica and spec.target in (Target.SLOT, Target.SPLIT)
 

@@ -200,7 +200,7 @@ class Router:
     """The slot map and node health, shared by all operations of one client.
 
     Attributes:
-        topology: The source of the slot map. It is CLUSTER until there is one.
+        deployment: The source of the slot map. It is CLUSTER until there is one.
         seeds: The startup nodes.
     """
 
@@ -209,7 +209,7 @@ class Router:
     ) -> None:
         self.options = options
         self.retry = retry
-        self.topology = Deployment.CLUSTER
+        self.deployment = Deployment.CLUSTER
         self.slots = SlotMap()
         self.has_slot_map = False
         self.seeds = tuple(seeds)
@@ -227,12 +227,12 @@ class Router:
     @property
     def is_standalone(self) -> bool:
         """Whether one server has all keys, so that a command may combine any."""
-        return self.topology in (Deployment.STANDALONE, Deployment.SENTINEL)
+        return self.deployment in (Deployment.STANDALONE, Deployment.SENTINEL)
 
     @property
     def is_ring(self) -> bool:
         """Whether no server checks that it has the keys of a command."""
-        return self.topology is Deployment.RING
+        return self.deployment is Deployment.RING
 
     def choose(self, request: Request, now_ms: float) -> Address:
         """Choose a request's node, store it in `request.target` and return it."""
@@ -318,7 +318,7 @@ class Router:
         """
         request.reply = reply
         rule = ERROR_RULES.get(type(reply))
-        if rule is None or not isinstance(reply, _RETRIED_ERRORS[self.topology]):
+        if rule is None or not isinstance(reply, _RETRIED_ERRORS[self.deployment]):
             request.executed = True
             return Next.DONE
         when, stale = rule
@@ -441,9 +441,9 @@ class Router:
         candidates = dict.fromkeys((*nodes[:half], *self.seeds, *nodes[half:]))
         return list(candidates)[:REFRESH_CANDIDATES_MAX]
 
-    def adopt(self, ranges: list[SlotRange], now_ms: float, topology: Deployment = Deployment.CLUSTER) -> None:
+    def adopt(self, ranges: list[SlotRange], now_ms: float, deployment: Deployment = Deployment.CLUSTER) -> None:
         """Replace the slot map."""
-        self.topology = topology
+        self.deployment = deployment
         self.slots.adopt(ranges)
         self.has_slot_map = True
         self._stale = False

@@ -78,7 +78,7 @@ def take_inherited(client: Any, key: bytes) -> bool:
 def has_fixed_address(client: Any) -> bool:
     """Return whether a client uses neither a cluster nor Sentinel, and so has no new primary to find."""
     if hasattr(client, "operations"):
-        return client.operations.router.topology in (Deployment.STANDALONE, Deployment.RING)
+        return client.operations.router.deployment in (Deployment.STANDALONE, Deployment.RING)
     return hasattr(client, "connection_pool") and not hasattr(client.connection_pool, "master_address")
 
 

@@ -4,7 +4,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..host.allocated import LibraryMemory, NativeMemory
 from ..protocol.arguments.numbers import parse_float, parse_integer, parse_integer_between
-from ..protocol.arguments.options import Options, any_of, as_given, choice, flag, option, repeated
+from ..protocol.arguments.options import Options, any_of, as_given, choice, flag, option
 from ..protocol.doubles import format_double
 from ..protocol.errors import CommandError, MissingDependencyError, WrongTypeError
 from ..protocol.errors import as_text as decode_text
@@ -54,5 +54,4 @@ __all__ = [
     "parse_float",
     "parse_integer",
     "parse_integer_between",
-    "repeated",
 ]

@@ -28,9 +28,9 @@ FOR_THE_TRANSACTION = ("ping", "wait", "waitaof", "script|load", "script|exists"
 class OfflineOperations(Operations):
     """Gets its COMMAND INFO from an in-process node."""
 
-    def __init__(self, topology: Deployment) -> None:
+    def __init__(self, deployment: Deployment) -> None:
         super().__init__(Router(SERVERS, ClientOptions(), Random(0)), lambda: 0)
-        self.router.adopt([(0, 8191, Shard(SERVERS[0])), (8192, 16383, Shard(SERVERS[1]))], 0, topology)
+        self.router.adopt([(0, 8191, Shard(SERVERS[0])), (8192, 16383, Shard(SERVERS[1]))], 0, deployment)
         self.node = Node()
         table = self.node.server.table.original.values()
         self.keyless = [each for each in table if not each.has_keys and not each.subcommands]
