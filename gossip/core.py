@@ -140,7 +140,7 @@ class ClusterCore:
             clock, view, outbox, registry, records, detector, self.config_epoch, self.roles, self.blacklist
         )
         self.replay_protection = ReplayProtection(config, rng, clock, view, outbox, records, detector, self.blacklist)
-        self.unsharded_databases = UnshardedDatabases(config, view, outbox, saved)
+        self.unsharded_databases = UnshardedDatabases(config, replication, view, outbox, saved)
         self.membership = Membership(
             config, rng, clock, view, outbox, registry, records, health, self.blacklist, self.merger,
             self.replay_protection, self.unsharded_databases,

@@ -12,7 +12,7 @@ class NodeState:
     """Whether the cluster has `cluster-durability sync`."""
     is_loading: bool = False
     is_shutting_down: bool = False
-    """Whether a shutdown is waiting for replicas. It may still be aborted."""
+    """Whether a shutdown has begun. It may still fail or be aborted."""
     is_stopping: bool = False
     shares_memory: bool = False
     """Whether a forked child is running, so that writing to a page copies it."""

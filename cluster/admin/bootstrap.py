@@ -66,6 +66,7 @@ def create_cluster(
         conflict = _find_conflict(members, shards)
         if conflict is not None and not _is_complete(members):
             raise OperatorError(conflict)
+        _require_same_sharding([members[shard.primary] for shard in shards])
         unsaved_aof: list[Address] = []
         if durability == "sync":
             _require_sync_support(members, is_running=conflict is not None)
@@ -86,6 +87,17 @@ def create_cluster(
     return CreateResult(None if conflict else shards, ready, unsaved, unsaved_aof)
 
 
+def _require_same_sharding(primaries: Sequence[Member]) -> None:
+    name = "cluster-unsharded-databases"
+    replies = in_parallel(lambda member: member.connection.pipeline([("CONFIG", "GET", name)])[0], primaries)
+    for member, reply in zip(primaries, replies, strict=True):
+        if isinstance(reply, list) and reply != replies[0]:  # CONFIG may be forbidden.
+            raise OperatorError(
+                f"{primaries[0].address} and {member.address} differ in {name}. Nothing was changed. "
+                "Restart the nodes with the same value."
+            )
+
+
 def _require_sync_support(members: Members, *, is_running: bool) -> None:
     for member in members.values():
         if "cluster_durability" not in member.info:
@@ -100,9 +112,7 @@ def _require_sync_support(members: Members, *, is_running: bool) -> None:
 def _enable_sync(members: Sequence[Member], minimum: str) -> tuple[list[Member], list[Address]]:
     """Switch a ready cluster to sync mode. Return its members, and those that could not save `min-sync-replicas`."""
     connections = [member.connection for member in members]
-    connections[0].call(
-        "CONFIG", "SET", "cluster-durability", "sync"
-    )  # It spreads by gossip, and is kept in nodes.conf.
+    connections[0].call("CONFIG", "SET", "cluster-durability", "sync")  # It spreads by gossip.
     wait_until_members(connections, describe_unready)
     unset = [member for member in members if not member.min_sync_replicas]
     unsaved = [member.address for member in unset if not set_min_replicas(member.connection, int(minimum))]

@@ -11,6 +11,7 @@ from typing import Final
 from ..model.config import ClusterConfig
 from ..model.effects import UnshardedDatabasesChanged
 from ..model.errors import Dropped
+from ..model.interfaces import LocalReplication
 from ..model.member import DIGEST_BITS, ClusterNode
 from ..model.messages import RumorKind
 from ..model.nodes_conf import SavedState
@@ -30,10 +31,18 @@ class UnshardedDatabases:
     """Holds the set of unsharded databases. `databases` is a bitmap of their numbers.
 
     Epoch 0 means that nothing has been agreed yet. The value then comes from the configuration or from a slot owner.
-    A fixed value has epoch 1, or a later one if version 0.2.0 has changed it.
+    A fixed value has epoch 1, or a later one if an owner with keys has defended it, or version 0.2.0 has changed it.
     """
 
-    def __init__(self, config: ClusterConfig, view: ClusterView, outbox: Outbox, saved: SavedState | None) -> None:
+    def __init__(
+        self,
+        config: ClusterConfig,
+        replication: LocalReplication,
+        view: ClusterView,
+        outbox: Outbox,
+        saved: SavedState | None,
+    ) -> None:
+        self._replication = replication
         self._view = view
         self._outbox = outbox
         self._myself = view.myself
@@ -64,7 +73,13 @@ class UnshardedDatabases:
             raise Dropped("malformed")
         is_later = epoch > 0 and (epoch, databases) > (self.epoch, self.databases)
         is_from_slot_owner = not epoch and not self.epoch and bool(sender.owned) and not self._myself.owned
-        if is_later or (is_from_slot_owner and databases != self.databases):
+        if is_later and self.epoch and self._replication.loading():
+            return  # It is not known yet whether keys depend on the value. Anti-entropy offers it again.
+        if is_later and epoch == self.epoch == 1 and self._myself.owned and self._replication.count_keys(None):
+            # 1. A stores keys. 2. B fixes another value, and gives up its slots. 3. B joins. If its value won, A's keys
+            # would be in the wrong slots.
+            self._adopt(2, self.databases, origin=True)
+        elif is_later or (is_from_slot_owner and databases != self.databases):
             self._adopt(epoch, databases, origin=False)
 
     def _set(self, epoch: int, databases: int) -> None:

@@ -571,8 +571,9 @@ class Bus(LocalReplication):
         changed = self._keyspace.set_unsharded(frozenset(unsharded))
         for database in changed:
             database.served = self.router.served_in(database)
-            if database.size:
-                log.warning("Database %d had keys when its sharding changed. They may be inaccessible.", database.index)
+        if any(database.size for database in changed):
+            log.warning("The cluster has another cluster-unsharded-databases, so some keys are now in the wrong slots.")
+            self.durability.set_data_aside()
         if changed:
             self.router.refresh()
 

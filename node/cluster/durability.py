@@ -198,7 +198,7 @@ class Durability:
         incoming = DataEpoch()
         incoming.load_aux(aux)
         if not self._core.copies.is_released() and incoming.overrides(self._journal.epoch, self._bus.offset()):
-            self._set_data_aside()
+            self.set_data_aside()
 
     def set_aside_if_misplaced(self) -> None:
         """Save loaded data that nodes.conf, which may be the older file, has no use for. Raises LoadError."""
@@ -206,13 +206,14 @@ class Durability:
         is_foreign = self._journal.epoch.shard_id not in ("", core.myself.record.shard_id)
         if is_foreign and len(core.nodes) > 1 and not core.is_serving():
             try:
-                self._set_data_aside()
+                self.set_data_aside()
             except OSError as error:
                 raise LoadError(
                     f"The data is not of the shard in nodes.conf, and cannot be set aside: {error}"
                 ) from error
 
-    def _set_data_aside(self) -> None:
+    def set_data_aside(self) -> None:
+        """Save any keys in a file of their own, or raise OSError."""
         if self._bus.count_keys(None):
             timeline, offset = self._journal.epoch.timeline.decode(), self._bus.position()[-1]
             self._set_aside.add(timeline, offset, self._bus.replication.persistence.snapshot())

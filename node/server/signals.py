@@ -24,28 +24,25 @@ log = logging.getLogger("pyredis")
 def watch_signals(server: Server) -> Callable[[], Awaitable[None]]:
     """Install the handlers and return the task that acts on signals, including any received before it starts."""
     queued: list[int] = []
-    is_stopping = False
 
     def fallback_handler(number: int, frame: Any) -> None:
         """Handle a signal while the task is not running: queue it before, and exit on SIGINT after."""
-        if not is_stopping:
+        if not server.state.is_stopping:
             queued.append(number)
         elif number == signal.SIGINT:
             _exit_now()
 
     def handle(number: int) -> None:
-        nonlocal is_stopping
         log.warning("Received %s scheduling shutdown...", signal.Signals(number).name)
-        is_stopping = True
         actions = server.config.shutdown_on_sigint if number == signal.SIGINT else server.config.shutdown_on_sigterm
-        is_stopping = server.request_shutdown(ShutdownOptions.parse([action.encode() for action in actions], 0))
+        server.request_shutdown(ShutdownOptions.parse([action.encode() for action in actions], 0))
 
     async def run() -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             receive = signal.getsignal(signal.SIGINT)
 
             def on_sigint(number: int, frame: Any) -> None:
-                if is_stopping or server.state.is_shutting_down:
+                if server.state.is_stopping or server.state.is_shutting_down:
                     _exit_now()
                 assert callable(receive)
                 receive(number, frame)

@@ -114,6 +114,20 @@ def test_second_sigint_aborts_final_save(processes: Processes) -> None:
     assert not (node.directory / "dump.rdb").exists()
 
 
+def test_sigint_saves_after_an_aborted_shutdown(processes: Processes) -> None:
+    node = processes.node(save="3600 1", shutdown_timeout="600", shutdown_on_sigint="now")
+    with socket.create_connection(("127.0.0.1", node.port)) as silent_replica:
+        silent_replica.sendall(b"PSYNC ? -1\r\n")
+        wait_until(lambda: b"connected_slaves:1" in node.call("INFO", "replication"), "the replica is connected")
+        node.call("SET", "k", "v")
+        node.process.send_signal(signal.SIGTERM)
+        wait_until(lambda: b"shutdown_in_milliseconds" in node.call("INFO", "server"), "the node waits for it")
+        node.call("SHUTDOWN", "ABORT")
+        node.process.send_signal(signal.SIGINT)
+        assert wait_for_end(node) == 0
+    assert (node.directory / "dump.rdb").exists()
+
+
 def test_sighup_is_ignored(processes: Processes) -> None:
     node = processes.node()
     node.process.send_signal(signal.SIGHUP)
