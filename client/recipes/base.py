@@ -72,11 +72,17 @@ class Recipe(Generic[ClientT]):
         return self._request(Request((name, key, *args), key, undo=undo))
 
     def _eval(
-        self, script: Script, keys: Sequence[bytes], *args: str | bytes | int, undo: Command | None = None
+        self,
+        script: Script,
+        keys: Sequence[bytes],
+        *args: str | bytes | int,
+        undo: Command | None = None,
+        can_skip: bool = False,
     ) -> Operation[Any]:
         """Run a script. Unlike `register_script` in redis-py, this needs only the node that has the keys."""
         rest = len(keys), *keys, *args
-        return self._request(Request(("EVALSHA", script.digest, *rest), keys[0], ("EVAL", script.source, *rest), undo))
+        command, fallback = ("EVALSHA", script.digest, *rest), ("EVAL", script.source, *rest)
+        return self._request(Request(command, keys[0], fallback, undo, can_skip))
 
     def _can_fail_open(self, error: UnavailableError) -> bool:
         return self._on_outage == "open" and not isinstance(error, OverloadedError)

@@ -18,7 +18,7 @@ class Breaker:
     """What a recipe knows about one node. It opens when a probe finds the node down, and any reply closes it.
 
     There is no lock, which an exception from a signal handler could leave held. Threads that race may therefore send a
-    probe or a trial request too many.
+    probe too many.
 
     Attributes:
         replied_s: When the node last answered a request.
@@ -29,7 +29,6 @@ class Breaker:
     def __init__(self, timeout_s: float) -> None:
         self.replied_s = -math.inf
         self._open_s = min(timeout_s, _OPEN_MAX_S)
-        self._next_trial_s = -math.inf
         self.is_probing = False
         self.probed_s = -math.inf
         self.failure: Exception | None = None
@@ -39,11 +38,9 @@ class Breaker:
         return isinstance(self.failure, NodeDownError)
 
     def admit(self) -> None:
-        """Raise NodeDownError while open, except for the trial requests by which a client finds a new primary."""
+        """Raise NodeDownError if the last probe has only just found the node down."""
         if self.is_open:
-            if time.monotonic() < self._next_trial_s:
-                self.check(since_s=-math.inf)
-            self._next_trial_s = time.monotonic() + self._open_s
+            self.check(since_s=time.monotonic() - self._open_s)
 
     def record_reply(self) -> None:
         self.replied_s, self.failure = time.monotonic(), None
@@ -64,6 +61,5 @@ class Breaker:
                 failure = yield CallBlocking(probe)
                 self.failure = failure if self.replied_s < started_s else None
                 self.probed_s = time.monotonic()
-                self._next_trial_s = self.probed_s + self._open_s
             finally:
                 self.is_probing = False

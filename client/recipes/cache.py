@@ -79,7 +79,7 @@ class Cache(Recipe[ClientT]):
             may load the key.
         on_outage: If the server is unavailable, `"open"` bypasses the cache and `"closed"` raises `UnavailableError`.
             If the client is overloaded, both raise `OverloadedError`.
-        timeout: The seconds that a server has to answer a probe, once the client has given up on a request.
+        timeout: The seconds that a server has to answer before it counts as unavailable.
 
     Raises:
         TypeError: If an argument has the wrong type.
@@ -125,7 +125,8 @@ class Cache(Recipe[ClientT]):
         """
         if self._loader is not None:
             return (yield from self._get_or_load(key, partial(self._loader, key)))
-        entry = yield from self._apply_policy(self._eval(_LOOK_UP, self._lookup_keys(key), encode_key(key)))
+        lookup = self._eval(_LOOK_UP, self._lookup_keys(key), encode_key(key), can_skip=True)
+        entry = yield from self._apply_policy(lookup)
         return self._decode(entry) if entry and entry.startswith(_VALUE) else default
 
     @driven
@@ -165,8 +166,9 @@ class Cache(Recipe[ClientT]):
             return (yield from self._apply_policy(self._send("SET", entry_key, entry, "PX", ttl_ms))) is not None
         lease, release = _new_lease(entry_key)
         yield from self._apply_policy(self._send("SET", entry_key, lease, "PX", self._lease_ms, undo=release))
-        yield from self._on_failure(_call(partial(self._writer, key, value)), Request(("DEL", entry_key), entry_key))
-        fill = self._eval(_FILL, [entry_key], lease, entry, ttl_ms, "writer")
+        cleanup = Request(("DEL", entry_key), entry_key, undo=release)
+        yield from self._on_failure(_call(partial(self._writer, key, value)), cleanup)
+        fill = self._eval(_FILL, [entry_key], lease, entry, ttl_ms, "writer", undo=release)
         return (yield from self._apply_policy(fill)) is not None
 
     @driven
@@ -194,9 +196,9 @@ class Cache(Recipe[ClientT]):
         if entry is None:
             entry = yield from self._load(loader)
         elif entry == lease:
-            entry = yield from self._on_failure(self._load(loader), Request(release, entry_key))
+            entry = yield from self._on_failure(self._load(loader), Request(release, entry_key, undo=release))
             try:
-                yield from self._eval(_FILL, [entry_key], lease, entry, self._draw_ttl_ms(), "loader")
+                yield from self._eval(_FILL, [entry_key], lease, entry, self._draw_ttl_ms(), "loader", undo=release)
             except UnavailableError as error:
                 self._warn(error)  # Failing closed would only waste the load.
         return self._decode(entry)
@@ -208,7 +210,7 @@ class Cache(Recipe[ClientT]):
         delay_s = _POLL_MIN_S
         keys, args = self._lookup_keys(key), (encode_key(key), lease, self._lease_ms)
         while True:
-            entry: bytes = yield from self._eval(_LOOK_UP, keys, *args, undo=release)
+            entry: bytes = yield from self._eval(_LOOK_UP, keys, *args, undo=release, can_skip=True)
             if entry == lease or entry.startswith(_VALUE):
                 return entry
             if (left_s := deadline_s - time.monotonic()) <= 0:

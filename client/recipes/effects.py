@@ -23,6 +23,7 @@ class Request:
         key: The command's first key.
         fallback: A command to send instead if the reply is NOSCRIPT.
         undo: A command to send if this one may have run, but the caller does not get its reply.
+        can_skip: Whether an open breaker may keep it from being sent. A write or an invalidation is always tried.
         can_resend: Whether to send it once more if it gets no reply from a healthy node.
         is_started: Whether it has had its turn among the requests for an async client.
         is_abandoned: Whether the caller has given up, so that it must no longer be sent.
@@ -32,6 +33,7 @@ class Request:
     key: bytes
     fallback: Command | None = None
     undo: Command | None = None
+    can_skip: bool = False
     can_resend: bool = False
     is_started: bool = False
     is_abandoned: bool = False

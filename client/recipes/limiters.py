@@ -110,7 +110,7 @@ class RateLimiter(Recipe[ClientT]):
         name: Separates limiters that are otherwise the same. Letters, digits, `_`, `.` and `-` are allowed.
         on_outage: If the server is unavailable, `"open"` allows each hit and `"closed"` denies it. If the client is
             overloaded, both deny it.
-        timeout: The seconds that a server has to answer a probe, once the client has given up on a request.
+        timeout: The seconds that a server has to answer before it counts as unavailable.
 
     Raises:
         TypeError: If an argument has the wrong type.
@@ -160,7 +160,7 @@ class RateLimiter(Recipe[ClientT]):
 
     def _count(self, key: bytes, cost: int) -> Operation[tuple[int, int]]:
         """Return the remaining hits, and the milliseconds until this one would be allowed."""
-        return self._eval(self._script, [key], self._limit, self._period_ms, cost)
+        return self._eval(self._script, [key], self._limit, self._period_ms, cost, can_skip=True)
 
 
 class FixedWindow(RateLimiter[ClientT]):
@@ -199,5 +199,5 @@ class TokenBucket(RateLimiter[ClientT]):
     def _count(self, key: bytes, cost: int) -> Operation[tuple[int, int]]:
         limit, period_ms = self._limit, self._period_ms
         args = limit, period_ms, *divmod(cost * period_ms, limit)
-        debt_ms, fraction, retry_after_ms = yield from self._eval(self._script, [key], *args)
+        debt_ms, fraction, retry_after_ms = yield from self._eval(self._script, [key], *args, can_skip=True)
         return ((period_ms - debt_ms) * limit - fraction) // period_ms, retry_after_ms

@@ -56,7 +56,8 @@ class Sender:
     def admit(self, request: Request) -> Breaker:
         """Return the breaker that lets a request pass, or raise NodeDownError."""
         breaker = self.find_breaker(request.key)
-        breaker.admit()
+        if request.can_skip:
+            breaker.admit()
         if breaker.is_open:
             report_unreachable(self._client, find_primary(self._client, request.key))
         return breaker
@@ -100,8 +101,8 @@ class Sender:
         if take_inherited(self._client, request.key):  # A short-lived child would never learn of a failover.
             yield from self.probe_node(request.key)
             request.created_s = time.monotonic()
-        elif has_fixed_address(self._client) and self.find_breaker(request.key).is_open:
-            yield from self._check_node(request.key, since_s=request.created_s)  # A trial could take much longer.
+        elif request.can_skip and has_fixed_address(self._client) and self.find_breaker(request.key).is_open:
+            yield from self._check_node(request.key, since_s=request.created_s)  # The client may wait much longer.
         try:
             reply = yield from self._fetch_reply(request, sys.exception())
         except BaseException:

@@ -11,13 +11,14 @@ from contextlib import closing
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import redis
 import trio
 import trio.testing
 from pyredis_cluster import ClusterClient, TrioClusterClient
-from pyredis_cluster.client.recipes import base, breaker, drivers, probe
+from pyredis_cluster.client.recipes import base, breaker, drivers, probe, sender
 from pyredis_cluster.recipes import Cache, Decision, FixedWindow, OverloadedError, UnavailableError, WriteBehindCache
 from pyredis_cluster.testing import LocalCluster, LocalNode
 from redis.backoff import ConstantBackoff
@@ -452,6 +453,23 @@ def test_calls_are_not_sent_to_a_node_that_is_down(monkeypatch: pytest.MonkeyPat
     assert has_failed_open([limiter.hit("k")])
     monkeypatch.setattr(client, "execute_command", lambda *_, **__: pytest.fail("the breaker is closed"))
     assert has_failed_open([limiter.hit("other")])
+
+
+def test_an_open_breaker_holds_back_only_reads_and_only_briefly(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(breaker, "_OPEN_MAX_S", PATIENT_S)
+    client = redis.Redis.from_url(f"redis://127.0.0.1:{free_port()}", socket_timeout=PATIENT_S)
+    cache = Cache(client, "test", ttl=1, on_outage="open", timeout=PATIENT_S)
+    assert cache.get("k") is None
+    monkeypatch.setattr(sender, "has_fixed_address", lambda client: False)
+    monkeypatch.setattr(client, "execute_command", Mock(side_effect=redis.AuthenticationError))
+    assert cache.get("k") is None
+    for write in (lambda: cache.set("k", 1), lambda: cache.invalidate("k")):
+        with pytest.raises(redis.AuthenticationError):
+            write()
+    monkeypatch.setattr(breaker, "time", Mock(monotonic=lambda: time.monotonic() + PATIENT_S))
+    for _ in range(3):
+        with pytest.raises(redis.AuthenticationError):
+            cache.get("k")
 
 
 def test_a_client_without_a_timeout_gets_one_warning(caplog: pytest.LogCaptureFixture) -> None:
