@@ -205,7 +205,7 @@ class Connection:
 
     def _held_input_bytes(self) -> int:
         """Return what counts towards client-query-buffer-limit. As in Redis 8, that includes MULTI's queue."""
-        client, held_bytes = self.client, self.parser.pending_bytes
+        client, held_bytes = self.client, self.parser.tail_bytes  # With headers, or empty arguments would be free.
         if client.transaction is not None and not client.flags & CLIENT_TRUSTED:
             held_bytes += client.transaction.size_bytes
         return held_bytes
@@ -266,7 +266,7 @@ class Connection:
             if (commands := self.parser.retry_after_login()) is not None:
                 self.resume(commands)
                 return
-            message = str(self.parser.error).encode("utf-8", "surrogateescape")
+            message = str(self.parser.error).replace("\r", " ").replace("\n", " ").encode("utf-8", "surrogateescape")
             client.out += client.dispatcher.filter_reply(client, [], b"-ERR Protocol error: %b\r\n" % message)
             self._close_after_reply()
         self._watch()

@@ -28,6 +28,7 @@ UNAUTHENTICATED_MAX_BULK_BYTES = 16384
 
 _ARRAY_MARK, _BULK_MARK, _ANNOTATION_MARK = b"*$#"
 _ARRAY_HEADER = re.compile(rb"\*([1-9]\d{0,8})\r\n")
+_BLANK_LINES = re.compile(rb"[ \t\r\n]*\n")
 _BULK_HEADER = re.compile(rb"\$(0|[1-9]\d{0,8})\r\n")
 
 
@@ -194,6 +195,8 @@ class RequestParser:
         end = self._find_line_end(position, b"\n", "inline request")
         if end is None:
             return None
+        if blank := _BLANK_LINES.match(buffer, position):
+            return blank.end()
         line = bytes(buffer[position:end]).removesuffix(b"\r")
         if not self.allows_inline:
             self.annotations.append((line, len(buffer) - end - 1))

@@ -5,6 +5,8 @@ For any bytes, `split_args(quote(value)) == [value]`.
 
 from __future__ import annotations
 
+import re
+
 _ESCAPES = {ord("n"): 10, ord("r"): 13, ord("t"): 9, ord("b"): 8, ord("a"): 7}
 _SHORT_ESCAPES = {10: b"\\n", 13: b"\\r", 9: b"\\t", 8: b"\\b", 7: b"\\a", 34: b'\\"', 92: b"\\\\"}
 _UNESCAPED = bytes(byte for byte in range(32, 127) if byte not in _SHORT_ESCAPES)
@@ -13,6 +15,7 @@ _QUOTED = [
 ]
 _BLANKS = b" \t\n\v\f\r"
 _UNQUOTED_ENDS = b" \n\r\t\0"
+_SPECIAL = re.compile(b"[\"'\0\v\f]")
 _HEX = b"0123456789abcdefABCDEF"
 _DOUBLE, _SINGLE, _BACKSLASH = b"\"'\\"
 
@@ -22,7 +25,7 @@ def split_args(line: bytes) -> list[bytes] | None:
 
     Double quotes support \n, \r, \t, \b, \a and \xHH. Single quotes support only \'.
     """
-    if not (b'"' in line or b"'" in line or b"\0" in line):
+    if not _SPECIAL.search(line):
         return line.split()
     args: list[bytes] = []
     at, end = 0, len(line)

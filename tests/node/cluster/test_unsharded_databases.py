@@ -5,12 +5,10 @@ from itertools import product
 import pytest
 import redis
 from pyredis_cluster.admin.bootstrap import create_cluster
-from pyredis_cluster.admin.connections import Address
+from pyredis_cluster.admin.connections import Access, Address
 from pyredis_cluster.errors import OperatorError
 
 from tests.support.processes import Processes, ServerProcess, wait_until
-
-from .servers import DEFAULT_USER
 
 
 def start(processes: Processes, unsharded: str) -> ServerProcess:
@@ -49,7 +47,9 @@ def test_nodes_without_slots_adopt_the_value_of_an_owner_with_keys(
 def test_create_changes_nothing_if_the_primaries_disagree(processes: Processes) -> None:
     nodes = [start(processes, value) for value in "112"]
     with pytest.raises(OperatorError, match="differ in cluster-unsharded-databases"):
-        create_cluster([Address("127.0.0.1", node.port) for node in nodes], 0, DEFAULT_USER, lambda step: None)
+        create_cluster(
+            [Address("127.0.0.1", node.port) for node in nodes], 0, Access(timeout_ms=60_000), lambda step: None
+        )
     assert all(b"cluster_slots_assigned:0" in node.call("CLUSTER", "INFO") for node in nodes)
 
 

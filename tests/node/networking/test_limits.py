@@ -97,7 +97,12 @@ def test_client_over_soft_limit_is_closed_after_grace_period(node: Node) -> None
 
 @pytest.mark.parametrize(
     ("beginning", "more"),
-    [(b"*2\r\n$3\r\nGET\r\n$100000000\r\n", b"x" * 100_000), (b"*1000\r\n", b"$100000\r\n%b\r\n" % (b"x" * 100_000))],
+    [
+        (b"*2\r\n$3\r\nGET\r\n$100000000\r\n", b"x" * 100_000),
+        (b"*1000\r\n", b"$100000\r\n%b\r\n" % (b"x" * 100_000)),
+        (b"*2000000000\r\n", b"$0\r\n\r\n" * 20_000),
+    ],
+    ids=["large", "many", "empty"],
 )
 def test_command_beyond_the_query_buffer_limit_closes_the_client(node: Node, beginning: bytes, more: bytes) -> None:
     set_config(node, "client-query-buffer-limit", "1mb")
@@ -109,6 +114,12 @@ def test_command_beyond_the_query_buffer_limit_closes_the_client(node: Node, beg
         assert read_to_end(sock) == b""
     assert disconnections(node, "query_buffer") == before + 1
     set_config(node, "client-query-buffer-limit", "1gb")
+
+
+def test_protocol_error_has_no_line_break(node: Node) -> None:
+    with connect(node) as sock:
+        sock.sendall(b"*1\r\n\n\r\n")
+        assert read_to_end(sock) == b"-ERR Protocol error: expected '$', got ' '\r\n"
 
 
 def test_idle_clients_are_closed_and_blocked_ones_are_not(node: Node) -> None:

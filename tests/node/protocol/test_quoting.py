@@ -21,6 +21,7 @@ def test_quoted_values_round_trip(values: list[bytes]) -> None:
         (rb'set k "a\x00\n\"b"', [b"set", b"k", b'a\0\n"b']),
         (rb"set k 'a\n\'b'", [b"set", b"k", rb"a\n'b"]),
         (b"save ''", [b"save", b""]),
+        (b"\va\vb c\f", [b"a\vb", b"c\f"]),
         (b"", []),
         (b'""', [b""]),
     ],
