@@ -21,6 +21,8 @@ from pyredis_cluster.errors import OperatorError
 
 TIMEOUT_MS = 3_000.0
 POLL_INTERVAL_S = 0.1
+STATE_ERRORS = ("BEHIND", "BUSY", "LOADING", "MASTERDOWN", "MISCONF")
+"""A node that answers with one of these is alive. Restarting it could lose data."""
 
 
 def read_fields(link: Connection, *command: str) -> dict[str, str]:
@@ -70,7 +72,7 @@ def find_problem(port: int, tls: ssl.SSLContext | None, *, must_be_ready: bool) 
                 return find_unreadiness(link)
             link.call("PING")
     except ClientError as error:
-        is_alive = isinstance(error, ResponseError) and str(error).startswith(("LOADING", "MASTERDOWN"))
+        is_alive = isinstance(error, ResponseError) and str(error).startswith(STATE_ERRORS)
         if must_be_ready or not is_alive:
             return str(error)
     return None

@@ -104,6 +104,8 @@ class _ResumeQueue:
             self._read_fd = self._write_fd = -1
 
     def on_readable(self) -> None:
+        if not self._handlers:  # `serve_others` has handled this event already.
+            return
         os.read(self._read_fd, 1)
         handlers, self._handlers = self._handlers, {}
         for handler in handlers:
@@ -270,16 +272,7 @@ class Reactor:
                 panic(_BARRIER_FAILURE)
 
     def _flush(self) -> None:
-        if self.flush_or_hold is not None:
-            self._flush_committed()
-            return
-        self._before_send()
-        while self._pending:
-            pending, self._pending = self._pending, {}
-            self.flush_all(pending)
-
-    def _flush_committed(self) -> None:
-        """Like `_flush`, but let `flush_or_hold` decide when each handler is flushed."""
+        """Pass the commit barrier and send. What is scheduled meanwhile joins this flush, instead of nesting one."""
         was_working, self._working = self._working, True
         self._before_send()
         while self._pending:

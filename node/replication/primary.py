@@ -260,7 +260,7 @@ class PrimarySide:
 
     def on_unexpected_reply(self, client: Client, args: list[bytes], reply: bytes) -> None:
         """Disconnect a replica whose command produced a reply, which would corrupt the stream."""
-        command = self._context.table.find(args)
+        command = self._context.table.find(args) if args else None  # A protocol error has no command.
         name = command.name if command is not None else "<unknown>"
         if reply.startswith(b"-"):
             log.critical("== CRITICAL == This master is sending an error to its replica: '%s' after processing the "

@@ -116,6 +116,12 @@ def test_command_beyond_the_query_buffer_limit_closes_the_client(node: Node, beg
     set_config(node, "client-query-buffer-limit", "1gb")
 
 
+def test_protocol_error_disconnects_a_replica(node: Node) -> None:
+    with connect(node) as sock:
+        sock.sendall(b"SYNC\r\n*x\r\n")
+        assert b"-ERR" not in read_to_end(sock)
+
+
 def test_protocol_error_has_no_line_break(node: Node) -> None:
     with connect(node) as sock:
         sock.sendall(b"*1\r\n\n\r\n")

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from time import perf_counter_ns
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -238,3 +239,23 @@ def test_primary_with_a_connected_replica_exits_cleanly(processes: Processes) ->
     primary.process.terminate()
     assert primary.process.wait(TIMEOUT_S) == 0, primary.log()
     assert "Traceback" not in primary.log()
+
+
+@pytest.mark.parametrize("is_holding", [False, True])
+def test_output_that_a_hook_schedules_joins_the_running_flush(is_holding: bool) -> None:
+    reactor, first, second, barrier = Reactor(Clock()), Mock(), Mock(), Mock()
+    reactor.flush_or_hold = reactor.flush_all if is_holding else None
+    reactor.before_send.append(lambda: reactor.schedule(second))
+    reactor.commit_barrier.append(barrier)
+    with closing(reactor._poller):
+        reactor.schedule(first)
+    assert (barrier.call_count, first.flush.call_count, second.flush.call_count) == (1, 1, 1)
+
+
+def test_event_that_a_nested_iteration_has_handled_is_ignored() -> None:
+    reactor, handler = Reactor(Clock()), Mock()
+    with closing(reactor._poller), closing(reactor._resume_queue):
+        reactor.continue_later(handler)
+        reactor.serve_others(lambda _: False)
+        reactor._resume_queue.on_readable()
+    assert handler.on_time_slice.call_count == 1
