@@ -55,11 +55,11 @@ def _import_libraries(libraries: tuple[str, ...], extra: str) -> None:
 
 def is_preloading(name: str) -> bool:
     """Start importing a module in a thread, so that clients are served meanwhile. Return whether that is under way."""
-    return _start_incoming(name).is_alive()
+    return _start_import(name).is_alive()
 
 
 @functools.cache
-def _start_incoming(name: str) -> threading.Thread:
+def _start_import(name: str) -> threading.Thread:
     def run() -> None:
         with suppress(Exception):  # The caller's own import will raise it again.
             importlib.import_module(name)
