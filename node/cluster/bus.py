@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import logging
-import os
-import secrets
 import socket
-import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -37,11 +34,11 @@ from ..execution.pausing import FOREVER_MS, PausePurpose
 from ..execution.pubsub.channels import PubSub
 from ..execution.pubsub.tracking import Tracking
 from ..host.logging import VERBOSE
+from ..host.system import HOST
 from ..modules.listeners import KeyspaceListeners
 from ..networking.listeners import ListenError
 from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
-from ..networking.resolver import Resolver
 from ..networking.tls import Tls
 from ..protocol.arguments.numbers import INT_MAX
 from ..protocol.errors import CommandError
@@ -160,7 +157,6 @@ class Bus(LocalReplication):
         """After this time, the core's tick is so overdue that the process must have stalled."""
         self._timer = trio.CancelScope()
         self._pending_syncs: list[effects.Sync] = []
-        self._resolver = Resolver()
         self._nursery: trio.Nursery | None = None
         self._handlers = self._effect_handlers()
         self._cluster_config = ClusterConfig(
@@ -170,7 +166,7 @@ class Bus(LocalReplication):
         )
         self._read_config()
         if saved is None:
-            record = NodeRecord(secrets.token_hex(ID_BYTES), shard_id=secrets.token_hex(ID_BYTES))
+            record = NodeRecord(HOST.random_hex(ID_BYTES), shard_id=HOST.random_hex(ID_BYTES))
             log.info("No cluster configuration found, I'm %s", record.id)
         else:
             record = saved.records[saved.my_id]
@@ -257,12 +253,12 @@ class Bus(LocalReplication):
     @staticmethod
     def now_ms() -> float:
         """Return the core's clock, in monotonic milliseconds."""
-        return time.monotonic() * 1000
+        return HOST.monotonic_ns() / 1e6
 
     @staticmethod
     def wall_ms(core_ms: float) -> int:
         """Convert a timestamp of the core to Unix milliseconds."""
-        return int(core_ms + (time.time() - time.monotonic()) * 1000)
+        return int(core_ms + (HOST.unix_ns() - HOST.monotonic_ns()) / 1e6)
 
     def _update_clock(self) -> None:
         """Update the reactor's clock. After a stall, let the core notice it before anything is run or answered."""
@@ -478,7 +474,7 @@ class Bus(LocalReplication):
         except OSError as error:
             log.critical("Fatal: can't update cluster config file: %s", error)
             # As in Redis, exit at once rather than act on a vote or an epoch that is not on disk.
-            os._exit(1)
+            HOST.exit(1)
 
     def _send(self, effect: effects.Send) -> None:
         data = encode(effect.message, self.keyring)
@@ -511,7 +507,7 @@ class Bus(LocalReplication):
             self._nursery.start_soon(self._look_up, effect)
 
     async def _look_up(self, effect: effects.Resolve) -> None:
-        if ips := await self._resolver.resolve(effect.hostname):
+        if ips := await self.connector.resolver.resolve(effect.hostname):
             with self.changing() as core:
                 core.on_resolved(effect.node_id, ips, self.now_ms())
 

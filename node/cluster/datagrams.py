@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from pyredis_cluster.gossip.model.member import Address
 
 from ..host import platform
+from ..host.system import HOST
 
 DRAIN_MAX = 1024
 """The most datagrams read from a socket at a time: about 3 ms of work if all are forged."""
@@ -33,7 +34,7 @@ class BusSockets:
     def __init__(self, hosts: list[str], port: int) -> None:
         self.sockets: list[socket.socket] = []
         self._by_family: dict[int, list[socket.socket]] = {socket.AF_INET: [], socket.AF_INET6: []}
-        self._arrivals = select.poll()
+        self._arrivals = HOST.create_poll()
         self.error_seen = False
         """Whether an ICMP error has been reported since the last call of `read_refusals`."""
         self.drop_to: frozenset[int] = frozenset()
@@ -53,7 +54,7 @@ class BusSockets:
         host = {"*": "0.0.0.0", "::*": "::"}.get(host.removeprefix("-"), host.removeprefix("-"))
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
-            sock = socket.socket(family, socket.SOCK_DGRAM)
+            sock = HOST.create_socket(family, socket.SOCK_DGRAM)
         except OSError:
             if optional:
                 return
@@ -135,7 +136,7 @@ class BusSockets:
     def read_refusals(self, sock: socket.socket) -> list[Address]:
         """Return up to REFUSALS_MAX addresses that have refused a datagram since the last call."""
         self.error_seen = False
-        return platform.read_refusals(sock, REFUSALS_MAX)
+        return HOST.read_refusals(sock, REFUSALS_MAX)
 
     def close(self) -> None:
         for sock in self.sockets:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from itertools import takewhile
 from typing import NamedTuple
+
+from ..host.system import HOST
 
 EVENTS_MAX = 1024
 TEXT_MAX = 512
@@ -32,7 +33,7 @@ class EventLog:
 
     def add(self, kind: str, text: str) -> None:
         last_id = self._events[-1].id if self._events else 0
-        self._events.append(Event(last_id + 1, time.time_ns() // 1000, kind, text[:TEXT_MAX]))
+        self._events.append(Event(last_id + 1, HOST.unix_ns() // 1000, kind, text[:TEXT_MAX]))
 
     def after(self, event_id: int) -> list[Event]:
         """Return the events with a higher ID, oldest first. O(events returned)."""

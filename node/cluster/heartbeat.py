@@ -7,17 +7,16 @@ therefore signed in advance, and the C extension sends them without the GIL.
 from __future__ import annotations
 
 import contextlib
-import os
 import select
 import socket
-import time
 from array import array
 from collections.abc import Callable
-from threading import Thread
+from functools import partial
 from typing import Final, NamedTuple
 
 from pyredis_cluster.gossip.model.member import Address
 
+from ..host.system import HOST, Thread
 from ..native.binding import native
 
 BEATS_MAX: Final = 4096
@@ -54,7 +53,7 @@ class BusyHeartbeat:
         self._shared = array("d", (0, 0))
         self._schedule = Schedule((), 1, 0)
         self._thread: Thread | None = None
-        self._stop_reader, self._stop_writer = os.pipe()
+        self._stop_reader, self._stop_writer = HOST.pipe()
 
     def set_deadline(self, due_ms: float) -> None:
         """Set the monotonic time by which the event loop will call this again, unless it is blocked."""
@@ -80,33 +79,31 @@ class BusyHeartbeat:
         if targets:
             send = _send_while_overdue if native is None else native.send_while_overdue
             args = self._shared, self._stop_reader, self._beats, targets, period_ms, limit_ms
-            thread = Thread(target=send, args=args, name="heartbeat", daemon=True)
             with contextlib.suppress(RuntimeError):  # No thread is available. `set_deadline` tries again.
-                thread.start()
-                self._thread = thread
+                self._thread = HOST.start_thread("heartbeat", partial(send, *args))
 
     def _stop(self) -> None:
         if self._thread is not None:
-            os.write(self._stop_writer, b"\0")
+            HOST.write(self._stop_writer, b"\0")
             self._thread.join()
-            os.read(self._stop_reader, 1)
+            HOST.read(self._stop_reader, 1)
             self._thread = None
 
     def close(self) -> None:
         """Stop the thread for good."""
         self._schedule = Schedule((), 1, 0)
         self._stop()
-        os.close(self._stop_reader)
-        os.close(self._stop_writer)
+        HOST.close(self._stop_reader)
+        HOST.close(self._stop_writer)
 
 
 def _send_while_overdue(
     shared: array[float], stop_fd: int, beats: tuple[bytes, ...], targets: Targets, period_ms: int, limit_ms: int
 ) -> None:
-    stop = select.poll()
+    stop = HOST.create_poll()
     stop.register(stop_fd, select.POLLIN)
     while shared[_SENT] < len(beats) and not stop.poll(period_ms):
-        if period_ms <= time.monotonic() * 1000 - shared[_DUE_MS] < limit_ms:
+        if period_ms <= HOST.monotonic_ns() / 1e6 - shared[_DUE_MS] < limit_ms:
             for sock, address in targets:
                 for _ in range(2):  # The first error may belong to an earlier datagram.
                     with contextlib.suppress(OSError):

@@ -12,6 +12,7 @@ from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 
 from ..host.files import TrackedPath, write_atomically
+from ..host.system import HOST
 
 log = logging.getLogger("pyredis")
 
@@ -35,23 +36,23 @@ class NodesFile:
         self._path = TrackedPath(path)
         lock_path = f"{self._path.locate()}.lock"
         try:
-            self._lock = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            self._lock = HOST.open(lock_path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError as error:
             raise NodesFileError(f"Can't open {lock_path} in order to acquire a lock: {error.strerror}") from None
         try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            HOST.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
-            os.close(self._lock)
+            HOST.close(self._lock)
             raise NodesFileError(
                 f"Sorry, the cluster configuration file {path} is already used by a different Redis Cluster node. "
                 "Please make sure that different nodes use different cluster configuration files."
             ) from None
-        self._spare_fds = [os.dup(self._lock)]
+        self._spare_fds = [HOST.dup(self._lock)]
 
     def load(self) -> SavedState | None:
         """Return the saved state, or None if the file is missing or empty. Raises NodesFileError."""
         try:
-            text = self._path.locate().read_text()
+            text = HOST.read_file(self._path.locate()).decode()
         except FileNotFoundError:
             return None
         except (OSError, UnicodeDecodeError) as error:
@@ -70,9 +71,9 @@ class NodesFile:
             write_atomically(self._path.locate(), [data], durable=durable)
         except OSError as error:
             if error.errno == errno.EMFILE and self._spare_fds:
-                os.close(self._spare_fds.pop())
+                HOST.close(self._spare_fds.pop())
             elif error.errno in (errno.ENOSPC, errno.EDQUOT):
-                os.ftruncate(self._lock, 0)
+                HOST.truncate(self._lock, 0)
             else:
                 raise
             write_atomically(self._path.locate(), [data], durable=durable)
@@ -80,13 +81,13 @@ class NodesFile:
 
     def _reserve(self, size_bytes: int) -> None:
         with suppress(OSError):
-            self._spare_fds = self._spare_fds or [os.dup(self._lock)]
-            reserved_bytes = os.fstat(self._lock).st_size
+            self._spare_fds = self._spare_fds or [HOST.dup(self._lock)]
+            reserved_bytes = HOST.stat(self._lock).st_size
             if reserved_bytes < size_bytes:
                 # Zeros would take no space on a compressing file system.
-                os.pwrite(self._lock, os.urandom(size_bytes - reserved_bytes), reserved_bytes)
+                HOST.write(self._lock, HOST.random_bytes(size_bytes - reserved_bytes))
 
     def close(self) -> None:
         """Release the lock."""
         for fd in (*self._spare_fds, self._lock):
-            os.close(fd)
+            HOST.close(fd)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-from pathlib import Path
 
 from pyredis_cluster.gossip.model.messages import Keyring
 
+from ..host.system import HOST
 from ..networking.listeners import ListenError
 
 log = logging.getLogger("pyredis")
@@ -20,7 +20,7 @@ def read_secrets(secret: str, path: str) -> list[bytes]:
         raise ListenError("The path in cluster-secret-file must not contain a null byte")
     if path:
         try:
-            lines = Path(path).read_bytes().split(b"\n")
+            lines = HOST.read_file(path).split(b"\n")
         except OSError as error:
             raise ListenError(f"Can't read cluster-secret-file {path}: {error.strerror}") from None
         found = [line.strip() for line in lines if line.strip()]

@@ -19,6 +19,7 @@ from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import Address
 
 from ..host.internal_errors import report, restart_on_error
+from ..host.system import HOST
 
 if TYPE_CHECKING:
     from .bus import Bus
@@ -109,7 +110,7 @@ class BusStreams:
                 continue
             inbound = _Inbound(source[0])
             if self._admit(inbound):
-                stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
+                stream = HOST.wrap_stream(sock)
                 nursery.start_soon(self._serve_inbound, stream, inbound)
             else:
                 sock.close()
@@ -132,7 +133,7 @@ class BusStreams:
         inbound.scope.cancel()
         self._bus.core.stats.dropped["sync_evicted"] += 1
 
-    async def _serve_inbound(self, stream: trio.SocketStream, inbound: _Inbound) -> None:
+    async def _serve_inbound(self, stream: trio.abc.Stream, inbound: _Inbound) -> None:
         try:
             with inbound.scope:
                 await self._exchange(stream, inbound)
@@ -148,7 +149,7 @@ class BusStreams:
         self._outbound += 1
         try:
             with trio.move_on_after(EXCHANGE_SECONDS_MAX):
-                stream = await trio.open_tcp_stream(*address)
+                stream = await HOST.open_stream(address)
                 await self._exchange(stream)
         except OSError as error:
             log.debug("Cluster state exchange with %s:%d failed: %s", *address, error)
@@ -157,7 +158,7 @@ class BusStreams:
         finally:
             self._outbound -= 1
 
-    def _wrap_tls(self, stream: trio.SocketStream, *, server_side: bool) -> trio.abc.Stream:
+    def _wrap_tls(self, stream: trio.abc.Stream, *, server_side: bool) -> trio.abc.Stream:
         tls = self._bus.tls
         if not self._bus.context.config.tls_cluster:
             return stream
@@ -171,7 +172,7 @@ class BusStreams:
             log.warning("TLS with another node's cluster bus failed: %s", error)
         self._tls_failed = failed
 
-    async def _exchange(self, raw: trio.SocketStream, inbound: _Inbound | None = None) -> None:
+    async def _exchange(self, raw: trio.abc.Stream, inbound: _Inbound | None = None) -> None:
         """Run one exchange, as the responder if `inbound` is given."""
         bus = self._bus
         stream = self._wrap_tls(raw, server_side=inbound is not None)
@@ -210,7 +211,7 @@ class BusStreams:
 
 def _listen(host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    sock = socket.socket(family, socket.SOCK_STREAM)
+    sock = HOST.create_socket(family, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:

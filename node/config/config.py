@@ -7,14 +7,14 @@ value is rejected, none changes.
 from __future__ import annotations
 
 import contextlib
-import glob
 import logging
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..host.files import TrackedPath
+from ..host.system import HOST
 from ..protocol.arguments.glob import matches
 from ..protocol.errors import CommandError, SyntaxError_, as_text
 from ..protocol.quoting import split_args
@@ -88,12 +88,12 @@ class Config:
         self._set_values(values)
 
     @property
-    def path(self) -> Path | None:
+    def path(self) -> PurePath | None:
         """The absolute path of the config file. CONFIG REWRITE requires one."""
         return self._path.locate() if self._path else None
 
     @path.setter
-    def path(self, path: Path) -> None:
+    def path(self, path: PurePath) -> None:
         self._path = TrackedPath(path)
 
     @property
@@ -103,9 +103,9 @@ class Config:
 
     # Loading
 
-    def load_file(self, path: str | Path) -> None:
+    def load_file(self, path: str | PurePath) -> None:
         """Apply a config file on top of the current values, or raise ConfigFileError."""
-        self.path = Path(path)
+        self.path = PurePath(path)
         self._load(self._read(str(path)).split(b"\n"))
 
     def load_args(self, args: Sequence[str]) -> None:
@@ -120,7 +120,7 @@ class Config:
             args = [arg for arg in args if arg != "--sentinel"]
         content = b""
         if args and not args[0].startswith("-"):
-            self.path = Path(args[0])
+            self.path = PurePath(args[0])
             content = self._read(args[0])
             args = args[1:]
         elif not args:
@@ -132,9 +132,9 @@ class Config:
 
     @staticmethod
     def _read(path: str) -> bytes:
-        paths = sorted(glob.glob(path)) if any(mark in path for mark in "*?[") else [path]
+        paths = sorted(HOST.glob(path)) if any(mark in path for mark in "*?[") else [path]
         try:
-            return b"".join(Path(name).read_bytes() for name in paths)
+            return b"".join(HOST.read_file(name) for name in paths)
         except OSError as error:
             text = f"Fatal error, can't open config file '{error.filename}': {error.strerror}"
             raise ConfigFileError(text) from None
@@ -157,8 +157,7 @@ class Config:
         self.table["locale-collate"].effect(self.locale_collate)
         if self.logfile:
             try:
-                with open(self.logfile, "a"):
-                    pass
+                HOST.touch(self.logfile)
             except OSError as error:
                 raise file_error(f"Can't open the log file: {error.strerror}") from None
 

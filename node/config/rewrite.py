@@ -7,10 +7,11 @@ unrecognized lines are commented out.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from pathlib import Path
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
 from ..host.files import write_atomically
+from ..host.system import HOST
 from ..protocol.quoting import split_args
 from .kinds import Directive, quote_text
 
@@ -77,12 +78,12 @@ class _ConfigFile:
         return b"".join(line + b"\n" for line in kept)
 
 
-def rewrite(config: Config, path: Path, users: Iterable[bytes] = (), *, everything: bool = False) -> None:
+def rewrite(config: Config, path: PurePath, users: Iterable[bytes] = (), *, everything: bool = False) -> None:
     """Rewrite the config file, or raise OSError.
 
     `users` are the ACL `user` lines. With `everything`, directives at their default values are written too.
     """
-    content = path.read_bytes() if path.exists() else b""
+    content = HOST.read_file(path) if HOST.exists(path) else b""
     file = _ConfigFile(content, config.table)
     seen: set[str] = set()
     for directive in config.table.values():

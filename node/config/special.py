@@ -11,6 +11,7 @@ from typing import Any
 
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
+from ..host.system import HOST
 from ..protocol.arguments.numbers import INT_MAX
 from .kinds import (
     BufferLimit,
@@ -40,16 +41,16 @@ class Dir(Directive):
 
     def effect(self, value: Any) -> str:
         try:
-            os.chdir(value)
+            HOST.chdir(value)
         except OSError as error:
             raise ConfigError(os.strerror(error.errno or 0)) from None
-        return os.getcwd()
+        return HOST.getcwd()
 
     def text(self, value: Any) -> str:
-        return os.getcwd()
+        return HOST.getcwd()
 
     def lines(self, value: Any) -> list[tuple[str, bool]]:
-        return [(f"{self.name} {quote_text(os.getcwd())}", True)]
+        return [(f"{self.name} {quote_text(HOST.getcwd())}", True)]
 
 
 class Collation(Directive):

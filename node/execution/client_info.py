@@ -8,9 +8,9 @@ from __future__ import annotations
 import contextlib
 import socket
 import sys
-from time import perf_counter_ns
 
 from ..host.allocated import buffer_bytes
+from ..host.system import HOST
 from ..networking.traffic import request_bytes
 from ..protocol.errors import CommandError, as_text
 from .client import (
@@ -80,7 +80,7 @@ def local_address(client: Client) -> bytes:
 
 
 def age_seconds(client: Client) -> int:
-    return (perf_counter_ns() - client.created_ns) // 1_000_000_000
+    return (HOST.monotonic_ns() - client.created_ns) // 1_000_000_000
 
 
 def idle_seconds(client: Client) -> int:

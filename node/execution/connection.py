@@ -11,12 +11,12 @@ import os
 import socket
 from collections import deque
 from collections.abc import Callable
-from time import perf_counter_ns
 from typing import NamedTuple, Protocol
 
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..host.platform import NO_EVENTS, PEER_CLOSED
+from ..host.system import HOST
 from ..native.binding import overridden_in_c
 from ..networking.reactor import READABLE, WRITABLE, Reactor
 from ..networking.traffic import Stats
@@ -229,7 +229,7 @@ class Connection:
         count = len(commands)
         if count == 1:
             return run(client, commands)
-        now_ns = perf_counter_ns()
+        now_ns = HOST.monotonic_ns()
         ends_ns = now_ns + TIME_SLICE_NS
         output_max_bytes = len(client.out) + TIME_SLICE_OUTPUT_BYTES
         done = 0
@@ -238,7 +238,7 @@ class Connection:
             done += run(client, commands if not done and count <= size else commands[done : done + size])
             if client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
                 break
-            began_ns, now_ns = now_ns, perf_counter_ns()
+            began_ns, now_ns = now_ns, HOST.monotonic_ns()
             if now_ns - began_ns > BATCH_NS:
                 self.batch_commands = max(1, size * BATCH_NS // (now_ns - began_ns))
             elif size < BATCH_COMMANDS_MAX:

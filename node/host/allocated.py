@@ -19,8 +19,8 @@ from functools import cache
 from typing import NamedTuple
 
 from ..native.binding import native
-from .memory import used_bytes
 from .platform import malloc_bytes
+from .system import HOST
 
 USED_MIN_BYTES = 1 << 10
 """The minimum reported usage, so that nothing fits under a tiny maxmemory, as in Redis."""
@@ -119,7 +119,7 @@ class LibraryMemory:
         def read() -> int:
             with suppress(AttributeError):
                 return (native.allocated() if native is not None else 0) or _allocated_bytes()
-            return used_bytes()
+            return HOST.private_bytes()
 
         before_bytes = read()
         yield
@@ -135,7 +135,7 @@ class Allocated:
     """Tracks the bytes in use. `measure` is always up to date, and `latest` is always cheap."""
 
     def __init__(self) -> None:
-        self._read: Callable[[], int] = used_bytes
+        self._read: Callable[[], int] = HOST.private_bytes
         self.is_current = False
         """Whether the C extension's allocator is installed, which makes `latest` exact."""
         self._baseline_bytes = 0

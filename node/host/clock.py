@@ -5,8 +5,9 @@ They are refreshed before each request. The Unix time stands still during a comm
 
 from __future__ import annotations
 
-from time import perf_counter_ns, time_ns
 from typing import NamedTuple
+
+from .system import HOST
 
 _NEVER_NS = (1 << 63) - 1
 
@@ -25,7 +26,7 @@ class Clock:
         unix_ms: The time for data, such as TTLs and stream IDs, and for dates in replies. It may step either way.
         monotonic_ms: The time for timeouts, retries, ages and deadlines. It means nothing on another host. On Linux
             and macOS it is the clock of `time.monotonic`, and so of the cluster core.
-        stale_at_ns: The `perf_counter_ns` from which either may be behind.
+        stale_at_ns: The `HOST.monotonic_ns` from which either may be behind.
     """
 
     __slots__ = ("monotonic_ms", "stale_at_ns", "unix_ms")
@@ -36,15 +37,15 @@ class Clock:
 
     def update(self) -> int:
         """Refresh both clocks and return `monotonic_ms`."""
-        self.unix_ms = time_ns() // 1_000_000
-        self.monotonic_ms = perf_counter_ns() // 1_000_000
+        self.unix_ms = HOST.unix_ns() // 1_000_000
+        self.monotonic_ms = HOST.monotonic_ns() // 1_000_000
         return self.monotonic_ms
 
     def update_if_stale(self) -> None:
         """Refresh both clocks if the millisecond of either may have ended."""
-        counter_ns = perf_counter_ns()
+        counter_ns = HOST.monotonic_ns()
         if counter_ns >= self.stale_at_ns:
-            self.unix_ms, unix_rest_ns = divmod(time_ns(), 1_000_000)
+            self.unix_ms, unix_rest_ns = divmod(HOST.unix_ns(), 1_000_000)
             self.monotonic_ms, rest_ns = divmod(counter_ns, 1_000_000)
             self.stale_at_ns = counter_ns + 1_000_000 - max(unix_rest_ns, rest_ns)
 
@@ -59,4 +60,4 @@ class Clock:
     @staticmethod
     def uncached_unix_us() -> int:
         """Return the current Unix time in microseconds, bypassing the cache."""
-        return time_ns() // 1000
+        return HOST.unix_ns() // 1000

@@ -6,10 +6,10 @@ import contextlib
 import os
 import stat
 from collections.abc import Iterable
-from pathlib import Path
+from pathlib import PurePath
 from typing import Final
 
-from .platform import sync_data, sync_file
+from .system import HOST
 
 INCREMENTAL_FSYNC_BYTES: Final = 4 << 20
 """The interval of incremental fsyncs (Redis: REDIS_AUTOSYNC_BYTES)."""
@@ -18,30 +18,30 @@ INCREMENTAL_FSYNC_BYTES: Final = 4 << 20
 class TrackedPath:
     """A path that follows the working directory when that is renamed, but not when the process changes to another."""
 
-    def __init__(self, path: str | Path) -> None:
-        self._given = Path(path)
-        self._absolute = self._given.absolute()
-        self._directory = None if self._given.is_absolute() else os.stat(os.curdir)
+    def __init__(self, path: str | PurePath) -> None:
+        self._given = PurePath(path)
+        self._absolute = HOST.absolute(self._given)
+        self._directory = None if self._given.is_absolute() else HOST.stat(os.curdir)
 
-    def locate(self) -> Path:
+    def locate(self) -> PurePath:
         """Return the current absolute path."""
         with contextlib.suppress(OSError):
-            if self._directory is not None and os.path.samestat(self._directory, os.stat(os.curdir)):
-                self._absolute = self._given.absolute()
+            if self._directory is not None and os.path.samestat(self._directory, HOST.stat(os.curdir)):
+                self._absolute = HOST.absolute(self._given)
         return self._absolute
 
 
-def temporary_rdb_path(pid: int) -> Path:
+def temporary_rdb_path(pid: int) -> PurePath:
     """Return the name under which a process writes a snapshot, as in Redis."""
-    return Path(f"temp-{pid}.rdb")
+    return PurePath(f"temp-{pid}.rdb")
 
 
 def write_atomically(
-    path: Path,
+    path: PurePath,
     chunks: Iterable[bytes],
     *,
     mode: int | None = None,
-    temporary: Path | None = None,
+    temporary: PurePath | None = None,
     durable: bool = True,
     incremental_fsync: bool = False,
 ) -> None:
@@ -56,21 +56,21 @@ def write_atomically(
     Raises:
         OSError: If writing fails. No temporary file is left behind.
     """
-    temporary = temporary or path.with_name(f"temp-{os.getpid()}-{path.name}")
+    temporary = temporary or path.with_name(f"temp-{HOST.getpid()}-{path.name}")
     if mode is None:
-        mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o644
+        mode = stat.S_IMODE(HOST.stat(path).st_mode) if HOST.exists(path) else 0o644
     try:
-        fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
+        fd = HOST.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
         try:
             write_all(fd, chunks, INCREMENTAL_FSYNC_BYTES if incremental_fsync else 0)
             if durable:
-                sync_file(fd)
+                HOST.sync_file(fd)
         finally:
-            os.close(fd)
-        os.replace(temporary, path)
+            HOST.close(fd)
+        HOST.rename(temporary, path)
     except BaseException:
         with contextlib.suppress(OSError):
-            os.unlink(temporary)
+            HOST.unlink(temporary)
         raise
     if durable:
         sync_directory(path.parent)
@@ -82,22 +82,22 @@ def write_all(fd: int, chunks: Iterable[bytes], fsync_bytes: int = 0) -> None:
     for chunk in chunks:
         view = memoryview(chunk)
         while view:
-            view = view[os.write(fd, view) :]
+            view = view[HOST.write(fd, view) :]
         unsynced += len(chunk)
         if fsync_bytes and unsynced >= fsync_bytes:
-            sync_data(fd)
+            HOST.sync_data(fd)
             unsynced = 0
 
 
-def sync_directory(directory: Path) -> None:
+def sync_directory(directory: PurePath) -> None:
     """Make the creation, renaming and deletion of a directory's entries durable."""
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    fd = HOST.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        sync_file(fd)
+        HOST.sync_file(fd)
     finally:
-        os.close(fd)
+        HOST.close(fd)
 
 
-def write_snapshot_file(path: Path, chunks: Iterable[bytes], *, incremental_fsync: bool) -> None:
+def write_snapshot_file(path: PurePath, chunks: Iterable[bytes], *, incremental_fsync: bool) -> None:
     """Write an RDB file or an AOF base under the name that a parent process cleans up if it kills this one."""
-    write_atomically(path, chunks, temporary=temporary_rdb_path(os.getpid()), incremental_fsync=incremental_fsync)
+    write_atomically(path, chunks, temporary=temporary_rdb_path(HOST.getpid()), incremental_fsync=incremental_fsync)

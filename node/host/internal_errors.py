@@ -21,6 +21,8 @@ from functools import cache
 
 import trio
 
+from .system import HOST
+
 log = logging.getLogger("pyredis")
 
 RESTART_DELAY_SECONDS = 1.0
@@ -88,7 +90,7 @@ def panic(reason: str) -> None:
         _record(f"Panic: {reason}", sys.exception())
         log.critical("Exiting: %s", reason, exc_info=sys.exception())
     finally:
-        os._exit(1)
+        HOST.exit(1)
 
 
 class CriticalSection:

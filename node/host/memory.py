@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import logging
-import os
 
 import psutil
 
@@ -14,24 +13,6 @@ log = logging.getLogger("pyredis")
 
 MAXMEMORY_SHARE = 0.6
 """The suggested share of a container's limit. The rest covers the program, fragmentation and copy-on-write."""
-
-
-@functools.cache
-def _process(pid: int) -> psutil.Process:
-    return psutil.Process(pid)
-
-
-def resident_bytes() -> int:
-    """Return the physical memory that this process occupies, including shared pages, or 0 if it is unknown."""
-    try:
-        return int(_process(os.getpid()).memory_info().rss)
-    except OSError:  # No descriptor is free.
-        return 0
-
-
-def used_bytes() -> int:
-    """Return the resident memory without file-backed and shared pages."""
-    return platform.private_bytes(_process(os.getpid()))
 
 
 @functools.cache

@@ -3,6 +3,7 @@
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..host.allocated import LibraryMemory, NativeMemory
+from ..host.system import create_random, monotonic
 from ..protocol.arguments.numbers import parse_float, parse_integer, parse_integer_between
 from ..protocol.arguments.options import Options, any_of, as_given, choice, flag, option
 from ..protocol.doubles import format_double
@@ -46,10 +47,12 @@ __all__ = [
     "any_of",
     "as_given",
     "choice",
+    "create_random",
     "decode_text",
     "encode_text",
     "flag",
     "format_double",
+    "monotonic",
     "option",
     "parse_float",
     "parse_integer",

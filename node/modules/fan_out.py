@@ -10,7 +10,6 @@ from __future__ import annotations
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
-from time import perf_counter_ns
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
@@ -20,6 +19,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from ..execution.client import Client
 from ..execution.command import Command
 from ..execution.scope import SPANS_SHARDS, database_slots, served_slots, serves_database
+from ..host.system import HOST
 from ..protocol.errors import CommandError
 from ..protocol.reply import NO_REPLY
 from ..storage.keyspace.metadata import Changes
@@ -326,7 +326,7 @@ class _Driver:
 
     def advance(self, replies: list[object] | None) -> bytes:
         """Run the coroutine until it ends or must wait. Return the reply or NO_REPLY."""
-        client, began_ns = self._client, perf_counter_ns()
+        client, began_ns = self._client, HOST.monotonic_ns()
         try:
             while True:
                 try:
@@ -342,7 +342,7 @@ class _Driver:
         except BaseException as error:
             return reply_to_exception(client, error)
         finally:
-            self._spent_ns += perf_counter_ns() - began_ns
+            self._spent_ns += HOST.monotonic_ns() - began_ns
 
     def _begin(self, wait: object) -> list[object] | None:
         """Block the client, or return the replies if all requests have failed at once."""

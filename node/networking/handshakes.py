@@ -10,11 +10,11 @@ import logging
 import socket
 from collections import deque
 from collections.abc import Callable
-from time import perf_counter_ns
 
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..host.internal_errors import report
+from ..host.system import HOST
 from .reactor import READABLE, WRITABLE, Reactor
 from .tls import Tls
 from .traffic import Stats
@@ -96,14 +96,14 @@ class Handshakes:
 
     def on_time_slice(self) -> None:
         """Advance queued handshakes for one time slice, unless it is the clients' turn."""
-        now_ns = perf_counter_ns()
+        now_ns = HOST.monotonic_ns()
         reads = self._stats.reads_processed
         served, self._reads = reads - self._reads, reads
         if now_ns >= self._resume_ns or not self._reactor.is_behind(served):
             began_ns = now_ns
             while self._waiting and now_ns - began_ns < TIME_SLICE_NS:
                 self._advance(self._waiting.popleft())
-                now_ns = perf_counter_ns()
+                now_ns = HOST.monotonic_ns()
             self._resume_ns = now_ns + CLIENT_TIME_FACTOR * (now_ns - began_ns)
         if self._waiting:
             self._reactor.continue_later(self)

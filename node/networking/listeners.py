@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import logging
-import os
 import socket
 from collections.abc import Callable, Sized
 from dataclasses import dataclass
@@ -17,6 +16,7 @@ from dataclasses import dataclass
 from ..config.config import Config
 from ..config.kinds import ConfigError
 from ..host import platform
+from ..host.system import HOST
 from .handshakes import Handshakes, Serve
 from .reactor import READABLE, Reactor
 from .traffic import Stats
@@ -50,9 +50,7 @@ def listen(address: str, port: int, backlog: int) -> socket.socket | None:
     name = {"*": "0.0.0.0", "::*": "::"}.get(host, host)
     sock = None
     try:
-        if family == socket.AF_INET:
-            name = socket.gethostbyname(name)
-        sock = socket.socket(family, socket.SOCK_STREAM)
+        sock = HOST.create_socket(family, socket.SOCK_STREAM)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -159,7 +157,7 @@ class Listeners:
 
     def _check_backlog(self) -> None:
         wanted: int = self.config.tcp_backlog
-        limit = platform.read_backlog_limit()
+        limit = HOST.read_backlog_limit()
         if limit is not None and limit < wanted:
             text = "The TCP backlog setting of %d can't be enforced: %s is %d"
             log.warning(text, wanted, platform.BACKLOG_SETTING, limit)
@@ -177,12 +175,12 @@ class Listeners:
 
     def _open_unix(self, path: str, mode: int) -> None:
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(path)
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            HOST.unlink(path)
+        sock = HOST.create_socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             sock.bind(path)
             if mode:
-                os.chmod(path, mode)
+                HOST.chmod(path, mode)
             sock.listen(self.config.tcp_backlog)
         except OSError as error:
             sock.close()
@@ -250,7 +248,7 @@ class Listeners:
         self._close_sockets()
         for path in paths:
             with contextlib.suppress(OSError):
-                os.unlink(path)
+                HOST.unlink(path)
 
 
 def set_keepalive(sock: socket.socket, interval_seconds: int) -> None:

@@ -10,10 +10,8 @@ import contextlib
 import enum
 import errno
 import os
-import select
 import socket
 import ssl
-import threading
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
@@ -21,8 +19,10 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..config.config import Config
+from ..host.system import HOST
 from .listeners import set_keepalive
 from .reactor import READABLE, WRITABLE, Faultable, Reactor
+from .resolver import Lookup, Resolver
 
 Address = tuple[str, int]
 
@@ -37,16 +37,12 @@ OUTPUT_MAX_BYTES: Final = 1 << 20
 POLL_MAX_MS: Final = (1 << 31) - 1
 """The longest timeout that poll() accepts."""
 
-LOOKUPS_MAX: Final = 8
-"""The limit on concurrent name lookups. Each can take 30 seconds if the name server is unreachable."""
-
 _NUMERIC = socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
-_lookups = threading.BoundedSemaphore(LOOKUPS_MAX)
 
 
 def _poll(sock: socket.socket | TlsSocket, events: int, timeout_ms: int) -> int:
     """Wait for `events` and return those that are ready, or 0 after the timeout."""
-    poll = select.poll()
+    poll = HOST.create_poll()
     poll.register(sock, events)
     return sum(found for _, found in poll.poll(min(timeout_ms, POLL_MAX_MS)))
 
@@ -75,36 +71,6 @@ class Owner(Faultable, Protocol):
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         """Handle the loss of the connection. `detail` is the system's or the peer's message, if any."""
-
-
-class _Lookup:
-    """A name lookup in a thread. `sock` becomes readable once `found` or `failure` is set.
-
-    Raises:
-        OSError: If there are no free descriptors.
-        RuntimeError: If no thread can be started.
-    """
-
-    def __init__(self, address: Address) -> None:
-        self.found: list[Any] = []
-        self.failure = ""
-        if not _lookups.acquire(blocking=False):
-            raise RuntimeError("too many concurrent name lookups")
-        with contextlib.ExitStack() as undo:
-            undo.callback(_lookups.release)
-            self.sock, theirs = (undo.enter_context(each) for each in socket.socketpair())
-            threading.Thread(target=self._run, args=(address, theirs), name="lookup", daemon=True).start()
-            undo.pop_all()
-
-    def _run(self, address: Address, done: socket.socket) -> None:
-        # Each side closes only its own end, because an abandoned descriptor number may have been reused.
-        with done:
-            try:
-                self.found = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
-            except (OSError, ValueError) as error:
-                self.failure = getattr(error, "strerror", None) or str(error)
-            finally:
-                _lookups.release()
 
 
 class Outgoing:
@@ -162,7 +128,7 @@ class Outgoing:
         self.output = bytearray()
         self._auth_reply: bytearray | None = None
         """The partial reply to AUTH, or None if none is expected."""
-        self._lookup: _Lookup | None = None
+        self._lookup: Lookup | None = None
         self._candidates: list[Any] = []
         """The results of getaddrinfo that have not been tried yet."""
         self._sock: socket.socket | TlsSocket | None = None
@@ -181,7 +147,7 @@ class Outgoing:
             self._close_and_notify(DisconnectReason.UNREACHABLE, "invalid port")
             return
         try:
-            self._candidates = socket.getaddrinfo(*self.address, type=socket.SOCK_STREAM, flags=_NUMERIC)
+            self._candidates = HOST.getaddrinfo(*self.address, type=socket.SOCK_STREAM, flags=_NUMERIC)
         except socket.gaierror:
             self._look_up()
         except (OSError, ValueError) as error:
@@ -191,13 +157,13 @@ class Outgoing:
 
     def _look_up(self) -> None:
         try:
-            self._lookup = _Lookup(self.address)
-        except (OSError, RuntimeError) as error:
-            self._close_and_notify(DisconnectReason.UNREACHABLE, str(error))
+            self._lookup = self._connector.resolver.start(*self.address)
+        except OSError as error:
+            self._close_and_notify(DisconnectReason.UNREACHABLE, str(error.strerror))
         else:
             self._register_socket(self._lookup.sock, READABLE)
 
-    def _on_lookup_done(self, lookup: _Lookup) -> None:
+    def _on_lookup_done(self, lookup: Lookup) -> None:
         self._lookup = None
         self._close_socket()
         self._candidates = lookup.found
@@ -208,7 +174,7 @@ class Outgoing:
         while self._candidates:
             family, kind, protocol, _, address = self._candidates.pop(0)
             try:
-                sock = socket.socket(family, kind, protocol)
+                sock = HOST.create_socket(family, kind, protocol)
             except OSError as error:
                 failure = error.strerror or str(error)
                 continue
@@ -464,6 +430,7 @@ class Connector:
         self.reactor = reactor
         self.clock = reactor.clock
         self.tls_context = tls_context
+        self.resolver = Resolver()
         self._unreachable_ports: frozenset[int] = frozenset()
         self.silenced: dict[Outgoing, None] = {}
         """The connections whose traffic is dropped because their port is cut off (DEBUG CUT-OFF)."""

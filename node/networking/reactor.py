@@ -7,18 +7,16 @@ An exception from a handler is a bug, and ends only that handler. One from the c
 
 from __future__ import annotations
 
-import os
 import select
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from time import perf_counter_ns
 from typing import Protocol, TypeVar
 
 import trio
 
-from ..host import platform
 from ..host.clock import Clock
 from ..host.internal_errors import panic, report, run_logging_errors
+from ..host.system import HOST
 from ..native.binding import overridden_in_c
 
 T = TypeVar("T")
@@ -90,23 +88,23 @@ class _ResumeQueue:
 
     def add(self, handler: Resumable) -> None:
         if self._read_fd < 0:
-            self._read_fd, self._write_fd = os.pipe()
-            os.set_blocking(self._read_fd, False)
+            self._read_fd, self._write_fd = HOST.pipe()
+            HOST.set_blocking(self._read_fd, False)
             self._reactor.add(self._read_fd, self)
         if not self._handlers:
-            os.write(self._write_fd, b"\0")
+            HOST.write(self._write_fd, b"\0")
         self._handlers[handler] = None
 
     def close(self) -> None:
         if self._read_fd >= 0:
-            os.close(self._read_fd)
-            os.close(self._write_fd)
+            HOST.close(self._read_fd)
+            HOST.close(self._write_fd)
             self._read_fd = self._write_fd = -1
 
     def on_readable(self) -> None:
         if not self._handlers:  # `serve_others` has handled this event already.
             return
-        os.read(self._read_fd, 1)
+        HOST.read(self._read_fd, 1)
         handlers, self._handlers = self._handlers, {}
         for handler in handlers:
             try:
@@ -155,7 +153,7 @@ class Reactor:
     )
 
     def __init__(self, clock: Clock) -> None:
-        self._poller = platform.Poller()
+        self._poller = HOST.create_poller()
         self._poller_fd = self._poller.fileno()
         self._handlers: dict[int, Handler] = {}
         self._pending: dict[Flushable, None] = {}
@@ -306,7 +304,7 @@ class Reactor:
     def _drain(self, events: list[tuple[int, int]]) -> None:
         self._working = True
         self.update_clock()
-        handlers, started_ns = self._handlers, perf_counter_ns()
+        handlers, started_ns = self._handlers, HOST.monotonic_ns()
         for fd, mask in events:
             handler = handlers.get(fd)
             if handler is None:
@@ -319,7 +317,7 @@ class Reactor:
             except Exception as error:
                 self.fault(handler, error)
         if self._pending:
-            if perf_counter_ns() - started_ns > STALL_NS:
+            if HOST.monotonic_ns() - started_ns > STALL_NS:
                 self.update_clock()
             self._flush()
         self._working = False
@@ -329,9 +327,9 @@ class Reactor:
         events = self._poller.poll(self.linger_ms / 1000, self._events_max)
         if not events:
             return 0
-        started_ns = perf_counter_ns()
+        started_ns = HOST.monotonic_ns()
         self._drain(events)
-        took_ns = perf_counter_ns() - started_ns
+        took_ns = HOST.monotonic_ns() - started_ns
         self.cycles += 1
         self.busy_ns += took_ns
         if took_ns > DRAIN_TARGET_NS:
@@ -344,33 +342,33 @@ class Reactor:
     def _iterate_until(self, until_ns: int) -> bool:
         """Iterate until `until_ns` and return True, or return False after `linger_ms` without events."""
         while self._iterate():
-            if perf_counter_ns() > until_ns:
+            if HOST.monotonic_ns() > until_ns:
                 return True
         return False
 
     async def run(self) -> None:
         """Serve until cancelled, then close the poller."""
         try:
-            slice_ends_ns = yielded_ns = perf_counter_ns()
+            slice_ends_ns = yielded_ns = HOST.monotonic_ns()
             urgent_at_ns = 0
             were_due = True  # some due tasks run after this one in the same pass of Trio's loop
             while True:
                 if not self._iterate_until(min(urgent_at_ns, slice_ends_ns)):
                     await trio.lowlevel.wait_readable(self._poller_fd)
-                    yielded_ns = perf_counter_ns()
+                    yielded_ns = HOST.monotonic_ns()
                     slice_ends_ns = yielded_ns + YIELD_INTERVAL_NS
                     were_due = True
                     continue
-                now_ns = perf_counter_ns()
+                now_ns = HOST.monotonic_ns()
                 if now_ns > urgent_at_ns:
                     self.urgent()
-                    ended_ns = perf_counter_ns()
+                    ended_ns = HOST.monotonic_ns()
                     urgent_at_ns = ended_ns + max(URGENT_INTERVAL_NS, ended_ns - now_ns)
                 if now_ns > slice_ends_ns:
                     are_due = _are_other_tasks_ready()
                     if are_due or were_due or now_ns - yielded_ns > YIELD_INTERVAL_MAX_NS:
                         await trio.lowlevel.checkpoint()
-                        yielded_ns = now_ns = perf_counter_ns()
+                        yielded_ns = now_ns = HOST.monotonic_ns()
                         were_due = are_due
                     slice_ends_ns = now_ns + YIELD_INTERVAL_NS
         finally:

@@ -7,25 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from queue import SimpleQueue
-from threading import Lock, Thread
 
 from ..host.internal_errors import report
+from ..host.system import HOST, Thread
 
 
 class DiskJob:
     """A job submitted with `Disk.begin`. Once it is `done`, `error` holds its exception, if any."""
 
-    __slots__ = ("_finished", "_work", "error")
+    __slots__ = ("_finished", "_work", "done", "error")
 
     def __init__(self, work: Callable[[], object]) -> None:
         self.error: Exception | None = None
         self._work = work
-        self._finished = Lock()
-        self._finished.acquire()
-
-    @property
-    def done(self) -> bool:
-        return not self._finished.locked()
+        self.done = False
+        self._finished: SimpleQueue[None] = HOST.create_queue()
 
     def run(self) -> None:
         """Run the job. Called on the disk thread."""
@@ -36,32 +32,31 @@ class DiskJob:
             if not isinstance(error, OSError):
                 report("the disk thread", error)
         finally:
-            self._finished.release()
+            self.done = True
+            self._finished.put(None)
 
     def wait(self) -> None:
         """Block until the job has ended."""
-        with self._finished:
-            pass
+        if not self.done:
+            self._finished.get()
 
 
 class Disk:
     """Runs jobs on a thread that starts with the first job and stops at `close`."""
 
     def __init__(self) -> None:
-        self._jobs: SimpleQueue[DiskJob | None] = SimpleQueue()
+        self._jobs: SimpleQueue[DiskJob | None] = HOST.create_queue()
         self._thread: Thread | None = None
 
     def begin(self, work: Callable[[], object]) -> DiskJob:
         """Queue `work` and return its job. If the thread cannot be started, the job runs at once."""
         job = DiskJob(work)
         if self._thread is None:
-            thread = Thread(target=self._run, name="disk", daemon=True)
             try:
-                thread.start()
+                self._thread = HOST.start_thread("disk", self._run)
             except RuntimeError:
                 job.run()
                 return job
-            self._thread = thread
         self._jobs.put(job)
         return job
 

@@ -7,13 +7,13 @@ file records how far the AOF had got, and an AOF's base records the name of the 
 from __future__ import annotations
 
 import enum
-import os
 import re
 import zlib
 from contextlib import suppress
-from pathlib import Path
+from pathlib import PurePath
 from typing import Final
 
+from ..host.system import HOST
 from ..storage.codecs import rdb
 from ..storage.codecs.errors import RdbFormatError
 from .aof.directory import AofFiles
@@ -37,14 +37,14 @@ class Latest(enum.Enum):
 
 def position_aux(files: AofFiles, unwritten_bytes: int | None) -> dict[bytes, bytes]:
     """Return the AUX field for an RDB file. `unwritten_bytes` is None unless the AOF is on."""
-    if not files.has_own_data and os.path.exists(files.manifest_path):
+    if not files.has_own_data and HOST.exists(files.manifest_path):
         return {_POSITION_AUX: b"unrelated"}
     state = _checksum(files) if unwritten_bytes is None else b"on"
     position = _position(files, unwritten_bytes or 0)
     return {_POSITION_AUX: b"%d %d %d %b %b" % (*position, state, bytes(files.manifest_path))}
 
 
-def are_related(files: AofFiles, rdb_path: Path) -> bool:
+def are_related(files: AofFiles, rdb_path: PurePath) -> bool:
     """Return False if either file shows that the other is of another node that shares the directory."""
     if _read_aux(files.path(files.manifest.files[0])).get(RDB_NAME_AUX, bytes(rdb_path)) != bytes(rdb_path):
         return False
@@ -52,13 +52,13 @@ def are_related(files: AofFiles, rdb_path: Path) -> bool:
     return mark is None or mark.endswith(b" " + bytes(files.manifest_path))
 
 
-def find_latest(files: AofFiles, rdb_path: Path) -> Latest:
+def find_latest(files: AofFiles, rdb_path: PurePath) -> Latest:
     """Compare an existing AOF with a related RDB file, which may be missing."""
     try:
-        aof_written_s = max(files.path(entry).stat().st_mtime for entry in files.manifest.files)
-        if not rdb_path.is_file():
+        aof_written_s = max(HOST.stat(files.path(entry)).st_mtime for entry in files.manifest.files)
+        if not HOST.is_file(rdb_path):
             return Latest.AOF
-        rdb_written_s = rdb_path.stat().st_mtime
+        rdb_written_s = HOST.stat(rdb_path).st_mtime
     except OSError:
         return Latest.EITHER
     aux = _read_aux(rdb_path)
@@ -85,16 +85,16 @@ def _checksum(files: AofFiles) -> bytes:
     """Return a checksum of the end of each file, which tells an AOF from a new one of the same size."""
     crc = 0
     for entry in files.manifest.files:
-        with suppress(OSError), open(files.path(entry), "rb") as file:
+        with suppress(OSError), HOST.open_reader(files.path(entry)) as file:
             file.seek(max(0, files.size(entry) - _TAIL_BYTES))
             crc = zlib.crc32(file.read(_TAIL_BYTES), crc)
     return b"%d" % crc
 
 
-def _read_aux(path: Path) -> dict[bytes, bytes]:
+def _read_aux(path: PurePath) -> dict[bytes, bytes]:
     """Return the AUX fields at the start of a snapshot, as far as they can be read."""
     aux: dict[bytes, bytes] = {}
-    with suppress(OSError, RdbFormatError, rdb.NeedMoreData), open(path, "rb") as file:
+    with suppress(OSError, RdbFormatError, rdb.NeedMoreData), HOST.open_reader(path) as file:
         head, position = file.read(_HEAD_BYTES), HEADER_BYTES
         while position < len(head) and head[position] == rdb.OPCODE_AUX:
             name, position = rdb.read_string(head, position + 1)

@@ -6,7 +6,9 @@ import errno
 import fcntl
 import os
 from contextlib import suppress
-from pathlib import Path
+from pathlib import PurePath
+
+from ..host.system import HOST
 
 
 class FileInUseError(OSError):
@@ -26,30 +28,32 @@ class FileLock:
         self._directive = directive
         self._fd: int | None = None
 
-    def acquire(self, path: Path) -> None:
+    def acquire(self, path: PurePath) -> None:
         """Own `path` in place of any earlier file, or raise FileInUseError.
 
         Other errors are ignored: a read-only directory may be loaded from, and a write reports its own failure.
         """
         lock_path = f"{path}.lock"
         with suppress(OSError):
-            if self._fd is not None and os.path.samestat(os.fstat(self._fd), os.stat(lock_path)):
+            if self._fd is not None and os.path.samestat(HOST.stat(self._fd), HOST.stat(lock_path)):
                 return
         try:
-            fd = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            fd = HOST.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError:
             return
         try:
-            fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            HOST.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             if error.errno in (errno.EACCES, errno.EAGAIN):
-                os.close(fd)
+                HOST.close(fd)
                 remedy = f"Give each node its own dir or {self._directive}"
-                raise FileInUseError(errno.EBUSY, f"{path.absolute()} is in use by another node. {remedy}") from None
+                raise FileInUseError(
+                    errno.EBUSY, f"{HOST.absolute(path)} is in use by another node. {remedy}"
+                ) from None
         self.release()
         self._fd = fd
 
     def release(self) -> None:
         if self._fd is not None:
-            os.close(self._fd)
+            HOST.close(self._fd)
             self._fd = None

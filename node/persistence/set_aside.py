@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from pathlib import Path
+from contextlib import suppress
+from pathlib import PurePath
 from typing import Final
 
 from ..host.files import write_snapshot_file
+from ..host.system import HOST
 
 log = logging.getLogger("pyredis")
 
@@ -17,18 +19,16 @@ FILES_MAX: Final = 3
 class SetAsideFiles:
     """The set-aside snapshots beside the RDB file at `rdb_path`. Only the latest FILES_MAX are kept."""
 
-    def __init__(self, rdb_path: Path) -> None:
-        self._rdb_path = rdb_path.absolute()
+    def __init__(self, rdb_path: PurePath) -> None:
+        self._rdb_path = HOST.absolute(rdb_path)
         self.error = ""
         """Why the last snapshot could not be saved, if so."""
-        found = self._rdb_path.parent.glob("set-aside-*")
-        self._paths = sorted(
-            (each for each in found if each.name.endswith(rdb_path.name)), key=lambda each: each.lstat().st_mtime
-        )
+        found = (HOST.absolute(name) for name in HOST.glob("set-aside-*") if name.endswith(rdb_path.name))
+        self._paths = sorted(filter(HOST.exists, found), key=lambda path: HOST.stat(path).st_mtime)
 
-    def paths(self) -> list[Path]:
+    def paths(self) -> list[PurePath]:
         """Return the files that the operator has not removed, oldest first."""
-        self._paths = [path for path in self._paths if path.exists()]
+        self._paths = [path for path in self._paths if HOST.exists(path)]
         return self._paths
 
     def add(self, timeline: str, offset: int, snapshot: Iterator[bytes]) -> None:
@@ -46,4 +46,5 @@ class SetAsideFiles:
         self._paths.append(path)
         while len(self._paths) > FILES_MAX:
             log.warning("Deleting the oldest set-aside snapshot, %s.", self._paths[0])
-            self._paths.pop(0).unlink(missing_ok=True)
+            with suppress(FileNotFoundError):
+                HOST.unlink(self._paths.pop(0))

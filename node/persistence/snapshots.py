@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
-import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
+from pathlib import PurePath
 from types import MappingProxyType
 from typing import Final, Protocol
 
@@ -24,13 +22,13 @@ from ..execution.command import CHECK_ANY, Command
 from ..execution.context import NodeContext
 from ..execution.observability.latency import LatencyMonitor
 from ..host.files import temporary_rdb_path, write_all, write_snapshot_file
-from ..host.memory import used_bytes
+from ..host.system import HOST
 from ..networking.reactor import Reactor
 from ..protocol.errors import CommandError
 from ..scripting.functions import Functions
 from ..storage.codecs import lzf
 from ..storage.keyspace import metadata
-from .fork import Child, Report, fork
+from .fork import Child, Content, Write, fork
 from .lock import FileInUseError, FileLock
 from .rdb.writer import Progress, aux_fields, write_snapshot
 
@@ -38,7 +36,6 @@ log = logging.getLogger("pyredis")
 
 BGSAVE_RETRY_DELAY_MS: Final = 5000
 """Delay before the next automatic save after a failed one (Redis: CONFIG_BGSAVE_RETRY_DELAY)."""
-REPORT_INTERVAL_NS: Final = 1_000_000_000
 _MISCONF = CommandError(
     "Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands that may "
     "modify the data set are disabled, because this instance is configured to report errors during writes if RDB "
@@ -138,14 +135,14 @@ class Persistence:
         lzf.enable(self._config.rdbcompression)
 
     @property
-    def rdb_path(self) -> Path:
+    def rdb_path(self) -> PurePath:
         """The path of the RDB file, relative to the working directory (`dir`)."""
-        return Path(self._config.dbfilename)
+        return PurePath(self._config.dbfilename)
 
     @property
     def has_file(self) -> bool:
         """Whether the RDB file exists."""
-        return bool(self._config.dbfilename) and self.rdb_path.exists()
+        return bool(self._config.dbfilename) and HOST.exists(self.rdb_path)
 
     @property
     def child_active(self) -> bool:
@@ -181,7 +178,7 @@ class Persistence:
         database = replication.link_database
         aux = aux_fields(
             now_ms=self._clock.unix_ms,
-            used_memory_bytes=used_bytes(),
+            used_memory_bytes=HOST.private_bytes(),
             repl_id=replication.snapshot_id,
             repl_offset=self.context.journal.offset,
             stream_database=max(0, self.context.journal.database) if database is None else database,
@@ -225,9 +222,7 @@ class Persistence:
         path, fsync = self.rdb_path, self._config.rdb_save_incremental_fsync
         # The AOF grows while the child runs.
         snapshot = partial(self.snapshot, more_aux=self.hooks.append_only.position_aux())
-
-        def work(report: Report) -> None:
-            write_snapshot_file(path, self.with_progress(snapshot, report), incremental_fsync=fsync)
+        write = partial(write_snapshot_file, path, incremental_fsync=fsync)
 
         def on_exit(child: Child) -> None:
             self._on_save_exit(child)
@@ -238,7 +233,7 @@ class Persistence:
             self._dirty_at_fork = self._keyspace.dirty
         try:
             self.lock.acquire(path)
-            self._fork_snapshot("pyredis-rdb-bgsave", work, on_exit)
+            self._fork_snapshot("pyredis-rdb-bgsave", snapshot, write, on_exit)
         except ChildActiveError:
             raise
         except OSError as error:
@@ -254,9 +249,6 @@ class Persistence:
         The caller must then close its own `write_fd`, so that the reader sees EOF when the child exits.
         """
 
-        def work(report: Report) -> None:
-            write_all(write_fd, self.with_progress(self.snapshot, report))
-
         def on_exit(child: Child) -> None:
             if child.error is None:
                 log.info("Background RDB transfer terminated with success")
@@ -264,12 +256,12 @@ class Persistence:
                 log.warning("Background transfer error: %s", child.error)
             on_end(child.error is None)
 
-        self._fork_snapshot("pyredis-rdb-to-slaves", work, on_exit, write_fd)
+        self._fork_snapshot("pyredis-rdb-to-slaves", self.snapshot, partial(write_all, write_fd), on_exit, write_fd)
         assert self.child is not None
         log.info("Background RDB transfer started by pid %d", self.child.pid)
 
     def _fork_snapshot(
-        self, title: str, work: Callable[[Report], None], on_exit: Callable[[Child], None], *keep: int
+        self, title: str, content: Content, write: Write, on_exit: Callable[[Child], None], *keep: int
     ) -> None:
         """Like `fork`, for a child that counts in the RDB statistics."""
 
@@ -278,11 +270,11 @@ class Persistence:
             self.last_duration_seconds = (self._clock.monotonic_ms - self._child_started_ms) // 1000
             on_exit(child)
 
-        self.fork(title, work, on_end, *keep)
+        self.fork(title, content, write, on_end, *keep)
         self.saves += 1
         self._child_started_ms = self._clock.monotonic_ms
 
-    def fork(self, title: str, work: Callable[[Report], None], on_exit: Callable[[Child], None], *keep: int) -> Child:
+    def fork(self, title: str, content: Content, write: Write, on_exit: Callable[[Child], None], *keep: int) -> Child:
         """Fork the exclusive persistence child.
 
         Raises:
@@ -296,12 +288,12 @@ class Persistence:
             self.child = None
             on_exit(child)
 
-        self.child = self.fork_concurrently(title, work, on_end, *keep)
+        self.child = self.fork_concurrently(title, content, write, on_end, *keep)
         self._child_keys = sum(map(len, self._keyspace.databases))
         return self.child
 
     def fork_concurrently(
-        self, title: str, work: Callable[[Report], None], on_exit: Callable[[Child], None], *keep: int
+        self, title: str, content: Content, write: Write, on_exit: Callable[[Child], None], *keep: int
     ) -> Child:
         """Fork a child that neither waits for nor delays a save, an AOF rewrite or a full sync.
 
@@ -314,11 +306,11 @@ class Persistence:
             self.context.state.shares_memory = self._child_count > 0
             on_exit(child)
 
-        def in_child(report: Report) -> None:
+        def in_child(chunks: Iterable[bytes]) -> None:
             self.hooks.prepare_child(title)
-            work(report)
+            write(chunks)
 
-        child = fork(self.reactor, in_child, on_end, keep)
+        child = fork(self.reactor, content, in_child, self._new_progress(), on_end, *keep)
         self._child_count += 1
         self.context.state.shares_memory = True
         self.forks += 1
@@ -328,18 +320,7 @@ class Persistence:
 
     def _new_progress(self) -> Progress:
         delay_us = self._config.rdb_key_save_delay
-        return Progress((lambda: time.sleep(delay_us / 1e6)) if delay_us > 0 else None)
-
-    def with_progress(self, content: Callable[[Progress], Iterator[bytes]], report: Report) -> Iterator[bytes]:
-        """Yield the chunks of `content` in the child, reporting progress once a second and at the end."""
-        progress = self._new_progress()
-        reported_ns = time.monotonic_ns()
-        for chunk in content(progress):
-            yield chunk
-            if time.monotonic_ns() - reported_ns > REPORT_INTERVAL_NS:
-                reported_ns = time.monotonic_ns()
-                report(progress.keys_done)
-        report(progress.keys_done)
+        return Progress((lambda: HOST.sleep(delay_us / 1e6)) if delay_us > 0 else None)
 
     def _on_save_exit(self, child: Child) -> None:
         if child.error is None:
@@ -347,7 +328,7 @@ class Persistence:
             self._record_success(self._dirty_at_fork)
             return
         with contextlib.suppress(OSError):
-            os.unlink(temporary_rdb_path(child.pid))
+            HOST.unlink(temporary_rdb_path(child.pid))
         log.warning("Background saving error: %s", child.error)
         if not child.killed:
             self._record_failure()
@@ -405,7 +386,9 @@ class Persistence:
 
     def has_saved_everything(self) -> bool:
         """Return whether the RDB file contains the current dataset."""
-        return not (self.context.state.is_loading or self.changes or self._is_file_obsolete) and self.rdb_path.exists()
+        return not (self.context.state.is_loading or self.changes or self._is_file_obsolete) and HOST.exists(
+            self.rdb_path
+        )
 
     def saves_on_shutdown(self, save: bool | None) -> bool:
         """Return whether `prepare_shutdown` would take a snapshot."""

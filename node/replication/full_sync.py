@@ -11,6 +11,7 @@ import os
 from collections.abc import Callable
 
 from ..config.config import Config
+from ..host.system import HOST
 from ..networking.reactor import READABLE, Reactor
 from ..persistence.snapshots import Persistence
 from .replica_link import ReplicaLink, SyncState
@@ -62,12 +63,12 @@ class FullSync:
                 persistence.bgsave(on_end=self._file_written)
                 return
             log.info("Starting BGSAVE for SYNC with target: replicas sockets")
-            self._fd, write_fd = os.pipe()
-            os.set_blocking(self._fd, False)
+            self._fd, write_fd = HOST.pipe()
+            HOST.set_blocking(self._fd, False)
             try:
                 persistence.fork_to_pipe(write_fd, on_end=self._child_ended)
             finally:
-                os.close(write_fd)
+                HOST.close(write_fd)
         except OSError as error:
             log.warning("BGSAVE for replication failed: %s", error)
             self._finish(False)
@@ -84,12 +85,12 @@ class FullSync:
             self._finish(False)
             return
         try:
-            self._fd = os.open(self._persistence.rdb_path, os.O_RDONLY)
+            self._fd = HOST.open(self._persistence.rdb_path, os.O_RDONLY)
         except OSError as error:
             log.warning("SYNC failed. Can't open the RDB file after saving: %s", error)
             self._finish(False)
             return
-        size = os.fstat(self._fd).st_size
+        size = HOST.stat(self._fd).st_size
         for link in self.links:
             link.state = SyncState.SENDING
             link.send_snapshot(b"$%d\r\n" % size)
@@ -124,7 +125,7 @@ class FullSync:
 
     def _pump(self) -> None:
         try:
-            data = os.read(self._fd, PIPE_READ_BYTES)
+            data = HOST.read(self._fd, PIPE_READ_BYTES)
         except BlockingIOError:
             return
         except OSError as error:
@@ -166,7 +167,7 @@ class FullSync:
         if self._fd >= 0:
             self._watch(False)
             with contextlib.suppress(OSError):
-                os.close(self._fd)
+                HOST.close(self._fd)
             self._fd = -1
 
     @property

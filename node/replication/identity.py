@@ -6,7 +6,7 @@ the histories diverge, so that the other replicas can continue with a partial sy
 
 from __future__ import annotations
 
-import secrets
+from ..host.system import HOST
 
 ID_LENGTH = 40
 NO_ID = "0" * ID_LENGTH
@@ -18,13 +18,13 @@ class Identity:
     __slots__ = ("replid", "replid2", "second_offset")
 
     def __init__(self) -> None:
-        self.replid = secrets.token_hex(ID_LENGTH // 2)
+        self.replid = HOST.random_hex(ID_LENGTH // 2)
         self.replid2 = NO_ID
         self.second_offset = -1
 
     def renew(self) -> None:
         """Start an unrelated history (Redis: changeReplicationId and clearReplicationId2)."""
-        self.replid = secrets.token_hex(ID_LENGTH // 2)
+        self.replid = HOST.random_hex(ID_LENGTH // 2)
         self.clear_secondary()
 
     def clear_secondary(self) -> None:
@@ -36,7 +36,7 @@ class Identity:
         """Start a new history that shares the current one up to `offset`."""
         self.replid2 = self.replid
         self.second_offset = offset + 1
-        self.replid = secrets.token_hex(ID_LENGTH // 2)
+        self.replid = HOST.random_hex(ID_LENGTH // 2)
 
     def adopt(self, replid: str, offset: int) -> bool:
         """Take the ID from a primary's +CONTINUE, keeping the old one up to `offset`. Return whether it differs."""

@@ -6,7 +6,6 @@ The snapshot and stream that an `ONLINE` replica was sent are exactly this node'
 from __future__ import annotations
 
 import logging
-import secrets
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -15,6 +14,7 @@ from ..execution.client import Client
 from ..execution.command import CHECK_WRITE, Command
 from ..host.allocated import buffer_bytes
 from ..host.logging import user_data
+from ..host.system import HOST
 from ..protocol.errors import CommandError
 from ..protocol.reply import NO_REPLY
 from ..storage.journal.backlog import Backlog
@@ -290,7 +290,7 @@ class PrimarySide:
         if may_wait and waited_ms < config.repl_diskless_sync_delay * 1000:
             return
         diskless = config.repl_diskless_sync and takes_stream
-        marker = secrets.token_hex(ID_LENGTH // 2).encode() if diskless else None
+        marker = HOST.random_hex(ID_LENGTH // 2).encode() if diskless else None
         offset = self._journal.offset
         for link in waiting:
             self._begin(link, offset)

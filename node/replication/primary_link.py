@@ -10,7 +10,6 @@ import enum
 import logging
 from collections.abc import Callable
 from functools import partial
-from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
 from pyredis_cluster.client.protocol.resp import encode_command
@@ -18,6 +17,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from ..execution.dispatch.replay import PartialTransactionError, Replayer, ReplayError
 from ..execution.pausing import PausePurpose
 from ..host.logging import user_data
+from ..host.system import HOST
 from ..networking.outgoing import DisconnectReason, Outgoing
 from ..protocol.errors import CommandError, is_internal_error, is_missing_dependency
 from ..protocol.parser import RequestParser
@@ -354,7 +354,7 @@ class PrimaryLink:
     def _go_online(self) -> None:
         self.state, self.claim = LinkState.CONNECTED, SYNCED
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
-        self.client.created_ns = perf_counter_ns()
+        self.client.created_ns = HOST.monotonic_ns()
         self._replication.clients[self.client.id] = self.client
         self._replication.link_changed()
         self.acknowledge()

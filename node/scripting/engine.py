@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import secrets
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -22,6 +21,7 @@ from lupa import lua51
 from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from ..host.internal_errors import report
+from ..host.system import HOST
 from ..native import binding
 from ..native.binding import overridden_in_c
 from ..protocol.doubles import format_double
@@ -171,7 +171,7 @@ class Engine:
             "log": host.log,
             "version": host.version,
             "version_number": host.version_number,
-            "seed": lambda: secrets.randbits(32),
+            "seed": lambda: int.from_bytes(HOST.random_bytes(4)),
             "sha1hex": lambda text: hashlib.sha1(text, usedforsecurity=False).hexdigest().encode(),
             "format_number": format_number,
             "pack_int64": packing.pack_int64,

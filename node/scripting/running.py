@@ -11,7 +11,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from time import perf_counter_ns
 from typing import Any
 
 import hiredis
@@ -33,6 +32,7 @@ from ..execution.dispatch.dispatcher import Dispatcher
 from ..execution.dispatch.permits import find_permit, grant_permit
 from ..execution.memory.eviction import LARGE_BYTES
 from ..host.internal_errors import report
+from ..host.system import HOST
 from ..networking.outgoing import Outgoing
 from ..networking.reactor import Handler, Reactor
 from ..protocol.arguments.numbers import integer_or_none
@@ -180,7 +180,7 @@ class ScriptRunner:
         client.tracking = caller.tracking
         self.caller, self.name, self.args = caller, name, args
         self._wrote = self.is_busy = self._killed = False
-        self._started_ns, self._started_us = perf_counter_ns(), 0
+        self._started_ns, self._started_us = HOST.monotonic_ns(), 0
         journal.begin()
         try:
             reply = (self._engine or self.engine).run(function, is_eval, caller.resp.version, keys, args[3:])
@@ -368,16 +368,16 @@ class ScriptRunner:
     def started_us(self) -> int:
         """The Unix time in microseconds at which the script started. TIME returns this inside the script."""
         if not self._started_us:
-            self._started_us = self._context.clock.uncached_unix_us() - (perf_counter_ns() - self._started_ns) // 1000
+            self._started_us = self._context.clock.uncached_unix_us() - (HOST.monotonic_ns() - self._started_ns) // 1000
         return self._started_us
 
     @property
     def duration_ms(self) -> int:
         """How long the script has been running."""
-        return (perf_counter_ns() - self._started_ns) // 1_000_000
+        return (HOST.monotonic_ns() - self._started_ns) // 1_000_000
 
     def interrupt(self) -> bytes | None:
-        now_ns = perf_counter_ns()
+        now_ns = HOST.monotonic_ns()
         if self.caller is None:
             late = self._load_ends_ns is not None and now_ns > self._load_ends_ns
             return b"ERR FUNCTION LOAD timeout" if late else None
@@ -446,7 +446,7 @@ class ScriptRunner:
     @contextmanager
     def loading(self, *, limited: bool) -> Iterator[None]:
         """Apply LOAD_TIMEOUT_NS to the library that runs inside this context, if `limited`."""
-        self._load_ends_ns = perf_counter_ns() + LOAD_TIMEOUT_NS if limited else None
+        self._load_ends_ns = HOST.monotonic_ns() + LOAD_TIMEOUT_NS if limited else None
         try:
             yield
         finally:

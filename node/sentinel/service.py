@@ -16,8 +16,9 @@ from pyredis_cluster.client.protocol.resp import INCOMPLETE, ReplyDecoder, encod
 from ..config.config import Config, ConfigFileError
 from ..config.rewrite import rewrite
 from ..execution.pubsub.channels import PubSub
+from ..host.system import HOST
 from ..networking.outgoing import Connector, DisconnectReason, Outgoing
-from ..networking.resolver import LOOKUPS_MAX, Resolver
+from ..networking.resolver import LOOKUPS_MAX
 from .core import conf
 from .core.context import NEVER, Context
 from .core.effects import Close, Connect, Effect, Event, InstanceLink, Resolve, RunScript, Send
@@ -61,7 +62,6 @@ class SentinelService:
         self._user_lines = user_lines
         self._connections: dict[InstanceLink, Outgoing] = {}
         self._lookups: deque[str] = deque(maxlen=HOSTS_MAX)
-        self._resolver = Resolver()
         self._save_failed_ms = NEVER
 
     def load(self) -> None:
@@ -74,7 +74,7 @@ class SentinelService:
             for option, value in monitor.group.settings.texts().items():
                 if problem := find_script_problem(option, value):
                     raise ConfigFileError(f"{problem}: {value}")
-        if not os.access(path, os.W_OK) or not self.save():
+        if not HOST.access(path, os.W_OK) or not self.save():
             raise ConfigFileError(f"Sentinel config file {path} or its directory is not writable. Exiting...")
         log.info("Sentinel ID is %s", self.context.my_id)
         self.context.now_ms = self._connector.clock.update()  # A slow start is no reason for TILT.
@@ -111,7 +111,7 @@ class SentinelService:
         return delay_ms
 
     async def _look_up(self, host: str) -> None:
-        self.learn_host(host, await self._resolver.resolve(host))
+        self.learn_host(host, await self._connector.resolver.resolve(host))
 
     def learn_host(self, host: str, ips: list[str]) -> None:
         """Pass on the result of a lookup. All Sentinels choose the same address, and prefer IPv4."""
@@ -153,7 +153,7 @@ class SentinelService:
                 self._pubsub.publish(name.encode(), to_bytes(text))
                 if name in self.crash_events:
                     log.warning("Sentinel CRASH because of SENTINEL simulate-failure")
-                    os._exit(CRASH_STATUS)
+                    HOST.exit(CRASH_STATUS)
 
     def on_connected(self, link: InstanceLink) -> None:
         link.on_connected(self._connections[link].local_ip)

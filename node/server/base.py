@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import logging
-import os
-import secrets
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from itertools import count
-from random import Random
-from time import perf_counter_ns
 
 import trio
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
@@ -50,6 +46,7 @@ from ..host.allocated import Allocated
 from ..host.clock import Clock
 from ..host.internal_errors import restart_on_error, run_logging_errors
 from ..host.platform import POLLER_NAME
+from ..host.system import HOST, create_random
 from ..native.binding import bind, describe_extension
 from ..networking.handshakes import Handshakes
 from ..networking.listeners import Listeners
@@ -97,8 +94,8 @@ class Server(KeyspaceHooks, ABC):
         _rename_commands(config, table)
         self.clock = clock = Clock()
         self.started = clock.instant()
-        self.run_id = secrets.token_hex(RUN_ID_BYTES)
-        self.rng = Random(secrets.randbits(128))
+        self.run_id = HOST.random_hex(RUN_ID_BYTES)
+        self.rng = create_random()
         self.state = NodeState()
         self.journal = Journal()
         self.lazy_free = LazyFree()
@@ -194,7 +191,7 @@ class Server(KeyspaceHooks, ABC):
         """Register a new connection as a client and start reading from it."""
         client = connection.client
         client.peer = peer
-        client.created_ns = perf_counter_ns()
+        client.created_ns = HOST.monotonic_ns()
         reset_to_default_user(self.users, client)
         self.clients[client.id] = client
         self.reactor.add(connection.fd, connection)
@@ -307,14 +304,14 @@ class Server(KeyspaceHooks, ABC):
             self.clock.update()
             if self.state.is_cron_paused or self.state.is_loading:
                 continue
-            started_ns = perf_counter_ns()
+            started_ns = HOST.monotonic_ns()
             for hook in self.cron:
                 if self.state.is_stopping:
                     return
                 self.clock.update_if_stale()
                 run_logging_errors("cron hook", hook)
             self.reactor.cycles += 1
-            self.reactor.busy_ns += perf_counter_ns() - started_ns
+            self.reactor.busy_ns += HOST.monotonic_ns() - started_ns
 
     async def _load(self, on_ready: Callable[[], None]) -> None:
         try:
@@ -338,7 +335,7 @@ class Server(KeyspaceHooks, ABC):
             prepare()
         self.listeners.open()
         port = self.config.port or self.config.tls_port
-        log.info("Running in %s mode on port %d, PID: %d", self.config.mode, port, os.getpid())
+        log.info("Running in %s mode on port %d, PID: %d", self.config.mode, port, HOST.getpid())
         log.info(describe_extension())
         log.info("Server initialized")
         try:

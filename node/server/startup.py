@@ -6,7 +6,6 @@ Commands that need data are rejected until loading finishes. An unreadable file 
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -16,6 +15,7 @@ from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_NOT_LOADING, Command
 from ..execution.context import NodeContext
+from ..host.system import HOST
 from ..networking.reactor import Reactor
 from ..persistence.aof.load import AofLoad
 from ..persistence.aof.manager import AppendOnlyFile
@@ -96,7 +96,7 @@ class Loader:
             return
         if isinstance(load, AofLoad):
             log.warning("Loaded the AOF despite `appendonly no`, because no RDB file is as recent. "
-                        "To start without it, remove %s.", files.directory.absolute())  # fmt: skip
+                        "To start without it, remove %s.", HOST.absolute(files.directory))  # fmt: skip
             self.persistence.data_replaced()
         elif not files.manifest.files:
             log.warning("No append-only file exists yet. Loaded the dataset from the RDB file.")
@@ -105,7 +105,7 @@ class Loader:
                 aside = files.set_aside()
             except OSError as error:
                 raise LoadError(f"The AOF is older than the RDB file, and cannot be set aside: {error}") from None
-            log.warning("Loaded the RDB file, because the AOF was older. That AOF is now in %s.", aside.absolute())
+            log.warning("Loaded the RDB file, because the AOF was older. That AOF is now in %s.", HOST.absolute(aside))
 
     def _set_loading(self, load: FileLoad | AofLoad | None) -> None:
         """Record the load in progress. While there is one, commands that need data get LOADING."""
@@ -127,7 +127,7 @@ class Loader:
         load = self.loading
         if load is None:
             return
-        started_ns = time.monotonic_ns()
+        started_ns = HOST.monotonic_ns()
         try:
             await self._run(load)
         except (OSError, RdbFormatError) as error:
@@ -140,7 +140,7 @@ class Loader:
         self._set_loading(None)
         self.persistence.reset_changes(0)
         source = "append only file" if isinstance(load, AofLoad) else "disk"
-        log.info("DB loaded from %s: %.3f seconds", source, (time.monotonic_ns() - started_ns) / 1e9)
+        log.info("DB loaded from %s: %.3f seconds", source, (HOST.monotonic_ns() - started_ns) / 1e9)
         self._restore_history(load)
 
     async def _run(self, load: FileLoad | AofLoad) -> None:

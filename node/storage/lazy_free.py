@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from time import perf_counter_ns
 from typing import Any
 
+from ..host.system import HOST
 from .table import CompactDict
 
 FREED_AT_ONCE_MAX_ELEMENTS = 64
@@ -42,8 +42,8 @@ class LazyFree:
     def free_now(self, duration_ns: int = 4_000_000) -> bool:
         """Do some of the pending work just before memory use is measured, and return whether there was any."""
         if was_busy := self.is_busy:
-            ends_ns = perf_counter_ns() + duration_ns
-            self.step(lambda: perf_counter_ns() < ends_ns)
+            ends_ns = HOST.monotonic_ns() + duration_ns
+            self.step(lambda: HOST.monotonic_ns() < ends_ns)
         return was_busy
 
     def step(self, has_time: Callable[[], bool]) -> bool:

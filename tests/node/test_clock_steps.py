@@ -14,7 +14,7 @@ from pyredis_cluster.gossip.model.effects import PauseWrites
 from pyredis_cluster.node.cluster.migration.outgoing import SILENCE_TIMEOUT_MS
 from pyredis_cluster.node.execution.acl.auth import login_delay_ms
 from pyredis_cluster.node.execution.acl.failed_logins import FREE_FAILURES, RECORD_TTL_MS
-from pyredis_cluster.node.host import clock
+from pyredis_cluster.node.host.system import HOST
 
 from tests.support.node import START_MS, Node, wait
 
@@ -49,8 +49,8 @@ class Host:
 @pytest.fixture
 def host(monkeypatch: pytest.MonkeyPatch) -> Host:
     host = Host()
-    monkeypatch.setattr(clock, "time_ns", lambda: host.unix_ms * 1_000_000)
-    monkeypatch.setattr(clock, "perf_counter_ns", lambda: host.monotonic_ms * 1_000_000)
+    monkeypatch.setattr(HOST, "unix_ns", lambda: host.unix_ms * 1_000_000)
+    monkeypatch.setattr(HOST, "monotonic_ns", lambda: host.monotonic_ms * 1_000_000)
     return host
 
 
@@ -170,7 +170,7 @@ def test_cluster_core_and_node_agree_on_pauses_and_ages(
     with closing(server.cluster.bus) as bus:
         server.replication.follow("127.0.0.1", 1, connect=False)
         bus._pause_writes(PauseWrites(bus.now_ms() + HOUR_MS))
-        monkeypatch.setattr(clock, "time_ns", lambda: time.time_ns() + step_ms * 1_000_000)
+        monkeypatch.setattr(HOST, "unix_ns", lambda: time.time_ns() + step_ms * 1_000_000)
         server.blocking.expire(server.clock.update())
         assert server.blocking.pauses.active
         assert 0 < bus.age_ms() < HOUR_MS

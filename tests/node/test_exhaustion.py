@@ -9,7 +9,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 from pyredis_cluster.node.cluster.heartbeat import BusyHeartbeat, Schedule
-from pyredis_cluster.node.networking.outgoing import LOOKUPS_MAX
+from pyredis_cluster.node.networking.resolver import LOOKUPS_MAX
 from pyredis_cluster.node.persistence.fsync_thread import Disk
 from pyredis_cluster.node.sentinel.core.context import Context
 from pyredis_cluster.node.sentinel.scripts import Scripts

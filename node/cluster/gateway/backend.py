@@ -8,7 +8,6 @@ Any client can open such a connection. Control commands must therefore allow not
 
 from __future__ import annotations
 
-import secrets
 from typing import Final
 
 import msgpack
@@ -35,6 +34,7 @@ from ...execution.connection import Connection
 from ...execution.dispatch.dispatcher import SUBSCRIPTION_COMMANDS, Dispatcher
 from ...execution.pausing import PausePurpose
 from ...execution.pubsub.channels import PubSub
+from ...host.system import HOST
 from ...protocol.errors import TEMPORARY_CODES, CommandError, RedirectError, SyntaxError_
 from ...protocol.reply import NO_REPLY, OK, RESP2, RESP3
 from ...storage.keyspace.watch import Watch
@@ -67,7 +67,7 @@ class Backend:
         *,
         is_trusted: bool,
     ) -> None:
-        self.boundary = secrets.token_bytes(BOUNDARY_BYTES)
+        self.boundary = HOST.random_bytes(BOUNDARY_BYTES)
         self._connection = connection
         self._client = connection.client
         self._context = connection.client.context

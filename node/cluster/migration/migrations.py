@@ -6,7 +6,6 @@ incoming job failed, are purged.
 
 from __future__ import annotations
 
-import secrets
 from collections import deque
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ from ...execution.context import NodeContext
 from ...execution.dispatch.dispatcher import Dispatcher
 from ...execution.dispatch.replay import SAVE
 from ...execution.pausing import FOREVER_MS, PausePurpose
+from ...host.system import HOST
 from ...modules.services import Shards
 from ...networking.outgoing import Connector
 from ...networking.reactor import Reactor
@@ -96,7 +96,7 @@ class Migrations:
     def start(self, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> Job:
         """Queue an outgoing job (CLUSTER MIGRATESLOTS), or raise CommandError."""
         unix_ms = self.context.clock.unix_ms
-        job = Job(secrets.token_hex(20), True, tuple(sorted(slots)), self.cluster.my_id, target_id, unix_ms, unix_ms)
+        job = Job(HOST.random_hex(20), True, tuple(sorted(slots)), self.cluster.my_id, target_id, unix_ms, unix_ms)
         job.max_bytes_per_s = max_bytes_per_s
         self._queue(job)
         return job

@@ -10,16 +10,16 @@ token may have lost keys too, so the file is left for the operator.
 from __future__ import annotations
 
 import logging
-import secrets
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
+from pathlib import PurePath
 
 from ...config.config import Config
 from ...host.files import sync_directory, write_all
-from ...host.platform import sync_data
+from ...host.system import HOST
 from ...modules.services import Shards
 from ...protocol.errors import CommandError
 from ..cluster import Cluster
@@ -35,7 +35,7 @@ class _Move:
     slot: int
     target_id: str
     token: str
-    path: Path
+    path: PurePath
     size_bytes: int = 0
     is_awaiting_reply: bool = False
 
@@ -52,11 +52,11 @@ class MovedKeys:
         self._is_persistent = is_persistent
         self._suffix = f"-{config.dbfilename}.resp"
         self._moves: dict[tuple[int, str], _Move] = {}
-        self._kept = sorted(each for each in Path.cwd().glob("moved-keys-*") if each.name.endswith(self._suffix))
+        self._kept = sorted(HOST.absolute(name) for name in HOST.glob("moved-keys-*") if name.endswith(self._suffix))
 
-    def kept_paths(self) -> list[Path]:
+    def kept_paths(self) -> list[PurePath]:
         """Return the files of unconfirmed moves that the operator has not removed."""
-        self._kept = [path for path in self._kept if path.exists()]
+        self._kept = [path for path in self._kept if HOST.exists(path)]
         return self._kept
 
     def open(self, slot: int) -> Callable[[bytes], None] | None:
@@ -69,19 +69,22 @@ class MovedKeys:
             return None
         if (move := self._moves.get((slot, target_id))) is None:
             if len(self.kept_paths()) >= KEPT_FILES_MAX:
-                raise CommandError(f"Too many moved-keys-* files in {Path.cwd()}. Restore or remove them", "MISCONF")
-            token = secrets.token_hex(8)
-            path = Path(f"moved-keys-{slot}-{token}{self._suffix}").absolute()
+                raise CommandError(f"Too many moved-keys-* files in {HOST.getcwd()}. Restore or remove them", "MISCONF")
+            token = HOST.random_hex(8)
+            path = HOST.absolute(f"moved-keys-{slot}-{token}{self._suffix}")
             move = self._moves[slot, target_id] = _Move(slot, target_id, token, path)
             self._shards.send(target_id, move.request(b"TRACK"), lambda _: None)
         return partial(self._append, move)
 
     @staticmethod
     def _append(move: _Move, commands: bytes) -> None:
-        with move.path.open("ab", buffering=0) as file:
-            file.truncate(move.size_bytes)  # A failed write may have left a part of a command.
-            write_all(file.fileno(), [commands])
-            sync_data(file.fileno())
+        fd = HOST.open(move.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+        try:
+            HOST.truncate(fd, move.size_bytes)  # A failed write may have left a part of a command.
+            write_all(fd, [commands])
+            HOST.sync_data(fd)
+        finally:
+            HOST.close(fd)
         if not move.size_bytes:
             sync_directory(move.path.parent)
         move.size_bytes += len(commands)
@@ -105,7 +108,7 @@ class MovedKeys:
         del self._moves[move.slot, move.target_id]
         if is_saved or not move.size_bytes:
             with suppress(OSError):
-                move.path.unlink()
+                HOST.unlink(move.path)
         else:
             log.warning("The target may not have saved the keys of slot %d. Copies are in %s.", move.slot, move.path)
             self._kept.append(move.path)

@@ -11,7 +11,6 @@ key. 2. The target claims it. 3. Both crash. The target returns without the key,
 from __future__ import annotations
 
 import logging
-import secrets
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -23,6 +22,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from ...execution.pausing import PausePurpose
 from ...host.allocated import buffer_bytes
 from ...host.logging import user_data
+from ...host.system import HOST
 from ...networking.outgoing import Address, DisconnectReason
 from ...persistence.checkpoints import CHECKPOINT_TIMEOUT_MS
 from ...protocol.errors import CommandError
@@ -79,7 +79,7 @@ class _SaveRequest:
     sent_ms: int
     tail_bytes: int
     shard_saves: int
-    token: bytes = field(default_factory=lambda: secrets.token_hex(16).encode())
+    token: bytes = field(default_factory=lambda: HOST.random_hex(16).encode())
     is_done: bool = False
 
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from time import perf_counter_ns
 
 import trio
 
 from ...execution.blocking import Blocking
 from ...execution.context import NodeContext
+from ...host.system import HOST
 from ...networking.reactor import Reactor
 from ..cluster import Cluster
 
@@ -66,7 +66,7 @@ class SlotPurge:
         if self.blocking.pauses.is_offset_final:
             return False
         cluster, keyspace = self.cluster, self.context.keyspace
-        ends_ns = perf_counter_ns() + TIME_SLICE_NS
+        ends_ns = HOST.monotonic_ns() + TIME_SLICE_NS
         removed = False
         for slot in [*self._slots]:
             while database := next((each for each in keyspace.databases if len(each.keys_in_slot(slot))), None):
@@ -77,7 +77,7 @@ class SlotPurge:
                     database.drop(key, 1, b"")  # No keyspace event, because the key still exists elsewhere.
                 self.context.journal.append(database.index, [b"DEL", *keys])
                 removed = True
-                if perf_counter_ns() > ends_ns:
+                if HOST.monotonic_ns() > ends_ns:
                     return True
             if database is None or cluster.is_ours(slot):
                 del self._slots[slot]

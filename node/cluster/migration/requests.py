@@ -6,7 +6,6 @@ each failure. The target accepts such a migration only while the task is active,
 
 from __future__ import annotations
 
-import secrets
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
@@ -14,6 +13,7 @@ from functools import partial
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
 from ...execution.context import NodeContext
+from ...host.system import HOST
 from ...modules.services import Shards
 from ...protocol.errors import CommandError
 from ..cluster import Cluster
@@ -60,7 +60,7 @@ class MigrationRequests:
             raise CommandError("another ASM task is already in progress")
         self.cancel("new import requested")
         unix_ms = self._clock.unix_ms
-        self.active = task = Job(secrets.token_hex(20), False, ordered, source_id, cluster.my_id, unix_ms, unix_ms)
+        self.active = task = Job(HOST.random_hex(20), False, ordered, source_id, cluster.my_id, unix_ms, unix_ms)
         task.transition(JobState.CONNECTING, unix_ms)
         self._request(task)
         return task

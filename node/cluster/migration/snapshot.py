@@ -6,17 +6,18 @@ is taken at once. A large one is written by a forked child.
 
 from __future__ import annotations
 
-import os
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...host.files import write_all
+from ...host.system import HOST
 from ...networking.reactor import Reactor
-from ...persistence.fork import Child, Report
+from ...persistence.fork import Child
 from ...persistence.rdb.batch import Step, encode_batches
 from ...persistence.rdb.reader import Entry
 from ...persistence.snapshots import Persistence
@@ -120,21 +121,21 @@ class ForkedSnapshot:
         self._buffer = bytearray()
         self._pipelines: deque[Pipeline] = deque()
         self._is_reading = False
-        self._fd, write_fd = os.pipe()
-
-        def write(report: Report) -> None:
-            write_all(write_fd, _frames(_steps(databases, slots)))
-
+        self._fd, write_fd = HOST.pipe()
         try:
             self._child: Child | None = persistence.fork_concurrently(
-                "pyredis-slot-migration", write, self._on_child_exit, write_fd
+                "pyredis-slot-migration",
+                lambda _: _frames(_steps(databases, slots)),
+                partial(write_all, write_fd),
+                self._on_child_exit,
+                write_fd,
             )
         except OSError:
-            os.close(self._fd)
+            HOST.close(self._fd)
             raise
         finally:
-            os.close(write_fd)
-        os.set_blocking(self._fd, False)
+            HOST.close(write_fd)
+        HOST.set_blocking(self._fd, False)
         self._set_reading(True)
 
     @property
@@ -157,7 +158,7 @@ class ForkedSnapshot:
 
     def on_readable(self) -> None:
         try:
-            data = os.read(self._fd, PIPELINE_BYTES)
+            data = HOST.read(self._fd, PIPELINE_BYTES)
         except BlockingIOError:
             return
         buffer = self._buffer
@@ -198,5 +199,5 @@ class ForkedSnapshot:
     def _close_pipe(self) -> None:
         if self._fd >= 0:
             self._set_reading(False)
-            os.close(self._fd)
+            HOST.close(self._fd)
             self._fd = -1

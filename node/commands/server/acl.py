@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
-
 from ...execution.acl.categories import acl_categories, all_categories
 from ...execution.acl.log import Entry
 from ...execution.acl.rules import Selector
@@ -11,6 +9,7 @@ from ...execution.acl.users import Users
 from ...execution.client import Client
 from ...execution.command import command
 from ...execution.interfaces import Reason
+from ...host.system import HOST
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.errors import CommandError, as_text, subcommand_error
 from ...protocol.reply import OK, array, bulk, bulk_array, integer
@@ -176,7 +175,7 @@ def acl_genpass(client: Client, args: list[bytes]) -> bytes:
             f"{GENPASS_MAX_BITS}"
         )
     digits = (bits + 3) // 4
-    return bulk(secrets.token_hex((digits + 1) // 2)[:digits].encode())
+    return bulk(HOST.random_hex((digits + 1) // 2)[:digits].encode())
 
 
 def _log_entry(client: Client, entry: Entry) -> bytes:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 import signal
-import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from pyredis_cluster.gossip.model.messages import Kind
@@ -18,6 +18,7 @@ from ...config.kinds import parse_memory
 from ...config.rewrite import rewrite
 from ...execution.acl.protected import NOT_ALLOWED, is_allowed
 from ...execution.client import Client
+from ...host.system import HOST
 from ...protocol.arguments.glob import matches
 from ...protocol.arguments.numbers import parse_integer, parse_non_negative
 from ...protocol.arguments.options import Options, flag
@@ -284,7 +285,7 @@ def _sleep(server: Server, client: Client, args: list[bytes]) -> bytes:
     except ValueError:
         seconds = 0.0
     try:
-        time.sleep(max(0.0, seconds))  # Blocking the event loop is intended.
+        HOST.sleep(max(0.0, seconds))  # Blocking the event loop is intended.
     except OverflowError:
         raise CommandError("timeout is out of range") from None
     return OK
@@ -507,7 +508,8 @@ def _delete_data(server: DataNode, client: Client) -> None:
     keyspace.flush(lazily=True)
     clear_metadata(client, keyspace.databases)
     if server.config.dbfilename:
-        server.persistence.rdb_path.unlink(missing_ok=True)
+        with suppress(FileNotFoundError):
+            HOST.unlink(server.persistence.rdb_path)
     server.persistence.on_flushall()
     if scripting.functions.libraries:
         scripting.functions.flush()

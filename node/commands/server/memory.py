@@ -7,7 +7,7 @@ from contextlib import suppress
 from ...execution.client import Client
 from ...execution.command import command, key
 from ...host.allocated import allocator_stats, malloc_stats
-from ...host.memory import resident_bytes
+from ...host.system import HOST
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.arguments.options import Options, option
 from ...protocol.errors import SyntaxError_
@@ -61,7 +61,7 @@ def memory_stats(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     server.lazy_free.free_now()
     used = server.sampler.update_peak()
     peak = server.sampler.peak_bytes
-    resident = resident_bytes()
+    resident = HOST.resident_bytes()
     overhead = server.measure_overhead()
     keys = sum(map(len, server.keyspace.databases))
     dataset = max(0, used - overhead["overhead.total"])

@@ -9,12 +9,13 @@ import ipaddress
 import logging
 import os
 from collections.abc import Iterable, Iterator
-from pathlib import Path
+from pathlib import PurePath
 
 from ...config.config import Config, ConfigFileError
 from ...host.clock import Clock
 from ...host.files import write_atomically
 from ...host.logging import user_data
+from ...host.system import HOST
 from ...protocol.errors import CommandError, as_text
 from ..client import CLIENT_AUTH, CLIENT_CLOSING, CLIENT_MONITOR, CLIENT_REPLICA, CLIENT_TRACKING, Client
 from ..command import Command, CommandTable
@@ -234,7 +235,7 @@ class Users:
         """
         path = self._config.aclfile
         try:
-            content = Path(path).read_bytes()
+            content = HOST.read_file(path)
         except OSError as error:
             raise CommandError(f"Error loading ACLs, opening file '{path}': {error.strerror}") from None
         found: dict[bytes, User] = {}
@@ -282,7 +283,7 @@ class Users:
 
     def save(self) -> None:
         """Write the users to the ACL file atomically. Raises CommandError on failure."""
-        path = Path(self._config.aclfile)
+        path = PurePath(self._config.aclfile)
         try:
             write_atomically(path, (line + b"\n" for line in self.lines()))
         except OSError as error:

@@ -6,10 +6,10 @@ runs every command, whether it comes from a client, a transaction, a script or t
 
 from __future__ import annotations
 
-from time import perf_counter_ns
 from typing import Protocol
 
 from ...host.internal_errors import report
+from ...host.system import HOST
 from ...native.binding import overridden_in_c
 from ...networking.reactor import Reactor
 from ...protocol.arguments.numbers import integer_or_none
@@ -147,7 +147,7 @@ class Dispatcher:
         outer, self.caller = self.caller, client
         try:
             for args in commands:
-                if perf_counter_ns() >= self._clock.stale_at_ns:
+                if HOST.monotonic_ns() >= self._clock.stale_at_ns:
                     self._clock.update_if_stale()
                 client.command = None
                 if (permit := find_permit(client, args)) is None:
@@ -175,7 +175,7 @@ class Dispatcher:
     def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """Run, journal and count an admitted command, and return its reply (Redis: call)."""
         keyspace, journal = self._keyspace, self._journal
-        dirty, began_ns = keyspace.dirty, perf_counter_ns()
+        dirty, began_ns = keyspace.dirty, HOST.monotonic_ns()
         outer_command, outer_caller = client.command, self.caller
         client.command, self.caller = command, client
         try:
@@ -191,7 +191,7 @@ class Dispatcher:
                 journal.append(client.db.index, args)
             client.waiting_offset = journal.offset
         if reply or client.blocked is None:  # A blocked command is counted when it ends.
-            command.count(took_ns := perf_counter_ns() - began_ns)
+            command.count(took_ns := HOST.monotonic_ns() - began_ns)
             client.commands_processed += 1
             if took_ns >= self.slow_ns or len(reply) >= self.reply_max_bytes:
                 self.on_slow_command(client, command, args, took_ns, len(reply))
@@ -352,7 +352,7 @@ class Dispatcher:
         if observers:
             for observer in observers:
                 observer.before_command(client, command, args)
-            started_ns = perf_counter_ns()
+            started_ns = HOST.monotonic_ns()
         try:
             reply = command.function(client, args)
         except Exception as error:
@@ -360,7 +360,7 @@ class Dispatcher:
         if client.flags & CLIENT_TRACKING:
             self._hooks.track_read(client, command, args)
         if observers:
-            took_ns = perf_counter_ns() - started_ns
+            took_ns = HOST.monotonic_ns() - started_ns
             for observer in observers:
                 try:
                     observer.after_command(client, command, args, took_ns, reply)

@@ -7,11 +7,11 @@ buffer limits are applied first.
 from __future__ import annotations
 
 import logging
-from time import perf_counter_ns
 
 from ...config.config import Config
 from ...host.allocated import Allocated
 from ...host.logging import user_data
+from ...host.system import HOST
 from ...networking.reactor import Reactor
 from ...networking.traffic import request_bytes
 from ..client import Client
@@ -86,7 +86,7 @@ class ClientEviction:
 
     def check_limit(self) -> None:
         """Measure the clients if they may have exceeded the limit."""
-        if self._allocated.latest() >= self._next_bytes or perf_counter_ns() >= self._next_ns:
+        if self._allocated.latest() >= self._next_bytes or HOST.monotonic_ns() >= self._next_ns:
             self.measure()
 
     def on_large_request(self, client: Client, commands: list[list[bytes]]) -> None:
@@ -108,7 +108,7 @@ class ClientEviction:
         limit_bytes = self.limit_bytes
         if not limit_bytes:
             return
-        began_ns = perf_counter_ns()
+        began_ns = HOST.monotonic_ns()
         for client in [*self._clients.values()]:
             if client.connection is not None and client.connection.unsent_bytes:
                 self._output_limits.check(client.connection)
@@ -125,7 +125,7 @@ class ClientEviction:
         self._total_bytes = total_bytes
         left_bytes = limit_bytes - total_bytes
         self._next_bytes = self._allocated.latest() + left_bytes
-        now_ns = perf_counter_ns()
+        now_ns = HOST.monotonic_ns()
         is_near = left_bytes < limit_bytes // NEAR_SHARE
         self._next_ns = now_ns + INTERVAL_FACTOR * (now_ns - began_ns) if is_near else NEVER_NS
 

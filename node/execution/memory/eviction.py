@@ -14,9 +14,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from sys import getsizeof
-from time import perf_counter_ns
 
 from ...host.allocated import Allocated, buffer_bytes
+from ...host.system import HOST
 from ...networking.reactor import Reactor
 from ...networking.traffic import Stats
 from ...protocol.errors import OOM, CommandError
@@ -169,7 +169,7 @@ class Eviction:
         return transient_bytes
 
     def _measure(self) -> None:
-        began_ns = perf_counter_ns()
+        began_ns = HOST.monotonic_ns()
         limit_bytes = self._config.maxmemory
         self._input_bytes, self._measured_marker = self.stats.net_input_bytes, self._deletion_marker()
         self.defragmenter.release()
@@ -183,11 +183,11 @@ class Eviction:
         elif self._exceeded_since_ms:
             self._exceeded_ms += now_ms - self._exceeded_since_ms
             self._exceeded_since_ms = 0
-        ended_ns = perf_counter_ns()
+        ended_ns = HOST.monotonic_ns()
         self._next_measurement_ns = ended_ns + MEASUREMENT_INTERVAL_FACTOR * (ended_ns - began_ns)
 
     def _may_measure(self) -> bool:
-        return perf_counter_ns() >= self._next_measurement_ns
+        return HOST.monotonic_ns() >= self._next_measurement_ns
 
     def check_limit(self) -> None:
         """Measure now, and enable the admission check if memory is short. This does not evict."""
@@ -294,20 +294,20 @@ class Eviction:
 
     def _free_memory(self, duration_ns: int) -> bool:
         """Free memory for up to `duration_ns`. Return whether enough was freed."""
-        ends_ns = perf_counter_ns() + duration_ns
+        ends_ns = HOST.monotonic_ns() + duration_ns
         lazy_free = self.lazy_free
         evicted = self.evicted_keys
         while self._excess_bytes > 0:
             if lazy_free.is_busy:
-                lazy_free.step(lambda: perf_counter_ns() < ends_ns)
+                lazy_free.step(lambda: HOST.monotonic_ns() < ends_ns)
                 self._measure()
             elif not self._evict(ends_ns):
                 self.on_exhausted()
                 break
-            if perf_counter_ns() >= ends_ns:
+            if HOST.monotonic_ns() >= ends_ns:
                 break
         if evicted != self.evicted_keys:
-            self.latency.add("eviction-cycle", perf_counter_ns() - ends_ns + duration_ns)
+            self.latency.add("eviction-cycle", HOST.monotonic_ns() - ends_ns + duration_ns)
             # During admission, a listener's writes would count as the command's. The dispatcher serves the keys then.
             if self._keyspace.ready and self.dispatcher.caller is None:
                 self.blocking.serve_ready()
@@ -330,7 +330,7 @@ class Eviction:
             if journal.active:
                 journal.append(database.index, [name, key])
             self.evicted_keys += 1
-            if self._excess_bytes <= 0 or self.lazy_free.is_busy or perf_counter_ns() >= ends_ns:
+            if self._excess_bytes <= 0 or self.lazy_free.is_busy or HOST.monotonic_ns() >= ends_ns:
                 return True
         return False
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import shutil
-from pathlib import Path
+from pathlib import PurePath
 
 from ...config.config import Config
 from ...host.files import sync_directory, write_atomically
+from ...host.system import HOST
 from ...storage.codecs.errors import LoadError
 from ..lock import FileLock
 from .manifest import BASE, FileEntry, Manifest, ManifestError
@@ -27,9 +27,9 @@ class AofFiles:
         self.lock = FileLock("appenddirname")
 
     @property
-    def directory(self) -> Path:
+    def directory(self) -> PurePath:
         """The `appenddirname` directory, relative to the working directory."""
-        return Path(self._config.appenddirname)
+        return PurePath(self._config.appenddirname)
 
     @property
     def name(self) -> str:
@@ -37,22 +37,22 @@ class AofFiles:
         return str(self._config.appendfilename)
 
     @property
-    def manifest_path(self) -> Path:
+    def manifest_path(self) -> PurePath:
         return self.directory / f"{self.name}.manifest"
 
     @property
-    def temporary_increment(self) -> Path:
+    def temporary_increment(self) -> PurePath:
         """The file that receives writes while the first base file is being created."""
         return self.directory / f"temp-{self.name}.incr"
 
-    def path(self, entry: FileEntry) -> Path:
+    def path(self, entry: FileEntry) -> PurePath:
         return self.directory / entry.name
 
     def read(self, *, upgrade: bool = True) -> None:
         """Read the manifest, if any, and upgrade a single-file AOF if `upgrade` is set. Raises LoadError."""
         path = self.manifest_path
         try:
-            self.manifest = Manifest.parse(path.read_bytes())
+            self.manifest = Manifest.parse(HOST.read_file(path))
         except FileNotFoundError:
             self.manifest = Manifest()
         except OSError as error:
@@ -70,16 +70,18 @@ class AofFiles:
 
     def _upgrade(self) -> None:
         """Make a Redis 6 AOF in the working directory the base file. Resumes an interrupted upgrade."""
-        old, manifest = Path(self.name), self.manifest
+        old, manifest = PurePath(self.name), self.manifest
         new = self.directory / self.name
         files = manifest.files
-        was_interrupted = len(files) == 1 and files[0].kind == BASE and files[0].name == self.name and not new.exists()
-        if not old.is_file() or (files and not was_interrupted):
+        was_interrupted = (
+            len(files) == 1 and files[0].kind == BASE and files[0].name == self.name and not HOST.exists(new)
+        )
+        if not HOST.is_file(old) or (files and not was_interrupted):
             return
         try:
             self.claim()
             self.put(Manifest(base=FileEntry(self.name, 1, BASE), base_number=1))
-            old.rename(new)
+            HOST.rename(old, new)
         except OSError as error:
             raise LoadError(
                 f"Error trying to move the old AOF file {old} into dir {self.directory}: {error.strerror}"
@@ -88,20 +90,21 @@ class AofFiles:
 
     def claim(self) -> None:
         """Create the directory durably if needed, and lock the files. Raises OSError."""
-        self.directory.mkdir(0o755, exist_ok=True)
+        with contextlib.suppress(FileExistsError):
+            HOST.mkdir(self.directory, 0o755)
         sync_directory(self.directory.parent)
         self.lock.acquire(self.manifest_path)
 
-    def set_aside(self) -> Path:
+    def set_aside(self) -> PurePath:
         """Move the files to a subdirectory, in place of any earlier ones, and return it. Raises OSError."""
         aside, old = self.directory / f"set-aside-{self.name}", self.manifest
-        shutil.rmtree(aside, ignore_errors=True)
-        aside.mkdir()
+        HOST.rmtree(aside, ignore_errors=True)
+        HOST.mkdir(aside)
         # The manifest goes first. Without it, a restart loads the RDB file.
-        self.manifest_path.rename(aside / self.manifest_path.name)
+        HOST.rename(self.manifest_path, aside / self.manifest_path.name)
         sync_directory(self.directory)
         for entry in old.files:
-            self.path(entry).rename(aside / entry.name)
+            HOST.rename(self.path(entry), aside / entry.name)
         self.manifest = Manifest(base_number=old.base_number, increment_number=old.increment_number)
         return aside
 
@@ -117,12 +120,12 @@ class AofFiles:
         for entry in self.manifest.history:
             log.info("Removing the history file %s in the background", entry.name)
             with contextlib.suppress(FileNotFoundError):
-                self.path(entry).unlink()
+                HOST.unlink(self.path(entry))
         self.put(self.manifest.without_history())
 
     def size(self, entry: FileEntry | None) -> int:
         """Return the file's size in bytes, or 0 if `entry` is None or the file is missing."""
         try:
-            return 0 if entry is None else self.path(entry).stat().st_size
+            return 0 if entry is None else HOST.stat(self.path(entry)).st_size
         except OSError:
             return 0

@@ -8,16 +8,15 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 from collections.abc import Callable, Iterator
-from pathlib import Path
-from time import perf_counter
+from pathlib import PurePath
 from typing import BinaryIO, Final
 
 from ...execution.client import Client
 from ...execution.context import NodeContext
 from ...execution.dispatch.replay import UNKNOWN, Replayer, ReplayError
 from ...host.logging import user_data
+from ...host.system import HOST, monotonic
 from ...protocol.errors import is_internal_error, is_missing_dependency
 from ...protocol.parser import RequestParser
 from ...storage.codecs.errors import LoadError, RdbFormatError
@@ -62,22 +61,22 @@ class AofLoad:
         files = self._files.manifest.files
         for entry in files:
             try:
-                self.bytes_total += self._files.path(entry).stat().st_size
+                self.bytes_total += HOST.stat(self._files.path(entry)).st_size
             except OSError as error:
                 raise LoadError(f"Unable to obtain the AOF file {entry.name} length. stat: {error.strerror}") from None
         if not self.bytes_total:
             return
         for entry in files:
-            started = perf_counter()
+            started = monotonic()
             is_last = entry is files[-1]
             yield from self._load_file(entry, is_last)
             kind = "base" if entry.kind == BASE else "incr"
-            log.info("DB loaded from %s file %s: %.3f seconds", kind, entry.name, perf_counter() - started)
+            log.info("DB loaded from %s file %s: %.3f seconds", kind, entry.name, monotonic() - started)
 
     def _load_file(self, entry: FileEntry, is_last: bool) -> Iterator[int]:
         path = self._files.path(entry)
         try:
-            with open(path, "rb", buffering=0) as file:
+            with HOST.open_reader(path) as file:
                 rest = b""
                 if file.read(len(RDB_MARK)) == RDB_MARK:
                     file.seek(0)
@@ -112,7 +111,7 @@ class AofLoad:
         elif commands.count:
             self.aux.pop(b"repl-id", None)
 
-    def _create_snapshot_load(self, path: Path) -> FileLoad:
+    def _create_snapshot_load(self, path: PurePath) -> FileLoad:
         return FileLoad(
             path,
             self._context.keyspace,
@@ -139,7 +138,7 @@ class AofLoad:
         self._load_functions(load.reader.functions)
         log_metadata(load.reader, self._context.clock.unix_ms)
 
-    def _handle_truncation(self, path: Path, commands: _CommandReader, is_last: bool) -> None:
+    def _handle_truncation(self, path: PurePath, commands: _CommandReader, is_last: bool) -> None:
         """Truncate an incomplete tail if that is allowed, and raise LoadError otherwise."""
         if not commands.unfinished_bytes:
             return
@@ -155,7 +154,7 @@ class AofLoad:
                 log.warning("Fatal error: the truncated file is not the last file")
                 raise LoadError("Fatal error loading the append-only file, check server logs.")
             try:
-                os.truncate(path, valid_size)
+                HOST.truncate(path, valid_size)
             except OSError as error:
                 log.warning("Error truncating the AOF file %s: %s", name, error.strerror)
             else:
@@ -265,13 +264,13 @@ class _CommandReader:
             log.warning("A command in the AOF file %s failed and was skipped: %s: %s", self._name, name, reason)
 
 
-def _transaction_start(path: Path, offset: int) -> int:
+def _transaction_start(path: PurePath, offset: int) -> int:
     """Return the file offset of the MULTI that opens the incomplete transaction.
 
     Parses commands from `offset` instead of searching, because a value may look like a MULTI command.
     """
     found = offset
-    with open(path, "rb") as file, contextlib.suppress(ValueError):  # The last command may be truncated too.
+    with HOST.open_reader(path) as file, contextlib.suppress(ValueError):  # The last command may be truncated too.
         file.seek(offset)
         while line := file.readline():
             start = file.tell() - len(line)

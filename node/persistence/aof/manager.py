@@ -10,8 +10,7 @@ import enum
 import logging
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
-from time import perf_counter_ns, sleep
+from pathlib import PurePath
 from typing import Final, Protocol
 
 from pyredis_cluster.client.protocol.resp import encode_command
@@ -26,6 +25,7 @@ from ...execution.context import NodeContext
 from ...execution.observability.latency import LatencyMonitor
 from ...host.files import write_snapshot_file
 from ...host.internal_errors import panic
+from ...host.system import HOST
 from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError
 from ...storage.codecs.errors import LoadError
@@ -139,7 +139,7 @@ class AppendOnlyFile:
         self.state = State.ON
         self.rewriting.measure()
 
-    def _write_to(self, path: Path, *, is_new: bool = False) -> None:
+    def _write_to(self, path: PurePath, *, is_new: bool = False) -> None:
         """Switch to writing to `path` and close the previous file. Raises OSError."""
         writer = AofWriter(self, self._disk, path, header=self._select_header() if is_new else b"", is_new=is_new)
         if self._writer is None:
@@ -170,7 +170,7 @@ class AppendOnlyFile:
             self._sync(self._writer)
             manifest = files.manifest.with_increment(files.name)
             entry = manifest.increments[-1]
-            files.path(entry).touch(0o644)
+            HOST.touch(files.path(entry))
             files.put(manifest)
             self._write_to(files.path(entry), is_new=True)
             log.info("Creating AOF incr file %s on background rewrite", entry.name)
@@ -266,18 +266,18 @@ class AppendOnlyFile:
             if policy == "everysec" and writer.sync_job and not force and self._may_postpone():
                 return
             if self.flush_sleep_us:
-                sleep(self.flush_sleep_us / 1e6)
+                HOST.sleep(self.flush_sleep_us / 1e6)
             self._postponed_since_ms = 0
-            started_ns = perf_counter_ns()
+            started_ns = HOST.monotonic_ns()
             writer.write()
-            self.latency.add("aof-write", perf_counter_ns() - started_ns)
+            self.latency.add("aof-write", HOST.monotonic_ns() - started_ns)
         skips_fsync = config.no_appendfsync_on_rewrite and self.persistence.child_active
         if skips_fsync or writer.offset == writer.synced_offset:
             return
         if policy == "always":
-            started_ns = perf_counter_ns()
+            started_ns = HOST.monotonic_ns()
             self._sync(writer)
-            self.latency.add("aof-fsync-always", perf_counter_ns() - started_ns)
+            self.latency.add("aof-fsync-always", HOST.monotonic_ns() - started_ns)
         elif policy == "everysec" and writer.sync_job is None and self._clock.monotonic_ms >= self._next_sync_ms:
             self._next_sync_ms = self._clock.monotonic_ms + SYNC_INTERVAL_MS
             writer.begin_sync()

@@ -7,16 +7,16 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import Iterable, Iterator
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...host.files import temporary_rdb_path, write_snapshot_file
+from ...host.system import HOST
 from ...storage.types.rewrite import rewrite_key
-from ..fork import Child, Report
+from ..fork import Child
 from ..latest import RDB_NAME_AUX
 from ..rdb.writer import Progress
 
@@ -32,8 +32,8 @@ DELAY_MAX_MINUTES: Final = 60
 CHUNK_BYTES: Final = 1 << 16
 
 
-def _child_file(pid: int) -> Path:
-    return Path(f"temp-rewriteaof-bg-{pid}.aof")
+def _child_file(pid: int) -> PurePath:
+    return PurePath(f"temp-rewriteaof-bg-{pid}.aof")
 
 
 class AofRewriter:
@@ -104,11 +104,10 @@ class AofRewriter:
             self._older_size += self._file.size
             self._file.next_file()
 
-            def work(report: Report) -> None:
-                chunks = self._file.persistence.with_progress(self.base, report)
-                write_snapshot_file(_child_file(os.getpid()), chunks, incremental_fsync=fsync)
+            def write(chunks: Iterable[bytes]) -> None:
+                write_snapshot_file(_child_file(HOST.getpid()), chunks, incremental_fsync=fsync)
 
-            child = self._file.persistence.fork("pyredis-aof-rewrite", work, self._on_child_exit)
+            child = self._file.persistence.fork("pyredis-aof-rewrite", self.base, write, self._on_child_exit)
         except OSError as error:
             log.warning("Can't rewrite append only file in background: %s", error)
             self._ok = False
@@ -167,28 +166,28 @@ class AofRewriter:
             self._failures += 1
         for path in (temp_path, temporary_rdb_path(child.pid)):
             with contextlib.suppress(OSError):
-                path.unlink()
+                HOST.unlink(path)
         if self._file.is_waiting:
             temporary = self._file.files.temporary_increment
             log.info("Removing the temp incr aof file %s in the background", temporary.name)
             self._file.discard()
             with contextlib.suppress(OSError):
-                temporary.unlink()
+                HOST.unlink(temporary)
             self.scheduled = True
 
-    def _install(self, temp_path: Path) -> None:
+    def _install(self, temp_path: PurePath) -> None:
         """Make the child's file the new base. On OSError, the old files stay authoritative."""
         file, files = self._file, self._file.files
         is_first = file.is_waiting
         is_rdb = self._config.aof_use_rdb_preamble
         manifest = files.manifest.with_base(files.name, is_rdb=is_rdb, kept=int(file.is_on))
         assert manifest.base is not None
-        temp_path.rename(files.path(manifest.base))
+        HOST.rename(temp_path, files.path(manifest.base))
         log.info("Successfully renamed the temporary AOF base file %s into %s", temp_path, manifest.base.name)
         if is_first:
             manifest = manifest.with_increment(files.name)
             temporary, name = files.temporary_increment, manifest.increments[-1].name
-            temporary.rename(files.path(manifest.increments[-1]))
+            HOST.rename(temporary, files.path(manifest.increments[-1]))
             log.info("Successfully renamed the temporary AOF incr file %s into %s", temporary.name, name)
         files.put(manifest)
         file.on_rewrite_finished()

@@ -9,10 +9,10 @@ from __future__ import annotations
 import contextlib
 import os
 from functools import partial
-from pathlib import Path
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
-from ...host.platform import sync_data
+from ...host.system import HOST
 from ..fsync_thread import Disk, DiskJob
 
 if TYPE_CHECKING:
@@ -32,11 +32,11 @@ class AofWriter:
     The constructor, `write` and `sync` raise OSError. Data affected by a failure is truncated and written again later.
     """
 
-    def __init__(self, file: AppendOnlyFile, disk: Disk, path: Path, *, header: bytes, is_new: bool) -> None:
+    def __init__(self, file: AppendOnlyFile, disk: Disk, path: PurePath, *, header: bytes, is_new: bool) -> None:
         self._source = file.hooks.replication.primary
         self._source.open_backlog()
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | (os.O_TRUNC if is_new else 0)
-        self._fd = os.open(path, flags, 0o644)
+        self._fd = HOST.open(path, flags, 0o644)
         self._context = file.context
         self._journal = file.context.journal
         self._replication = file.hooks.replication
@@ -47,7 +47,7 @@ class AofWriter:
         self._sync_target = (0, 0, b"")
         self._timestamp = 0
         self._history = self._synced_history = b""
-        self.size = self.synced_size = os.fstat(self._fd).st_size
+        self.size = self.synced_size = HOST.stat(self._fd).st_size
         self.offset = self.synced_offset = self._journal.offset
 
     def write(self) -> None:
@@ -94,21 +94,21 @@ class AofWriter:
 
     def _append(self, data: bytes) -> None:
         while data:
-            written = os.write(self._fd, data)
+            written = HOST.write(self._fd, data)
             self.size += written
             data = data[written:]
 
     def _roll_back(self, size: int, offset: int, history: bytes) -> None:
         # If this fails too, the next startup truncates the incomplete tail.
         with contextlib.suppress(OSError):
-            os.ftruncate(self._fd, size)
+            HOST.truncate(self._fd, size)
         self.size, self.offset, self._history = size, offset, history
 
     def begin_sync(self) -> None:
         """Start an fsync of everything written so far on the disk thread."""
         assert self.sync_job is None, "its error would be lost"
         self._sync_target = self.size, self.offset, self._history
-        self.sync_job = self._disk.begin(partial(sync_data, self._fd))
+        self.sync_job = self._disk.begin(partial(HOST.sync_data, self._fd))
 
     def poll_sync(self) -> bool:
         """Return whether an fsync has finished since the last call, or raise its error."""
@@ -142,8 +142,8 @@ class AofWriter:
 
         def finish(fd: int = self._fd) -> None:
             try:
-                sync_data(fd)
+                HOST.sync_data(fd)
             finally:
-                os.close(fd)
+                HOST.close(fd)
 
         self._disk.begin(finish)

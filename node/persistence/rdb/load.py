@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from pathlib import Path
+from pathlib import PurePath
 from typing import BinaryIO, Final
 
 from ...host.logging import user_data
+from ...host.system import HOST
 from ...native.binding import native
 from ...storage.codecs.errors import RdbFormatError
 from ...storage.keyspace import metadata
@@ -58,7 +59,7 @@ class FileLoad:
 
     def __init__(
         self,
-        path: Path,
+        path: PurePath,
         keyspace: Keyspace,
         limits: Limits,
         *,
@@ -85,8 +86,8 @@ class FileLoad:
 
     def steps(self) -> Iterator[int]:
         """Load the file, yielding the number of keys in each step. Raise `OSError` or `RdbFormatError`."""
-        with open(self._path, "rb", buffering=0) as file:
-            self.bytes_total = self._path.stat().st_size
+        with HOST.open_reader(self._path) as file:
+            self.bytes_total = HOST.stat(self._path).st_size
             yield from self.read(file)
 
     def read(self, file: BinaryIO) -> Iterator[int]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from ...host.memory import container_limit_bytes, human_bytes, resident_bytes
+from ...host.memory import container_limit_bytes, human_bytes
+from ...host.system import HOST
 from ..data_node import DataNode
 
 MIN_REPORTED_BYTES = 5 << 20
@@ -32,7 +33,7 @@ def doctor_report(server: DataNode) -> str:
 
 
 def _findings(server: DataNode, used: int) -> list[str]:
-    resident, limit, container = resident_bytes(), server.config.maxmemory, container_limit_bytes()
+    resident, limit, container = HOST.resident_bytes(), server.config.maxmemory, container_limit_bytes()
     overhead = server.measure_overhead()
     clients = max(1, len(server.clients))
     findings = []

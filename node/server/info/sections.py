@@ -14,8 +14,9 @@ from ...execution.admission import WRITE_ERRORS
 from ...execution.client_info import client_type, query_bytes
 from ...host import internal_errors
 from ...host.allocated import LibraryMemory, allocator_stats
-from ...host.memory import container_limit_bytes, human_bytes, resident_bytes, system_memory_bytes
-from ...host.platform import POLLER_NAME, read_thread_usage
+from ...host.memory import container_limit_bytes, human_bytes, system_memory_bytes
+from ...host.platform import POLLER_NAME
+from ...host.system import HOST
 from ...native.binding import disabled_reason, extension_status
 from ...version import REDIS_VERSION, VERSION
 from ..base import Server
@@ -45,7 +46,7 @@ def server_fields(server: Server) -> Fields:
         "multiplexing_api": POLLER_NAME,
         "atomicvar_api": "none",
         "gcc_version": "0.0.0",
-        "process_id": os.getpid(),
+        "process_id": HOST.getpid(),
         "process_supervised": server.supervisor,
         "run_id": server.run_id,
         "tcp_port": config.port or config.tls_port,
@@ -137,7 +138,7 @@ def memory_fields(server: DataNode) -> Fields:
     server.lazy_free.free_now()
     used = server.sampler.update_peak()
     peak = server.sampler.peak_bytes
-    resident = resident_bytes()
+    resident = HOST.resident_bytes()
     overhead = server.measure_overhead()
     dataset = max(0, used - overhead["overhead.total"])
     stats = allocator_stats()
@@ -270,15 +271,15 @@ def threads_fields(server: DataNode) -> Fields:
 
 def cpu_fields() -> Fields:
     """Return INFO cpu."""
-    own = resource.getrusage(resource.RUSAGE_SELF)
-    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    own = HOST.getrusage(resource.RUSAGE_SELF)
+    children = HOST.getrusage(resource.RUSAGE_CHILDREN)
     fields: Fields = {
         "used_cpu_sys": f"{own.ru_stime:.6f}",
         "used_cpu_user": f"{own.ru_utime:.6f}",
         "used_cpu_sys_children": f"{children.ru_stime:.6f}",
         "used_cpu_user_children": f"{children.ru_utime:.6f}",
     }
-    if (thread := read_thread_usage()) is not None:
+    if (thread := HOST.read_thread_usage()) is not None:
         fields["used_cpu_sys_main_thread"] = f"{thread.ru_stime:.6f}"
         fields["used_cpu_user_main_thread"] = f"{thread.ru_utime:.6f}"
     return fields

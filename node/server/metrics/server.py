@@ -10,11 +10,11 @@ import importlib
 import logging
 import socket
 from http import HTTPStatus
-from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
 import trio
 
+from ...host.system import HOST
 from ...networking.fairness import serve_fairly
 from ...networking.listeners import listen
 from ..base import Server
@@ -88,12 +88,12 @@ class MetricsServer:
         from .collector import CONTENT_TYPE, text
 
         parts = []
-        slice_ends_ns = perf_counter_ns() + TIME_SLICE_NS
+        slice_ends_ns = HOST.monotonic_ns() + TIME_SLICE_NS
         for part in text(self._server):
             parts.append(part)
-            if perf_counter_ns() > slice_ends_ns:
+            if HOST.monotonic_ns() > slice_ends_ns:
                 await trio.lowlevel.checkpoint()
-                slice_ends_ns = perf_counter_ns() + TIME_SLICE_NS
+                slice_ends_ns = HOST.monotonic_ns() + TIME_SLICE_NS
         return CONTENT_TYPE, b"".join(parts)
 
 

@@ -78,7 +78,7 @@ class Supervision:
         """Record a clean shutdown. A PID file that outlives its process shows that data may have been lost."""
         if self._pid_file:
             with contextlib.suppress(OSError):
-                self._pid_file.locate().unlink()
+                os.unlink(self._pid_file.locate())
 
     @property
     def supervisor(self) -> str:

@@ -7,9 +7,10 @@ primary starts each epoch with a journal entry, and a snapshot carries the epoch
 from __future__ import annotations
 
 import re
-import secrets
 from collections.abc import Mapping
 from typing import Final
+
+from ...host.system import HOST
 
 EPOCH: Final = b"EPOCH"
 """The entry is `REPLCONF GETACK * EPOCH value`. Redis ignores the arguments after GETACK."""
@@ -100,7 +101,7 @@ class DataEpoch:
 
 
 def _new_timeline() -> bytes:
-    return secrets.token_hex(8).encode()
+    return HOST.random_hex(8).encode()
 
 
 def _render(offset: int | None) -> bytes:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from pyredis_cluster.node.cluster.datagrams import BusSockets
 from pyredis_cluster.node.cluster.nodes_file import NodesFile, NodesFileError
+from pyredis_cluster.node.host.system import HOST
 
 from tests.support.processes import free_port, wait_until
 
@@ -84,7 +85,7 @@ def test_nodes_conf_is_saved_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.
         return write(fd, data)
 
     capacity_bytes = used_bytes()
-    monkeypatch.setattr(os, "write", write_within_capacity)
+    monkeypatch.setattr(HOST, "write", write_within_capacity)
     for epoch in (2, 3):
         file.save(f"{NODES}vars currentEpoch {epoch} lastVoteEpoch 0\n")
         assert file.load().current_epoch == epoch

@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from pyredis_cluster.node.networking import outgoing
-from pyredis_cluster.node.networking.outgoing import LOOKUPS_MAX, Address, DisconnectReason, Outgoing
+from pyredis_cluster.node.host.system import HOST
+from pyredis_cluster.node.networking.outgoing import Address, DisconnectReason, Outgoing
+from pyredis_cluster.node.networking.resolver import LOOKUPS_MAX
 
 Node = Any
 
@@ -107,7 +108,7 @@ def fake_resolver(monkeypatch: pytest.MonkeyPatch, find: Callable[[], list[Addre
             return real(host, port, **options)
         return [entry for address in find() for entry in real(*address, **options)]
 
-    monkeypatch.setattr(outgoing.socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(HOST, "getaddrinfo", look_up)
 
 
 # Connection failures

@@ -16,6 +16,7 @@ from pyredis_cluster.client.protocol.errors import ConnectionLostError, Response
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.client.transport.tls import make_context
 from pyredis_cluster.node.config.config import ConfigFileError
+from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.networking import handshakes
 from pyredis_cluster.node.networking.reactor import EVENTS_PER_POLL
 
@@ -225,7 +226,7 @@ def test_handshakes_do_not_starve_blocked_clients(
         begun.append(handshake)
         now_ns += 2 * handshakes.TIME_SLICE_NS
 
-    monkeypatch.setattr(handshakes, "perf_counter_ns", lambda: now_ns)
+    monkeypatch.setattr(HOST, "monotonic_ns", lambda: now_ns)
     monkeypatch.setattr(server.handshakes, "_advance", work)
     server.handshakes._waiting.extend(range(9))
     server.handshakes.on_time_slice()

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 import trio
+from pyredis_cluster.node.host.system import HOST
 
 from tests.support.node import Node
 from tests.support.power_cut import cut_power, record_fsyncs
@@ -72,7 +73,7 @@ def crash_before(number: int) -> None:
         return crash_or_call
 
     for name in CALLS:
-        setattr(os, name, counted(getattr(os, name)))
+        setattr(HOST, name, counted(getattr(HOST, name)))
 
 
 def in_process(directory: Path, *work: Callable[[Tell], None]) -> tuple[int | None, int]:

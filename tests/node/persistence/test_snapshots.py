@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
-from pyredis_cluster.node.host import files
+from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.snapshots import BGSAVE_RETRY_DELAY_MS, ChildActiveError
@@ -54,7 +54,7 @@ def fail_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     def write(fd: int, data: bytes) -> int:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(files.os, "write", write)
+    monkeypatch.setattr(HOST, "write", write)
 
 
 def test_save_writes_a_loadable_file(node: Any, directory: Path) -> None:

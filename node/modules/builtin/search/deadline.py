@@ -1,10 +1,9 @@
 """The time limit of a query."""
 
 from collections.abc import Iterable, Iterator
-from time import monotonic
 from typing import TypeVar
 
-from pyredis_cluster.node.modules.api import CommandError
+from pyredis_cluster.node.modules.api import CommandError, monotonic
 
 T = TypeVar("T")
 

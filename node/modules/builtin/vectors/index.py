@@ -7,13 +7,12 @@ them, so it never waits for a graph. A graph with many tombstones is compacted b
 from __future__ import annotations
 
 import itertools
-import time
 import weakref
 from collections.abc import Callable, Generator
 from typing import Final, NamedTuple
 
 import numpy as np
-from pyredis_cluster.node.modules.api import NativeMemory
+from pyredis_cluster.node.modules.api import NativeMemory, monotonic
 
 from .column import Column
 from .graph import Graph, HnswOptions, Quantizer
@@ -299,12 +298,12 @@ class VectorIndex:
         batch_size = 1
         yield from _wait_for_turn()
         while (index := reference()) is not None:
-            started = time.perf_counter()
+            started = monotonic()
             if not index._step(batch_size):
                 index._task = None
                 return
             del index
-            is_quick = time.perf_counter() - started < _STEP_SECONDS
+            is_quick = monotonic() - started < _STEP_SECONDS
             batch_size = min(batch_size + 1, _BATCH_MAX) if is_quick else (batch_size + 1) // 2
             yield from _wait_for_turn()
 

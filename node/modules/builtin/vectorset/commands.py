@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 import itertools
-import random
 from typing import TYPE_CHECKING, Any, Final
 
-from pyredis_cluster.node.modules.api import CommandError, Context, Key, Status, WritableKey, parse_integer
+from pyredis_cluster.node.modules.api import (
+    CommandError,
+    Context,
+    Key,
+    Status,
+    WritableKey,
+    create_random,
+    parse_integer,
+)
 
 from .arguments import Quantization, SearchOptions, parse_addition, parse_range, parse_vector
 from .value import VectorSet, module
@@ -226,11 +233,11 @@ def vrandmember(key: Key[VectorSet], count: bytes | None = None) -> bytes | list
         return None if count is None else []
     names = elements.ids.keys()
     if count is None:
-        return random.choice(names)
+        return create_random().choice(names)
     if number > 0:
-        return random.sample(names, min(number, len(names)))
+        return create_random().sample(names, min(number, len(names)))
     if -number <= _REPEATED_COUNT_MAX:
-        chosen = random.choices([*names] if -number > len(names) else names, k=-number)
+        chosen = create_random().choices([*names] if -number > len(names) else names, k=-number)
         if sum(map(len, chosen)) <= _REPEATED_MAX_BYTES:
             return chosen
     raise CommandError("value is out of range")

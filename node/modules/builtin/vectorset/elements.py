@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import itertools
-import time
 from array import array
 from collections.abc import Iterator
 from typing import Final
 
 import numpy as np
-from pyredis_cluster.node.modules.api import CommandError
+from pyredis_cluster.node.modules.api import CommandError, monotonic
 from sortedcontainers import SortedDict
 
 from .._extras import require
@@ -147,14 +146,14 @@ class Elements:
         from .filters import compile_filter
 
         condition = compile_filter(options.filter)
-        deadline = time.monotonic() + FILTER_TIMEOUT_SECONDS
+        deadline = monotonic() + FILTER_TIMEOUT_SECONDS
         found = []
         for distance, name in self._find_candidates(query, options):
             if name in self.attributes and condition.matches(self.attributes[name]):
                 found.append((distance, name))
                 if len(found) == options.count:
                     break
-            if time.monotonic() > deadline:
+            if monotonic() > deadline:
                 raise CommandError(f"FILTER took more than {FILTER_TIMEOUT_SECONDS} seconds: lower FILTER-EF")
         return sorted(found)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,6 +17,7 @@ from pyredis_cluster.chaos.workloads import RandomCommands
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.execution.client import CLIENT_PRIMARY
 from pyredis_cluster.node.execution.dispatch.replay import Replayer
+from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.modules.builtin.json.document import Document
 from pyredis_cluster.node.scripting.running import ScriptRunner
 
@@ -55,7 +55,7 @@ def failing_call(number: int) -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def exit_process(monkeypatch: pytest.MonkeyPatch) -> Mock:
-    monkeypatch.setattr(os, "_exit", mock := Mock())
+    monkeypatch.setattr(HOST, "exit", mock := Mock())
     return mock
 
 

@@ -18,6 +18,7 @@ import trio
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.node.execution.connection import Connection
+from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
 from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer
@@ -72,7 +73,7 @@ def failing(monkeypatch: pytest.MonkeyPatch, function: str, code: int) -> None:
     def fail(*args: object) -> int:
         raise OSError(code, os.strerror(code))
 
-    monkeypatch.setattr(aof_writer.os, function, fail)
+    monkeypatch.setattr(HOST, function, fail)
 
 
 @pytest.mark.parametrize("preamble", [None, "yes", "no"], ids=["journal", "rdb base", "command base"])
@@ -175,7 +176,7 @@ def test_write_that_fails_halfway_is_retried_with_its_annotations(
             return real_write(fd, data)
 
         with monkeypatch.context() as patch:
-            patch.setattr(aof_writer.os, "write", write_some)
+            patch.setattr(HOST, "write", write_some)
             write(node, "INCR", "n")
         node.advance(1000)
         node.server.append_only.cron()
@@ -385,7 +386,7 @@ def test_full_disk_rejects_writes_and_loses_nothing(start: Start, monkeypatch: p
     assert start().ask("MGET", "a", "b") == [b"1", b"2"]
 
 
-@pytest.mark.parametrize("function", ["write", "fdatasync"])
+@pytest.mark.parametrize("function", ["write", "sync_data"])
 def test_rewrite_does_not_start_while_data_is_unwritten(
     start: Start, monkeypatch: pytest.MonkeyPatch, function: str
 ) -> None:
@@ -399,7 +400,7 @@ def test_rewrite_does_not_start_while_data_is_unwritten(
         return works(fd, data)
 
     with monkeypatch.context() as patch:
-        patch.setattr(aof_writer.os, function, fail)
+        patch.setattr(HOST, function, fail)
         assert write(node, "SET", "a", "1" * 4096) == b"OK"
         assert node.error("BGREWRITEAOF").startswith("ERR Can't execute an AOF background rewriting")
     assert MANIFEST.read_bytes().count(b"type i") == 1
@@ -427,7 +428,7 @@ def test_data_is_written_again_after_a_failed_fsync(start: Start, monkeypatch: p
     write(node, "SET", "a", "1")
     before = INCREMENT.read_bytes()
     with monkeypatch.context() as patch:
-        failing(patch, "fdatasync", errno.EIO)
+        failing(patch, "sync_data", errno.EIO)
         write(node, "SET", "b", "2")
         assert INCREMENT.read_bytes() == before
         assert node.error("SET", "c", "3").startswith("MISCONF")
@@ -476,7 +477,7 @@ def test_bug_in_the_commit_barrier_stops_the_node(
     writer = node.connect()
     writer.connection = Peer(writer)
     with monkeypatch.context() as patch, pytest.raises(SystemExit):
-        patch.setattr(os, "_exit", sys.exit)
+        patch.setattr(HOST, "exit", sys.exit)
         if is_in_aof:
             patch.setattr(aof_writer.AofWriter, "write", lambda self: 1 / 0)
         else:
@@ -487,7 +488,7 @@ def test_bug_in_the_commit_barrier_stops_the_node(
 def test_slow_fsync_postpones_writes_for_at_most_two_seconds(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     slow = Event()
     real = os.fdatasync
-    monkeypatch.setattr(aof_writer.os, "fdatasync", lambda fd: (slow.wait(10), real(fd)))
+    monkeypatch.setattr(HOST, "sync_data", lambda fd: (slow.wait(10), real(fd)))
     node = start(appendfsync="everysec")
     write(node, "SET", "a", "1")
     size = INCREMENT.stat().st_size
@@ -513,11 +514,11 @@ def test_slow_fsync_that_fails_during_a_write_is_reported(start: Start, monkeypa
         file._writer.wait()
         return real_write(fd, data)
 
-    monkeypatch.setattr(aof_writer.os, "fdatasync", fail_once)
+    monkeypatch.setattr(HOST, "sync_data", fail_once)
     write(node, "SET", "a", "1")
     write(node, "SET", "b", "2")
     node.advance(POSTPONED_MAX_MS)
-    monkeypatch.setattr(aof_writer.os, "write", write_after_fsync)
+    monkeypatch.setattr(HOST, "write", write_after_fsync)
     file.flush()
     file.flush()
     assert node.error("SET", "c", "3").startswith("MISCONF")
@@ -581,9 +582,11 @@ def test_no_output_is_sent_before_the_fsync(start: Start, monkeypatch: pytest.Mo
         elif path == "invalidation":
             server.reactor.before_send.append(lambda: server.tracking.invalidate_slots(range(SLOT_COUNT)))
         was_readable = []
-        monkeypatch.setattr(os, "fdatasync", lambda fd: was_readable.append(bool(select([worker_sock], [], [], 0)[0])))
+        monkeypatch.setattr(
+            HOST, "sync_data", lambda fd: was_readable.append(bool(select([worker_sock], [], [], 0)[0]))
+        )
         server.reactor._drain(events)
-        monkeypatch.setattr(os, "fdatasync", os.fsync)  # The last sync comes after the socket is closed.
+        monkeypatch.setattr(HOST, "sync_data", os.fsync)  # The last sync comes after the socket is closed.
         assert was_readable == [False]
         assert b"job\r\n" in worker_sock.recv(4096)
 

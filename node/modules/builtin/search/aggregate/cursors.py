@@ -4,13 +4,12 @@ A cursor is stored on one primary. Its ID includes one of that node's slots, so 
 no longer show which keys they came from, so it ends when its user's permissions change.
 """
 
-import secrets
 from collections import deque
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import msgpack
-from pyredis_cluster.node.modules.api import CommandError, Context, Database, Observer
+from pyredis_cluster.node.modules.api import CommandError, Context, Database, Observer, create_random
 
 from .. import catalog
 from ..arguments import Arguments
@@ -84,7 +83,7 @@ class Cursors(Observer):
         context.check_memory(size_bytes, existing_bytes=_MAXMEMORY_DIVISOR * (existing_bytes + size_bytes) - size_bytes)
         cursor_id = 0
         while not cursor_id or cursor_id in self._open:
-            cursor_id = secrets.randbelow(_ID_LIMIT // _SLOT_COUNT) * _SLOT_COUNT + slot
+            cursor_id = create_random().randrange(_ID_LIMIT // _SLOT_COUNT) * _SLOT_COUNT + slot
         now_ms = self._database.monotonic_ms
         self._open[cursor_id] = _Cursor(
             context.permissions_id, schema, packed, total, CursorOptions(*options), size_bytes, now_ms

@@ -4,10 +4,9 @@ import math
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from time import perf_counter
 from typing import Any, Final, NamedTuple, cast
 
-from pyredis_cluster.node.modules.api import CommandError, Context, decode_text
+from pyredis_cluster.node.modules.api import CommandError, Context, decode_text, monotonic
 
 from .. import catalog
 from ..arguments import Arguments, format_number, unsupported
@@ -190,7 +189,7 @@ def _take_score_name(args: Arguments) -> bytes | None:
 
 
 async def search(context: Context, name: bytes, options: Sequence[bytes]) -> dict[str, Any]:
-    started = perf_counter()
+    started = monotonic()
     schema = catalog.resolve(context, name)
     request = _Request(schema, Arguments(options))
     query, pipeline = request.query, request.pipeline
@@ -208,7 +207,7 @@ async def search(context: Context, name: bytes, options: Sequence[bytes]) -> dic
     rows, total = run_steps(
         pipeline.steps, Result(rows, len(rows)), Execution(query.params, Deadline(query.timeout_ms))
     )
-    elapsed_ms = (perf_counter() - started) * 1000
+    elapsed_ms = (monotonic() - started) * 1000
     return {"total_results": total, "results": format_rows(rows), "warnings": [], "execution_time": elapsed_ms}
 
 

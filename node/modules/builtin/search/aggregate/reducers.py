@@ -6,7 +6,6 @@ depend on how the rows were divided, so sums are exact until the end, and ties a
 
 import heapq
 import math
-import random
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
@@ -16,7 +15,7 @@ from itertools import chain, filterfalse
 from operator import itemgetter
 from typing import Any, Final
 
-from pyredis_cluster.node.modules.api import CommandError, decode_text
+from pyredis_cluster.node.modules.api import CommandError, create_random, decode_text
 
 from ..arguments import Arguments
 from .expressions import MATCHED_TERMS
@@ -162,9 +161,10 @@ class _RandomSample(Reducer):
     def __init__(self, args: Arguments) -> None:
         super().__init__(args)
         self._size = args.take_integer("RANDOM_SAMPLE", 0, SAMPLE_SIZE_MAX)
+        self._rng = create_random()
 
     def summarize(self, rows: list[Row], execution: Execution) -> list[tuple[float, Value]]:
-        tickets = [(random.random(), value) for value in self._read_values(rows)]
+        tickets = [(self._rng.random(), value) for value in self._read_values(rows)]
         return heapq.nsmallest(self._size, tickets, key=itemgetter(0))
 
     def merge(self, summaries: Sequence[list[tuple[float, Value]]], execution: Execution) -> Value:

@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from time import monotonic
 from typing import Final
 
-from pyredis_cluster.node.modules.api import CommandError, Context, Database, NotReadyError, Observer
+from pyredis_cluster.node.modules.api import (
+    CommandError,
+    Context,
+    Database,
+    NotReadyError,
+    Observer,
+    monotonic,
+)
 
 from ..base import TimeSeries
 from .arguments import Filter
