@@ -19,7 +19,7 @@ class Persist:
 
     Attributes:
         render: Returns the contents as of the creation of this effect.
-        durable: Whether the file must be fsynced before the next effect.
+        durable: Whether the new file must survive a power cut before the next effect.
     """
 
     render: Callable[[], str]

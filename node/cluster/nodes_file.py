@@ -65,7 +65,7 @@ class NodesFile:
             raise NodesFileError(f'Unrecoverable error: corrupted cluster config file "{error}".') from None
 
     def save(self, text: str, *, durable: bool = True) -> None:
-        """Replace the file atomically, with fsync if `durable`. Raises OSError."""
+        """Replace the file atomically. A power cut may undo that unless it is `durable`. Raises OSError."""
         data = text.encode()
         try:
             write_atomically(self._path.locate(), [data], durable=durable)

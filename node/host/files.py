@@ -45,12 +45,12 @@ def write_atomically(
     durable: bool = True,
     incremental_fsync: bool = False,
 ) -> None:
-    """Replace a file such that a crash leaves either the old or the new one.
+    """Replace a file such that a crash or a power cut leaves either the old or the new one.
 
     Args:
         mode: The permissions. By default those of the old file, which may hold passwords, or else 0o644.
         temporary: Where to write first. It must be on the same file system. By default it is next to `path`.
-        durable: Sync the file and its directory, so that the change also survives a power failure.
+        durable: Also sync the directory, so that a power cut does not bring the old file back.
         incremental_fsync: Also sync while writing, to avoid one long stall at the end.
 
     Raises:
@@ -63,8 +63,7 @@ def write_atomically(
         fd = HOST.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
         try:
             write_all(fd, chunks, INCREMENTAL_FSYNC_BYTES if incremental_fsync else 0)
-            if durable:
-                HOST.sync_file(fd)
+            HOST.sync_file(fd)
         finally:
             HOST.close(fd)
         HOST.rename(temporary, path)
