@@ -9,13 +9,14 @@ import random
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 from typing import Any, Protocol
 
 from pyredis_cluster.client.core import operations
 from pyredis_cluster.client.core.plans import Command
 from pyredis_cluster.client.core.transactions import TransactionState
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError, TransportError
-from pyredis_cluster.client.protocol.resp import Argument, encode_commands, to_args
+from pyredis_cluster.client.protocol.resp import Argument, to_args
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import key_slot
 
@@ -94,16 +95,14 @@ class _Connections:
         except ClientError as error:
             return [TransportError(str(error))] * len(requests)
         framed = [[("MULTI",), *commands, ("EXEC",)] if len(commands) > 1 else commands for commands in requests]
-        replies: list[Any] = []
+        failure = None
         try:
-            connection.begin(encode_commands(to_args(words) for commands in framed for words in commands), 0)
-            for commands in framed:
-                *_, reply = (connection.receive() for _ in commands)
-                replies.append(reply)
+            connection.pipeline(words for commands in framed for words in commands)
         except TransportError as error:
             self._open.pop(address).close()
-            replies += [TransportError(str(error), maybe_applied=True)] * (len(requests) - len(replies))
-        return replies
+            failure = TransportError(str(error), maybe_applied=True)
+        replies = connection.wire.replies
+        return [replies[end - 1] if end <= len(replies) else failure for end in accumulate(map(len, framed))]
 
     def _connect(self, address: Address) -> Connection:
         access = self._access

@@ -116,9 +116,10 @@ class Worker:
             while not stopping.wait(interval_s - time.monotonic() % interval_s):
                 with self.busy:
                     if running.is_set():
-                        self._tick()
+                        self.tick()
 
-    def _tick(self) -> None:
+    def tick(self) -> None:
+        """Send one group of requests."""
         chosen = self.rng.choices(self.workloads, k=2)
         sources = self.rng.choices(chosen, k=self.rng.randint(1, self.pipeline_max))
         requests = [workload.generate(self.rng) for workload in sources]

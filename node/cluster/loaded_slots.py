@@ -24,8 +24,9 @@ def adopt_loaded_slots(core: ClusterCore, keyspace: Keyspace) -> list[int]:
         log.warning("This node is a witness, so the loaded keys are not accessible.")
         return []
     free, foreign = 0, []
-    for slot, owner in enumerate(core.slot_map.owners):
-        if not keyspace.count_in_slot(slot) or owner is core.myself or slot in core.slot_map.importing:
+    for slot in keyspace.list_used_slots():
+        owner = core.slot_map.owners[slot]
+        if owner is core.myself or slot in core.slot_map.importing:
             continue
         if owner is None:
             log.info("I have keys for unassigned slot %d. Taking responsibility for it.", slot)

@@ -86,11 +86,14 @@ class _ResumeQueue:
         self._handlers: dict[Resumable, None] = {}
         self._read_fd = self._write_fd = -1
 
-    def add(self, handler: Resumable) -> None:
+    def open(self) -> None:
         if self._read_fd < 0:
             self._read_fd, self._write_fd = HOST.pipe()
             HOST.set_blocking(self._read_fd, False)
             self._reactor.add(self._read_fd, self)
+
+    def add(self, handler: Resumable) -> None:
+        self.open()
         if not self._handlers:
             HOST.write(self._write_fd, b"\0")
         self._handlers[handler] = None
@@ -349,6 +352,7 @@ class Reactor:
     async def run(self) -> None:
         """Serve until cancelled, then close the poller."""
         try:
+            self._resume_queue.open()  # Later, no descriptor may be free.
             slice_ends_ns = yielded_ns = HOST.monotonic_ns()
             urgent_at_ns = 0
             were_due = True  # some due tasks run after this one in the same pass of Trio's loop

@@ -18,11 +18,13 @@ from tests.support.node import Node
 
 NO_DESCRIPTOR = OSError(errno.EMFILE, "Too many open files")
 NO_THREAD = RuntimeError("can't start new thread")
+HOST = "pyredis_cluster.node.host.system.HOST"
 START = "threading.Thread.start"
 
 
 @pytest.mark.parametrize(
-    ("call", "error"), [("socket.socketpair", NO_DESCRIPTOR), ("socket.getaddrinfo", NO_DESCRIPTOR), (START, NO_THREAD)]
+    ("call", "error"),
+    [(f"{HOST}.socketpair", NO_DESCRIPTOR), (f"{HOST}.getaddrinfo", NO_DESCRIPTOR), (START, NO_THREAD)],
 )
 def test_lookup_that_cannot_start_is_reported_and_holds_nothing(node: Node, call: str, error: Exception) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:

@@ -19,7 +19,7 @@ MACHINE = re.compile(
 )
 HARMLESS = re.compile(
     r".*\.[A-Z][A-Z0-9_]+|os\.(fsencode|fsdecode|strerror|sep|waitstatus_to_exitcode|path\.(samestat|basename))"
-    r"|socket\.gaierror|time\.(gmtime|strftime|struct_time)|threading\.Lock"
+    r"|socket\.gaierror|time\.(gmtime|str[fp]time)|threading\.Lock|glob\.escape|.*platform\.enable_refusals"
 )
 EXEMPT = {
     r"host/.*": "It implements the boundary.",

@@ -11,7 +11,6 @@ from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 
 from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...execution.acl.user import User
 from ...execution.blocking import Blocking
@@ -466,4 +465,4 @@ class Migrations:
         self._tracked = {move: save for move, save in self._tracked.items() if self.cluster.is_ours(move[0])}
         if self._promotion_check is not None and self._promotion_check.is_reached():
             self._promotion_check = None
-            self.purge.add(range(SLOT_COUNT))
+            self.purge.add(self._keyspace.list_used_slots())

@@ -13,9 +13,9 @@ from __future__ import annotations
 import ctypes
 import mmap
 from collections.abc import Callable, Iterator
-from time import perf_counter_ns
 
 from ...host.allocated import allocator_stats
+from ...host.system import HOST
 from ...native.binding import native
 from ..context import NodeContext
 from ..dispatch.dispatcher import Dispatcher
@@ -55,14 +55,12 @@ class Heap:
         self,
         context: NodeContext,
         dispatcher: Dispatcher,
-        counter_ns: Callable[[], int] = perf_counter_ns,
     ) -> None:
         self._config = context.config
         self._clock = context.clock
         self._keyspace = context.keyspace
         self._context = context
         self._dispatcher = dispatcher
-        self._counter_ns = counter_ns
         self._library: ctypes.PyDLL | None = None
         self._scan: Iterator[None] | None = None
         """The scan in progress."""
@@ -119,12 +117,12 @@ class Heap:
         if self._scan is None and not self._start_scan():
             return False
         assert self._scan is not None
-        started_ns = self._counter_ns()
+        started_ns = HOST.monotonic_ns()
         for _ in self._scan:
             if not has_time():
-                self._took_ns += self._counter_ns() - started_ns
+                self._took_ns += HOST.monotonic_ns() - started_ns
                 return True
-        self._took_ns += self._counter_ns() - started_ns
+        self._took_ns += HOST.monotonic_ns() - started_ns
         self._next_scan_ms = self._clock.monotonic_ms + max(INTERVAL_MS, self._took_ns * INTERVAL_FACTOR // 1_000_000)
         self._scan, self._took_ns = None, 0
         return False

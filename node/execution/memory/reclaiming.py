@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from time import perf_counter_ns
 
 import trio
 
+from ...host.system import HOST
 from ...networking.reactor import Reactor
 from ...networking.traffic import Stats
 from ...storage.keyspace.expiry_rule import ExpiryPolicy
@@ -71,7 +71,7 @@ class Reclaimer:
     defragmenter: Defragmenter
     eviction: Eviction
     heap: Heap
-    counter_ns: Callable[[], int] = perf_counter_ns
+    counter_ns: Callable[[], int] = lambda: HOST.monotonic_ns()
 
     def __post_init__(self) -> None:
         self._clock = self.context.clock

@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 from random import Random
-from resource import RUSAGE_SELF, getrusage
+from resource import RUSAGE_SELF
 
 from ...host.clock import Clock
+from ...host.system import HOST
 from ...networking.traffic import request_bytes
 from ..client import CLIENT_SCRIPT, Client
 from ..command import Command
@@ -71,7 +72,7 @@ class HotKeys:
 
     @staticmethod
     def _cpu_times_s() -> tuple[float, float]:
-        used = getrusage(RUSAGE_SELF)
+        used = HOST.getrusage(RUSAGE_SELF)
         return used.ru_utime, used.ru_stime
 
     @property

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import compress, count
 from random import Random
 from typing import Protocol
 
@@ -148,6 +149,13 @@ class Keyspace:
     def count_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot, across all databases."""
         return sum(len(database.keys_in_slot(slot)) for database in self.databases)
+
+    def list_used_slots(self) -> list[int]:
+        """Return the slots that have keys in any database. O(slots)."""
+        used: set[int] = set()
+        for each in filter(None, self.databases):
+            used.update(compress(count(), each.slots) if each.pinned_slot is None else [each.pinned_slot])
+        return sorted(used)
 
     def swap(self, first: int, second: int) -> None:
         """Exchange the contents of two databases (SWAPDB). Clients keep their database numbers."""

@@ -31,8 +31,8 @@ def run(place: str) -> int:
         case "command": bug()
         case "thread": threading.Thread(target=bug).start()
         case "finalizer": type("Garbage", (), {"__del__": bug})()
-        case "child": fork._close_all_except = lambda keep, close=fork._close_all_except: bug(close(keep))
-        case "crashed-child": fork._close_all_except = lambda _: os.kill(os.getpid(), signal.SIGSEGV)
+        case "child": fork._report_progress = lambda *_: bug(None)
+        case "crashed-child": fork._report_progress = lambda *_: os.kill(os.getpid(), signal.SIGSEGV)
         case "no-descriptors": bug(resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0)))
         case "panic": panic("a broken invariant")
     return 0

@@ -14,9 +14,8 @@ from types import FrameType
 from typing import Any
 
 from pyredis_cluster.node.execution import connection
-from pyredis_cluster.node.execution.dispatch import dispatcher
+from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.native.binding import native
-from pyredis_cluster.node.networking import reactor
 
 from tests.bench.inprocess import REQUESTS, InProcessNode, in_process_node
 
@@ -90,8 +89,7 @@ def main() -> None:
     gc.disable()
     # Tracing is slow. That must not end a time slice early, or make a command count as slow.
     vars(connection).update(BATCH_NS=FOREVER_NS, TIME_SLICE_NS=FOREVER_NS)
-    for module in (connection, dispatcher, reactor):
-        vars(module).update(perf_counter_ns=STOPPED_CLOCK)
+    HOST.monotonic_ns = STOPPED_CLOCK
     counts = {}
     for name in REQUESTS:
         for depth in PIPELINES:

@@ -18,7 +18,7 @@ from pyredis_cluster.node.host.system import HOST
 from tests.support.node import Node
 from tests.support.power_cut import cut_power, record_fsyncs
 
-CALLS = ("fdatasync", "fsync", "ftruncate", "mkdir", "open", "rename", "truncate", "unlink", "write")
+CALLS = ("mkdir", "open", "rename", "sync_data", "sync_file", "truncate", "unlink", "write")
 CRASHED = 9
 PROCESSES = multiprocessing.get_context("fork")
 

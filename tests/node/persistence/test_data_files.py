@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 from random import Random
 
 import psutil
@@ -113,7 +112,7 @@ def test_child_of_a_killed_node_holds_no_lock(processes: Processes) -> None:
     node.call("BGSAVE")
     (child,) = psutil.Process(int(node.info("server")["process_id"])).children()
     try:
-        child.send_signal(signal.SIGSTOP)
+        wait_until(lambda: not child.net_connections(), "the child has closed the inherited sockets")
         node.kill()
         node.start()
         assert node.call("GET", "k") == b"v"
