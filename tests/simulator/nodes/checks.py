@@ -1,0 +1,156 @@
+"""What must hold once the faults have stopped. Each `find_` function describes a problem, or returns None."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from pyredis_cluster.admin.sentinel import read_group
+from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.chaos.checks import check_history, describe
+from pyredis_cluster.chaos.history import Event, History
+from pyredis_cluster.diagnostics.check import check_cluster
+from pyredis_cluster.node.storage.keyspace.digest import value_digest
+
+from .load import SEARCH
+from .machine.descriptors import PipeReader, PipeWriter
+from .machine.disk import OpenFile
+from .machine.network import StreamSocket
+from .timeline import Violation
+from .world import Node, World
+
+PIPE_ENDS_MAX = 4
+"""The reactor and the heartbeat each have a pipe."""
+
+
+def find_unrecovered(world: World) -> str | None:
+    """Require that all nodes serve and agree, with their replicas and files up to date and no slot on the move."""
+    if problem := world.find_stopped() or world.find_disagreement():
+        return problem
+    shards = world.list_shards()
+    for members in shards:
+        for node in members:
+            if problem := next(_list_problems(node, members), None):
+                return f"{node} {problem}"
+    return None if sum(map(len, shards)) == len(world.data_nodes) else f"only {shards} are in sync"
+
+
+def _list_problems(node: Node, shard: list[Node]) -> Iterator[str]:
+    data, aof = node.data, node.data.append_only
+    problems = {
+        "is shutting down": data.state.is_shutting_down or data.state.is_stopping,
+        "has no link to its primary": data.state.is_replica and not data.replication.link_up,
+        "is behind a replica": data.replication.restart_guard.ahead,
+        "has no working AOF": data.config.appendonly and (aof.error or not aof.is_on),
+        "cannot save": data.persistence.rejects_writes,
+        "is paused": data.blocking.pauses.active,
+        "runs a script": data.scripting.running,
+    }
+    if data.config.cluster_enabled:
+        core, sync_set = node.core, node.core.durability.set_of(node.core.myself)
+        in_sync = len(sync_set.in_sync_ids()) if sync_set else 0
+        problems |= {
+            f"is down: {core.health.reason}": not core.health.ok or not core.health.confirmed,
+            "sees failed nodes": core.failed,
+            "does not lead": core.leadership.is_recovering or core.leadership.halt_reason,
+            "has an incomplete in-sync set": core.durability.is_sync and in_sync != len(shard),
+            "is not intact": core.durability.is_sync and not core.durability.is_intact(),
+            "is migrating": any(not job.state.is_final for job in data.migrations.tasks()),
+            "is purging": not data.state.is_replica and data.migrations.hidden_slots(),
+        }
+    return (text for text, is_present in problems.items() if is_present)
+
+
+def find_lag(world: World) -> str | None:
+    """Require in addition that every copy has every write, and that no node is in the middle of a command."""
+    if problem := find_unrecovered(world):
+        return problem
+    for members in world.list_shards():
+        for node in members:
+            if node.data.journal.offset != members[0].data.journal.offset:
+                return f"{node} is at offset {node.data.journal.offset}, not {members[0].data.journal.offset}"
+            if node.data.reactor.is_working or node.data.append_only.unwritten_bytes:
+                return f"{node} is busy"
+    return None
+
+
+def find_reported_problem(world: World) -> str | None:
+    """Ask the operator's own tools."""
+    if not world.settings.is_cluster:
+        addresses = [node.address for node in world.nodes]
+        return next(iter(read_group(addresses, world.access).list_problems() if world.sentinels else ()), None)
+    with read_topology([world.data_nodes[0].address], world.access) as topology:
+        return next(iter(check_cluster(topology, with_repairs=False).problems), None)
+
+
+def fingerprint(node: Node) -> dict[object, object]:
+    """Return the digest and the expiry time of each key, the functions, and the metadata of modules."""
+    found: dict[object, object] = {"functions": sorted(node.data.scripting.functions.codes)}
+    for database in node.data.keyspace.databases:
+        found[database.index, "metadata"] = database.metadata.version
+        for key in database.keys() if database else ():
+            found[database.index, key] = value_digest(database, key), database.expiry_ms(key)
+    return found
+
+
+def check_copies(world: World) -> None:
+    """Check that the copies of each shard are equal, and have only its own keys. `find_lag` must have found nothing."""
+    for primary, *replicas in world.list_shards():
+        expected = fingerprint(primary) if replicas else {}
+        for replica in replicas:
+            if (found := fingerprint(replica)) != expected:
+                key = next(key for key in expected | found if found.get(key) != expected.get(key))
+                raise Violation("diverged", f"{key} is {found.get(key)} on {replica}, {expected.get(key)} on {primary}")
+        for database in filter(None, primary.data.keyspace.databases) if world.settings.is_cluster else ():
+            for key in database.keys():  # noqa: SIM118 - not a dict
+                if not primary.data.cluster.is_ours(database.slot_of(key)):
+                    raise Violation("stray-key", f"{primary} has {key!r}, but not its slot")
+
+
+def find_wrong_search(world: World, node: Node) -> str | None:
+    """Compare a search with a scan of all shards."""
+    _, *found = node.call(*SEARCH)
+    expected = [
+        key
+        for primary in world.list_primaries()
+        for key in primary.call("KEYS", "document:*")
+        if int(primary.call("HGET", key, "n") or 50) < 50
+    ]
+    return None if sorted(found) == sorted(expected) else f"{node} finds {sorted(found)}, not {sorted(expected)}"
+
+
+def check_operations(events: Iterable[Event]) -> int:
+    """Run the checker of `verify`. Return the number of keys on which it gave up."""
+    findings = check_history(History([*events]))
+    for found in findings.violations[:1]:
+        evidence = sorted(found.evidence.operations if found.evidence else (), key=lambda op: op.start_s)
+        lines = [f"  {op.start_s:.4f}-{op.end_s:.4f} {op.client} {describe(op)} {op.error}" for op in evidence]
+        raise Violation(found.kind, "\n".join([found.summary, *lines]))
+    return len(findings.undecided_keys)
+
+
+def find_leak(world: World) -> str | None:
+    """Require that idle nodes hold nothing that a fault or a departed client has left behind."""
+    for node in world.nodes:
+        assert node.server is not None
+        process, descriptions = node.process, [*dict.fromkeys(node.process.descriptors.values())]
+        threads = Counter(thread.name for thread in process.threads if not thread.is_done)
+        files = [each.path for each in descriptions if isinstance(each, OpenFile)]
+        names = [name for name, _ in node.machine.disk.root.walk() if name.startswith("temp-")]
+        leaks = {
+            "children": [*process.children],
+            "threads": [name for name, count in threads.items() if count > 1],
+            "open files": [path for path in files if not path.endswith(".lock") or files.count(path) > 1][1:],
+            "pipes": [each for each in descriptions if isinstance(each, PipeReader | PipeWriter)][PIPE_ENDS_MAX:],
+            "sockets": [each.address for each in descriptions if isinstance(each, StreamSocket) and each.is_dead],
+            "clients": [c.id for c in node.server.clients.values() if c.connection and c.connection.closed],
+            "temporary files": [
+                name for name in names if any(int(pid) >= process.pid for pid in re.findall(r"\d+", name))
+            ]
+            * (not node.machine.disk.has_failed),
+        }
+        for kind, found in leaks.items():
+            if found:
+                return f"{node} keeps {kind}: {found}"
+    return None

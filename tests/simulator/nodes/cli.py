@@ -1,0 +1,80 @@
+"""Run whole nodes under random faults in virtual time. Exits with 1 if a seed fails."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections import Counter
+from collections.abc import Sequence
+
+from ..shrinking import shrink
+from .faults import FAULTS
+from .isolation import prepare, run_all, run_one
+from .plan import Plan
+from .run import Result
+
+PROGRAM = "python -m tests.simulator.nodes"
+REDUCTION_RUNS_MAX = 40
+TIMELINE_LINES_MAX = 400
+
+
+def _parse_numbers(text: str) -> list[int]:
+    bounds = [[*map(int, part.split("-"))] for part in text.split(",") if part]
+    return [number for each in bounds for number in range(each[0], each[-1] + 1)]
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(PROGRAM, description=__doc__)
+    parser.add_argument("seeds", type=_parse_numbers, help="for example 7, 0-99 or 3,8")
+    parser.add_argument("--jobs", type=int, default=1, help="how many seeds run at a time")
+    parser.add_argument("--fault", action="append", default=[], choices=FAULTS, help="make this fault frequent")
+    parser.add_argument("--only", type=_parse_numbers, help="inject only the faults with these numbers")
+    parser.add_argument("--timeline", action="store_true", help="print each whole timeline, and reduce nothing")
+    parser.add_argument("--keep-going", action="store_true", help="run all seeds, and reduce no failure")
+    return parser.parse_args()
+
+
+def _reduce(plan: Plan, result: Result) -> tuple[Plan, Result]:
+    """Return a plan with fewer faults that has the same kind of violation."""
+    failures = [(plan, result)]
+
+    def fails(numbers: Sequence[int]) -> bool:
+        found = run_one(plan.keep(numbers))
+        if found.kind == result.kind:
+            failures.append((plan.keep(numbers), found))
+        return found.kind == result.kind
+
+    shrink([step.number for step in plan.steps], fails, REDUCTION_RUNS_MAX)
+    return failures[-1]
+
+
+def _report_failure(plan: Plan, result: Result, options: argparse.Namespace) -> None:
+    command = " ".join([PROGRAM, str(plan.seed), "--timeline", *(f"--fault {name}" for name in options.fault)])
+    print(f"Replay: {command}\nReducing {len(plan.steps)} faults...", flush=True)
+    plan, result = _reduce(plan, result)
+    print(*result.timeline[-TIMELINE_LINES_MAX:], result.violation, sep="\n")
+    print(f"Reduced to: {', '.join(map(str, plan.steps)) or 'no faults'}")
+    print(f"Replay: {command} --only={','.join(str(step.number) for step in plan.steps)}")
+
+
+def main() -> int:
+    options = _parse_arguments()
+    prepare()
+    plans = (Plan.choose(seed, options.fault) for seed in options.seeds)
+    plans = (plan if options.only is None else plan.keep(options.only) for plan in plans)
+    totals = Counter[str]()
+    for plan, result in run_all(plans, options.jobs):
+        if options.timeline:
+            print(plan.settings.directives, plan.settings.limits, *result.timeline, result.violation, sep="\n")
+        verdict = result.violation.partition("\n")[0] or "ok"
+        print(f"seed {plan.seed} ({plan.settings}), trace {result.trace}: {verdict}", flush=True)
+        planned = sum(count for name, count in result.faults.items() if FAULTS[name].is_planned)
+        totals.update({"seeds": 1, "failed": int(bool(result.violation)), "faults": result.faults.total()})
+        totals.update({"of them planned": planned, "requests": result.operations, "undecided": result.undecided_keys})
+        if result.violation and not (options.keep_going or options.timeline):
+            _report_failure(plan, result, options)
+            return 1
+    cpu_s = sum(os.times()[:4])
+    counts = ", ".join(f"{count:,} {name}" for name, count in totals.items())
+    print(f"{counts}; {cpu_s:.0f} s of CPU, {totals['faults'] * 60 / cpu_s:.0f} faults per CPU minute")
+    return int(totals["failed"] > 0)

@@ -1,0 +1,6 @@
+"""The faults and the operator's actions. Importing a module registers its faults."""
+
+from . import machines, operations
+from .injection import FAULTS, Fault, Injection
+
+__all__ = ["FAULTS", "Fault", "Injection", "machines", "operations"]

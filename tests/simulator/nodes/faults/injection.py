@@ -1,0 +1,82 @@
+"""How a fault is declared, and what it gets to work with."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from random import Random
+
+from pyredis_cluster.errors import OperatorError
+
+from ..load import Load
+from ..losses import Losses
+from ..machine.disk import Directory
+from ..settings import Settings
+from ..world import Node, World
+
+Steps = Iterator[None]
+"""A fault yields once it is in effect, and undoes itself when it is resumed. One that never yields does not count."""
+
+
+@dataclass(frozen=True)
+class Fault:
+    """A kind of fault. A planned one is an operator's action, which may lose nothing."""
+
+    name: str
+    inject: Callable[[Injection], Steps]
+    weight: float
+    is_planned: bool
+    applies: Callable[[Settings], object]
+
+
+FAULTS: dict[str, Fault] = {}
+
+
+def fault(
+    weight: float = 1, *, is_planned: bool = False, applies: Callable[[Settings], object] = lambda _: True
+) -> Callable[[Callable[[Injection], Steps]], None]:
+    """Register a fault under the name of its function. One without weight runs only on request."""
+
+    def register(inject: Callable[[Injection], Steps]) -> None:
+        name = inject.__name__.replace("_", "-")
+        FAULTS[name] = Fault(name, inject, weight, is_planned, applies)
+
+    return register
+
+
+@dataclass
+class Injection:
+    """One use of a fault.
+
+    Attributes:
+        backups: An earlier data directory of each node, with its `Losses.saved_s`.
+    """
+
+    fault: Fault
+    label: str
+    world: World
+    load: Load
+    losses: Losses
+    backups: dict[Node, tuple[Directory, float]]
+    rng: Random
+
+    def choose(self, nodes: Sequence[Node]) -> Node:
+        """Return a running node, often the one whose state has just changed, or raise OperatorError."""
+        running = [node for node in nodes if node.is_running]
+        if not running:
+            raise OperatorError("no node qualifies")
+        last_writer = self.world.timeline.last_writer
+        return self.rng.choices(running, [len(running) if node.machine is last_writer else 1 for node in running])[0]
+
+    def hit(self, *nodes: Node, detail: object = "") -> None:
+        """Record that the fault is about to affect these nodes."""
+        self.world.timeline.note("FAULT", f"{self.label} {' '.join(node.name for node in nodes)} {detail}".rstrip())
+        self.losses.on_fault(nodes, is_planned=self.fault.is_planned)
+
+    def hit_one(self, nodes: Sequence[Node] | None = None, detail: object = "") -> Node:
+        node = self.choose(self.world.nodes if nodes is None else nodes)
+        self.hit(node, detail=detail)
+        return node
+
+    def sleep_up_to(self, seconds: float) -> None:
+        self.world.scheduler.sleep(self.rng.uniform(0, seconds))

@@ -1,0 +1,229 @@
+"""What goes wrong with processes, networks, clocks and disks."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable
+from copy import deepcopy
+from functools import partial
+from itertools import count, product
+from math import inf
+
+from ..machine.disk import Directory, File
+from ..machine.network import StreamSocket
+from ..machine.process import CALL_COST_NS, Machine
+from ..settings import Settings
+from ..world import DATA_DIRECTORY, Node
+from .injection import Injection, Steps, fault
+
+
+def _has_files(settings: Settings) -> bool:
+    return settings.persistence != "none"
+
+
+def _set(target: object, name: str, value: object, normal: object) -> Steps:
+    setattr(target, name, value)
+    yield
+    setattr(target, name, normal)
+
+
+# Processes
+
+
+def _interrupt(run: Injection, node: Node, action: Callable[[], None]) -> None:
+    """Act just before one of the node's next sends or disk operations, because that is where a crash point matters."""
+    process, remaining = node.process, count(run.rng.randrange(12), -1)
+    process.before_output = lambda: None if next(remaining) else action()
+    run.world.scheduler.wait(process, lambda: not process.is_alive, 0.05)
+    process.before_output = None
+    if process.is_alive:
+        action()
+
+
+@fault(4)
+def crash(run: Injection) -> Steps:
+    node = run.hit_one()
+    _interrupt(run, node, partial(node.process.terminate, signal.SIGKILL))
+    yield
+    node.start()
+
+
+@fault(3)
+def power_cut(run: Injection) -> Steps:
+    node = run.hit_one()
+    _interrupt(run, node, node.machine.cut_power)
+    yield
+    node.start()
+
+
+@fault(0.7, applies=_has_files)
+def blackout(run: Injection) -> Steps:
+    """Cut the power of all nodes."""
+    nodes = run.rng.sample(run.world.nodes, len(run.world.nodes))
+    run.hit(*nodes)
+    for node in nodes:
+        node.machine.cut_power()
+    yield
+    for node in nodes:
+        node.start()
+        run.sleep_up_to(0.1)
+
+
+@fault(2)
+def freeze(run: Injection) -> Steps:
+    process = run.hit_one().process
+    process.freeze()
+    yield
+    process.thaw()
+
+
+@fault()
+def slow_cpu(run: Injection) -> Steps:
+    factor = run.rng.choice([30, 300, 3000])
+    return _set(run.hit_one(detail=f"x{factor}").machine, "call_cost_ns", factor * CALL_COST_NS, CALL_COST_NS)
+
+
+@fault()
+def kill_child(run: Injection) -> Steps:
+    node = run.hit_one([each for each in run.world.data_nodes if each.process.children])
+    run.rng.choice([*node.process.children.values()]).terminate(signal.SIGKILL)
+    yield
+
+
+@fault()
+def no_forks(run: Injection) -> Steps:
+    return _set(run.hit_one(run.world.data_nodes).machine, "can_fork", False, True)
+
+
+@fault()
+def no_threads(run: Injection) -> Steps:
+    return _set(run.hit_one().machine, "can_start_threads", False, True)
+
+
+@fault(1.5)
+def no_descriptors(run: Injection) -> Steps:
+    process = run.hit_one([node for node in run.world.nodes if node.is_ready]).process
+    taken = process.exhaust_descriptors(spare=run.rng.randrange(3))
+    yield
+    for fd in taken if process.is_alive else ():
+        process.close(fd)
+
+
+@fault()
+def clock_jump(run: Injection) -> Steps:
+    jump_s = run.rng.choice([-1, 1]) * run.rng.choice([1, 60, 100_000])
+    return _set(run.hit_one(detail=f"{jump_s:+} s").machine, "clock_error_ns", jump_s * 10**9, 0)
+
+
+# The network
+
+
+def _cut(run: Injection, paths: list[tuple[Machine, Machine]]) -> Steps:
+    run.world.network.cuts.update(paths)
+    yield
+    run.world.network.cuts.subtract(paths)
+
+
+def _split(run: Injection) -> list[tuple[Machine, Machine]]:
+    world, rng = run.world, run.rng
+    side = {node.machine: None for node in (run.choose(world.nodes) for _ in range(rng.randint(1, 3)))}
+    side |= {each.machine: None for each in world.applications if rng.random() < 0.4}
+    sides = rng.sample([[*side], [machine for machine in world.machines if machine not in side]], 2)
+    run.hit(*world.nodes, detail=f"({' > '.join(' '.join(machine.name for machine in each) for each in sides)})")
+    return [*product(sides[0], sides[1])]
+
+
+@fault(2)
+def partition(run: Injection) -> Steps:
+    paths = _split(run)
+    return _cut(run, paths + [(target, source) for source, target in paths])
+
+
+@fault(1.5)
+def one_way_partition(run: Injection) -> Steps:
+    return _cut(run, _split(run))
+
+
+@fault(applies=lambda settings: settings.shards > 1 or settings.replicas)
+def cut_link(run: Injection) -> Steps:
+    first, second = run.rng.sample(run.world.nodes, 2)
+    run.hit(first, second)
+    return _cut(run, [(first.machine, second.machine), (second.machine, first.machine)])
+
+
+@fault()
+def delay(run: Injection) -> Steps:
+    delay_s = run.rng.choice([0.01, 0.1, 0.6])
+    return _set(run.hit_one(detail=f"{delay_s} s").machine, "delay_s", delay_s, 0)
+
+
+@fault(applies=lambda settings: settings.is_cluster)
+def lose_datagrams(run: Injection) -> Steps:
+    rate = run.rng.choice([0.2, 0.6, 1])
+    return _set(run.hit_one(run.world.data_nodes, rate).machine, "loss_rate", rate, 0)
+
+
+@fault(3)
+def reset_connections(run: Injection) -> Steps:
+    node = run.hit_one()
+    for sock in node.process.descriptors.values():
+        is_remote = isinstance(sock, StreamSocket) and sock.peer and sock.peer.machine is not node.machine
+        if isinstance(sock, StreamSocket) and is_remote and run.rng.random() < 0.7:
+            sock.reset()
+    yield
+
+
+@fault(applies=lambda settings: settings.uses_hostnames)
+def dns_outage(run: Injection) -> Steps:
+    machine = run.hit_one().machine
+    machine.lookup_s = run.rng.choice([0, 1])
+    yield from _set(machine, "can_resolve", False, True)
+    machine.lookup_s = 0
+
+
+# Disks
+
+
+@fault(1.5)
+def full_disk(run: Injection) -> Steps:
+    node = run.hit_one()
+    node.may_exit = True  # It does if it cannot save nodes.conf.
+    return _set(node.machine.disk, "free_bytes", run.rng.choice([0, 30, 1000]), inf)
+
+
+@fault(1.5)
+def failing_disk(run: Injection) -> Steps:
+    rate = run.rng.choice([0.05, 0.3, 1])
+    node = run.hit_one(detail=rate)
+    node.may_exit = True
+    return _set(node.machine.disk, "failure_rate", rate, 0)
+
+
+@fault()
+def slow_disk(run: Injection) -> Steps:
+    sync_s = run.rng.choice([0.03, 0.3, 3])
+    return _set(run.hit_one(detail=f"{sync_s} s").machine.disk, "sync_s", sync_s, 0.003)
+
+
+def _replace_files(run: Injection, node: Node, files: Directory, saved_s: float) -> Steps:
+    """Restart with other data files. nodes.conf stays, because a node must not vote after it has lost that."""
+    node.machine.cut_power()
+    directory = node.machine.disk.find(DATA_DIRECTORY)
+    assert isinstance(directory, Directory)
+    changes: dict[str, File | Directory | None] = dict.fromkeys(directory.entries) | deepcopy(files.entries)
+    directory.change({name: inode for name, inode in changes.items() if name != "nodes.conf"})
+    node.machine.disk.sync_all()
+    run.losses.on_disk_replaced(node, saved_s)
+    yield
+    node.start()
+
+
+@fault(0.5, applies=lambda settings: _has_files(settings) and settings.replicas)
+def empty_disk(run: Injection) -> Steps:
+    return _replace_files(run, run.hit_one(run.world.data_nodes), Directory(), 0)
+
+
+@fault(0.5, applies=lambda settings: _has_files(settings) and settings.replicas)
+def old_disk(run: Injection) -> Steps:
+    node = run.hit_one([*run.backups])
+    return _replace_files(run, node, *run.backups[node])

@@ -1,0 +1,155 @@
+"""What operators and applications do to running nodes."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from pyredis_cluster.admin.sentinel import SERVICE_NAME
+from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.errors import NodeUnreachable, OperatorError
+from pyredis_cluster.resharding.migrate_keys import move_slot
+
+from ..settings import Settings
+from ..world import Node
+from .injection import Injection, Steps, fault
+
+
+def _has_shards(settings: Settings) -> bool:
+    return settings.shards > 1
+
+
+def _has_elections(settings: Settings) -> bool:
+    return settings.is_cluster and settings.replicas > 0
+
+
+# Restarts and failovers
+
+
+def _shut_down(run: Injection, node: Node, *options: str) -> Steps:
+    process = node.process
+    with suppress(NodeUnreachable):
+        node.call("SHUTDOWN", *options, timeout_ms=20_000)
+    if run.world.scheduler.wait(process, lambda: not process.is_alive, 0.1):
+        yield
+        node.start()
+
+
+@fault(2, is_planned=True)
+def restart(run: Injection) -> Steps:
+    options = run.rng.choice([(), ("FAILOVER",)]) if _has_elections(run.world.settings) else ()
+    return _shut_down(run, run.hit_one(run.world.data_nodes, " ".join(options)), *options)
+
+
+@fault(2, is_planned=True, applies=_has_elections)
+def failover(run: Injection) -> Steps:
+    run.hit_one(run.world.list_replicas()).call("CLUSTER", "FAILOVER")
+    yield
+
+
+@fault(0.5, applies=_has_elections)
+def forced_failover(run: Injection) -> Steps:
+    run.hit_one(run.world.list_replicas()).call("CLUSTER", "FAILOVER", "FORCE")
+    yield
+
+
+@fault(2, is_planned=True, applies=lambda settings: settings.topology == "sentinel")
+def sentinel_failover(run: Injection) -> Steps:
+    run.hit_one(run.world.sentinels).call("SENTINEL", "FAILOVER", SERVICE_NAME)
+    yield
+
+
+# Slot migrations
+
+
+def _plan_move(run: Injection, *, is_atomic: bool) -> tuple[Node, Node, int]:
+    primaries, slot = run.world.list_primaries(), run.rng.choice(run.load.slots)
+    source = run.choose([node for node in primaries if node.data.cluster.owns_all([slot])])
+    target = run.choose([node for node in primaries if node is not source])
+    run.hit(detail=f"slot {slot} from {source} to {target}")
+    run.losses.on_migration([slot], is_atomic=is_atomic)
+    return source, target, slot
+
+
+@fault(6, is_planned=True, applies=_has_shards)
+def migrate_slots(run: Injection) -> Steps:
+    source, target, slot = _plan_move(run, is_atomic=True)
+    rate = run.rng.choice([(), ("MAXRATE", 5000)])
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id, *rate)
+    run.load.burst()
+    yield
+    if run.rng.random() < 0.2:
+        source.call("CLUSTER", "CANCELSLOTMIGRATIONS")
+
+
+@fault(1.5, is_planned=True, applies=_has_shards)
+def import_slots(run: Injection) -> Steps:
+    source, target, slot = _plan_move(run, is_atomic=True)
+    target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
+    yield
+    if run.rng.random() < 0.3:
+        run.rng.choice([source, target]).call("CLUSTER", "MIGRATION", "CANCEL", "ALL")
+
+
+@fault(1.5, is_planned=True, applies=lambda settings: _has_shards(settings) and not settings.is_sync)
+def migrate_keys(run: Injection) -> Steps:
+    source, target, slot = _plan_move(run, is_atomic=False)
+    with read_topology([source.address], run.world.access) as topology:
+        members = {member.address: member for member in topology.primaries}
+        if not {source.address, target.address} <= members.keys():
+            raise OperatorError("a side is not a reachable primary")
+        move_slot(slot, members[source.address], members[target.address], [], False, lambda _: run.load.burst())
+    yield
+
+
+# Files
+
+
+@fault(1.5, is_planned=True, applies=lambda settings: settings.persistence != "none")
+def save(run: Injection) -> Steps:
+    command = run.rng.choice(["SAVE", "BGSAVE", "BGSAVE SCHEDULE"])
+    run.hit_one(run.world.data_nodes, command).call(*command.split())
+    yield
+
+
+@fault(3, is_planned=True, applies=lambda settings: settings.has_aof)
+def rewrite_aof(run: Injection) -> Steps:
+    run.hit_one(run.world.data_nodes).call("BGREWRITEAOF")
+    yield
+
+
+@fault(is_planned=True, applies=lambda settings: settings.has_aof and not settings.is_sync)
+def pause_aof(run: Injection) -> Steps:
+    """Run without the AOF for a while. Either turn it on again, or save and restart with it."""
+    node = run.hit_one(run.world.data_nodes)
+    node.call("CONFIG", "SET", "appendonly", "no")
+    run.load.burst()
+    run.sleep_up_to(0.1)
+    if run.rng.random() < 0.5:
+        yield from _shut_down(run, node, "SAVE")
+    else:
+        yield
+        node.call("CONFIG", "SET", "appendonly", "yes")
+
+
+# Clients
+
+
+@fault()
+def slow_command(run: Injection) -> Steps:
+    duration_s = run.rng.choice([0.1, 0.7, 1.5])
+    run.hit_one(run.world.data_nodes, f"{duration_s} s").call("DEBUG", "SLEEP", duration_s, timeout_ms=2000)
+    yield
+
+
+@fault()
+def kill_clients(run: Injection) -> Steps:
+    kind = run.rng.choice(["normal", "master", "replica"])
+    run.hit_one(run.world.data_nodes, kind).call("CLIENT", "KILL", "TYPE", kind)
+    yield
+
+
+@fault(0.5)
+def pause_clients(run: Injection) -> Steps:
+    options = run.rng.choice([20, 700]), run.rng.choice(["WRITE", "ALL"])
+    run.hit_one(run.world.data_nodes, options).call("CLIENT", "PAUSE", *options)
+    yield

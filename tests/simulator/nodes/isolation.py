@@ -1,0 +1,67 @@
+"""Give each run a forked process, so that it starts from the same state and leaves nothing behind."""
+
+from __future__ import annotations
+
+import faulthandler
+import gc
+import multiprocessing
+import pkgutil
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from importlib import import_module
+from itertools import islice
+from multiprocessing.connection import Connection, wait
+from typing import Any
+
+from pyredis_cluster.node.commands.table import discover
+from pyredis_cluster.node.modules import builtin
+
+from .plan import Plan
+from .run import Result, Run
+
+TIMEOUT_S = 300
+"""A run that takes this much real time is in a loop without any call to its host."""
+
+_FORK = multiprocessing.get_context("fork")
+
+
+def prepare() -> None:
+    """Import all that runs need, which a node would otherwise do late, or in a real thread."""
+    discover()
+    import_module("pyredis_cluster.client.sync.client")
+    for module in pkgutil.walk_packages(builtin.__path__, f"{builtin.__name__}."):
+        import_module(module.name)
+    gc.disable()  # It would finalize the tasks of dead nodes at an unpredictable time, on another node's host.
+
+
+def _run_in_child(plan: Plan, results: Connection) -> None:
+    faulthandler.dump_traceback_later(TIMEOUT_S, exit=True)
+    results.send(Run(plan).execute())
+
+
+def run_all(plans: Iterable[Plan], jobs: int) -> Iterator[tuple[Plan, Result]]:
+    """Yield the results as they become ready."""
+    running: dict[Any, tuple[Plan, multiprocessing.process.BaseProcess]] = {}
+    waiting = iter(plans)
+    while True:
+        for plan in islice(waiting, jobs - len(running)):
+            reader, writer = _FORK.Pipe(duplex=False)
+            with writer:
+                running[reader] = plan, _FORK.Process(target=_run_in_child, args=(plan, writer), daemon=True)
+                running[reader][1].start()
+        if not running:
+            return
+        ready: Any = wait([*running])[0]
+        plan, process = running.pop(ready)
+        with ready:
+            try:
+                result = ready.recv()
+            except EOFError:
+                result = Result("died: the process hung or crashed", "", [], Counter())
+        process.join()
+        yield plan, result
+
+
+def run_one(plan: Plan) -> Result:
+    [(_, result)] = run_all([plan], jobs=1)
+    return result

@@ -1,0 +1,122 @@
+"""The workloads and clients of `pyredis-cluster verify`, in simulated threads."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from random import Random
+
+from pyredis_cluster.admin.plan import Address, allocate_slots
+from pyredis_cluster.chaos import workloads
+from pyredis_cluster.chaos.clients import BundledClient, Client, DirectClient, Request, StandaloneClient, Words
+from pyredis_cluster.chaos.history import History, Operation
+from pyredis_cluster.chaos.load import Recorder, Worker
+from pyredis_cluster.chaos.workloads import SMALL_KEY_WORKLOADS, Workload, find_tags, tag_slot
+
+from .machine.scheduler import Waitable
+from .world import GATEWAY_PORT, World
+
+CLIENTS = 6
+TAGS_PER_SHARD = 2
+PIPELINE_MAX = 3
+OPERATIONS_PER_KEY_MAX = 25
+"""Overlapping faults make many operations optional, and the checker's work grows exponentially with those."""
+PAUSE_MAX_S = 0.5
+BURST_S = 0.005
+"""Requests matter most while a fault begins, so the clients hardly pause then."""
+
+INDEX = "documents"
+CREATE_INDEX = ("FT.CREATE", INDEX, "PREFIX", 1, "document:", "SCHEMA", "n", "NUMERIC")
+SEARCH = ("FT.SEARCH", INDEX, "@n:[0 49]", "NOCONTENT", "LIMIT", 0, 1000)
+
+
+class IndexedHashes:
+    """Writes and searches documents. The index is compared with the keys whenever the load pauses."""
+
+    def __init__(self, tags: Sequence[str]) -> None:
+        self._tags = tags
+
+    def generate(self, rng: Random) -> Request:
+        key = f"document:{{{rng.choice(self._tags)}}}:{rng.randrange(4)}"
+        commands: list[Words] = [("HSET", key, "n", rng.randrange(100)), ("HDEL", key, "n"), ("UNLINK", key), SEARCH]
+        [command] = rng.choices(commands, [8, 1, 1, 1])
+        return Request("", key, str(command[0]), tuple(command[1:]), [command], lambda reply: None)
+
+    def observe(self, operation: Operation) -> None:
+        return None
+
+    def final_reads(self) -> list[Request]:
+        return []
+
+
+class Load:
+    """Clients that send requests during `running`, and record them in `history`."""
+
+    def __init__(self, world: World) -> None:
+        workloads.OPERATIONS_PER_KEY_MAX = OPERATIONS_PER_KEY_MAX
+        self._world = world
+        self._rng = rng = world.create_rng("load")
+        self._wakeup = Waitable()
+        self._is_running = False
+        self._burst_until_s = 0.0
+        self.history = History(origin_s=0)
+        shards = {str(first): range(first, last + 1) for first, last in allocate_slots(world.settings.shards)}
+        self.tags = [tag for found in find_tags(shards, TAGS_PER_SHARD).values() for tag in found]
+        self.slots = [*map(tag_slot, self.tags)]
+        names = ["append", *rng.sample([*SMALL_KEY_WORKLOADS], 3)]
+        self.workloads: list[Workload] = [SMALL_KEY_WORKLOADS[name](self.tags) for name in dict.fromkeys(names)]
+        self.has_index = rng.random() < 0.25
+        self.workloads += [IndexedHashes(self.tags)] * self.has_index
+        kinds = {"cluster": ["direct", "bundled", "gateway"], "sentinel": ["bundled"], "standalone": ["bundled"]}
+        self._workers = [
+            Worker(self.connect(kind, f"{kind}-{index}"), self.workloads, Random(rng.random()), 0, PIPELINE_MAX)
+            for index, kind in enumerate((kinds[world.settings.topology] * CLIENTS)[:CLIENTS])
+        ]
+
+    def connect(self, kind: str, name: str) -> Recorder:
+        world, rng = self._world, Random(self._rng.random())
+        nodes = world.sentinels or (world.data_nodes if world.settings.is_cluster else world.data_nodes[:1])
+        access, seeds = world.access, [node.address for node in nodes]
+        client: Client
+        if kind == "bundled":
+            client = BundledClient(
+                seeds, access, retry_timeout_ms=access.timeout_ms, via_sentinel=bool(world.sentinels)
+            )
+        elif kind == "direct":
+            client = DirectClient(lambda: seeds, access, rng)
+        else:
+            gateways = [Address(node.machine.ip, GATEWAY_PORT) for node in world.relays or nodes]
+            client = StandaloneClient(lambda: rng.choice(gateways), access)
+        return Recorder(name, client, self.history)
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Send requests during the block, and wait for the last replies after it."""
+        self._is_running = True
+        processes = self._world.applications * CLIENTS
+        threads = [
+            processes[index].spawn("client", partial(self._run, each)) for index, each in enumerate(self._workers)
+        ]
+        yield
+        self._is_running = False
+        self._wakeup.notify()
+        for thread in threads:
+            thread.join()
+
+    def burst(self) -> None:
+        self._burst_until_s = self._world.scheduler.now_s + BURST_S
+        self._wakeup.notify()
+
+    def _run(self, worker: Worker) -> None:
+        scheduler = self._world.scheduler
+        while self._is_running:
+            if scheduler.now_s < self._burst_until_s:
+                scheduler.sleep(worker.rng.uniform(0, 2 * BURST_S))
+            worker.tick()
+            if self._is_running and scheduler.now_s >= self._burst_until_s:
+                scheduler.wait_for_change(self._wakeup, worker.rng.uniform(0, PAUSE_MAX_S))
+
+    def close(self) -> None:
+        for worker in self._workers:
+            worker.recorder.client.close()

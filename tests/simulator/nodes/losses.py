@@ -1,0 +1,115 @@
+"""Work out which acknowledged writes an episode may lose, by the rules of docs/guides/consistency.md.
+
+An episode starts with all copies equal. Afterwards a shard may have gone back:
+
+- nowhere, if its primary has served throughout;
+- to the start of the episode, if an unplanned fault has hit it in async mode;
+- to what a restarted member had on disk, unless that was the shard's only fault and another copy could take over.
+
+So nothing may ever be lost in sync mode with `appendfsync always`, short of a replaced disk and a second fault.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from math import inf
+
+from pyredis_cluster.chaos.history import LossWindow
+
+from .world import Node, World
+
+NOTHING_LOST = inf
+
+
+@dataclass
+class _Shard:
+    members: list[Node]
+    replid: str
+    slots: set[int]
+    faults: int = 0
+    has_unplanned_fault: bool = False
+    on_disk_s: float = NOTHING_LOST
+    """Every restarted member came back with the writes that were acknowledged before this time."""
+
+
+class Losses:
+    """Follows the faults of each episode.
+
+    Attributes:
+        saved_s: For each node, the time before which all of its shard's writes are known to be on its disk.
+    """
+
+    def __init__(self, world: World, slots: Iterable[int]) -> None:
+        self.saved_s = dict.fromkeys(world.data_nodes, 0.0)
+        self._world = world
+        self._slots = {*slots}
+        world.on_exit.append(self._on_exit)
+        self.begin_episode()
+
+    def begin_episode(self) -> None:
+        self._start_s = self._world.scheduler.now_s
+        self._moved: set[int] = set()
+        self._moved_by_key: set[int] = set()
+        self._shards = [
+            _Shard(members, members[0].data.replication.identity.replid, self._find_slots(members[0]))
+            for members in self._world.list_shards()
+        ]
+
+    def _find_slots(self, primary: Node) -> set[int]:
+        is_cluster = self._world.settings.is_cluster
+        return {slot for slot in self._slots if not is_cluster or primary.data.cluster.owns_all([slot])}
+
+    def on_fault(self, nodes: Iterable[Node], *, is_planned: bool) -> None:
+        affected = {*nodes}
+        for shard in self._shards:
+            shard.faults += len(affected.intersection([*shard.members, *self._world.sentinels]))
+            shard.has_unplanned_fault |= bool(shard.faults) and not is_planned
+
+    def on_migration(self, slots: Iterable[int], *, is_atomic: bool) -> None:
+        (self._moved if is_atomic else self._moved_by_key).update(slots)
+
+    def on_disk_replaced(self, node: Node, saved_s: float) -> None:
+        self.saved_s[node] = min(saved_s, self.saved_s[node])
+        self._fall_back_to_disk(node)
+
+    def _on_exit(self, node: Node, status: int) -> None:
+        if node in self.saved_s and node.is_ready and not self._has_everything_on_disk(node, status):
+            self._fall_back_to_disk(node)
+
+    def _has_everything_on_disk(self, node: Node, status: int) -> bool:
+        settings, aof = self._world.settings, node.data.append_only
+        if status == 0 and settings.persistence != "none" and not node.may_exit:
+            return True
+        if settings.persistence == "always" and node.data.config.appendonly:
+            return settings.is_sync or (aof.is_on and not (aof.error and node.data.state.is_replica))
+        return False
+
+    def _fall_back_to_disk(self, node: Node) -> None:
+        for shard in self._shards:
+            if node in (shard.members[:1] if self._world.settings.topology == "standalone" else shard.members):
+                shard.on_disk_s = min(shard.on_disk_s, self.saved_s[node])
+
+    def end_episode(self) -> Iterator[LossWindow]:
+        """Yield what may have been lost. The nodes must have recovered."""
+        world = self._world
+        for shard in self._shards:
+            if (since_s := self._find_loss(shard)) != NOTHING_LOST:
+                world.timeline.note("", f"[{shard.members} may have lost their writes since {since_s:.4f}]")
+                # The keys that MIGRATE moves are part of the tail, however old they are.
+                for slots, start_s in ((shard.slots | self._moved, since_s), (self._moved_by_key, 0.0)):
+                    ranges = tuple((slot, slot) for slot in slots)
+                    for node in world.data_nodes if slots else ():
+                        yield LossWindow("faults", node.address.port, ranges, start_s, world.scheduler.now_s)
+
+    def _find_loss(self, shard: _Shard) -> float:
+        settings, primary = self._world.settings, shard.members[0].data
+        if not primary.state.is_replica and primary.replication.identity.replid == shard.replid:
+            # Sentinel may still have promoted another node for a while.
+            return self._start_s if self._world.sentinels and shard.has_unplanned_fault else NOTHING_LOST
+        if settings.topology == "standalone" or len(shard.members) == 1:
+            return shard.on_disk_s
+        # Under Sentinel, a restarted primary serves at once.
+        is_unplanned = shard.has_unplanned_fault or (not settings.is_cluster and shard.on_disk_s != NOTHING_LOST)
+        tail_s = self._start_s if is_unplanned and not settings.is_sync else NOTHING_LOST
+        return min(tail_s, shard.on_disk_s) if shard.faults > 1 else tail_s

@@ -1,0 +1,1 @@
+"""A simulated operating system, which knows nothing about what runs on it."""

@@ -1,0 +1,57 @@
+"""The schedule of a seed: episodes of overlapping faults."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from itertools import count
+from random import Random
+from typing import Self
+
+from .faults import FAULTS
+from .settings import Settings
+
+STEPS_MIN = 24
+
+
+@dataclass(frozen=True)
+class Step:
+    """One fault. It starts after `delay_s` and that many further `log_lines`, which mark changes of state."""
+
+    number: int
+    episode: int
+    fault: str
+    delay_s: float
+    log_lines: int
+    hold_s: float
+
+    def __str__(self) -> str:
+        return f"#{self.number} {self.fault}"
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    settings: Settings
+    steps: tuple[Step, ...]
+
+    @classmethod
+    def choose(cls, seed: int, required: Collection[str] = ()) -> Self:
+        """Plan with the `required` faults and some of the others, because a few kinds at a time meet more often."""
+        rng = Random(seed)
+        settings = Settings.choose(rng)
+        usable = [each for each in FAULTS.values() if each.applies(settings)]
+        weights = {each: each.weight * rng.choice([0.02, 1]) + 10 * (each.name in required) for each in usable}
+        steps: list[Step] = []
+        episodes = count()
+        while len(steps) < STEPS_MIN:
+            kinds = [each for each in usable if each.is_planned] if rng.random() < 0.2 else usable
+            episode, size, delay_s = next(episodes), rng.choice([1, 2, 3, 5, 8, 12]), 0.0
+            for kind in rng.choices(kinds, [weights[each] for each in kinds], k=size):
+                delay_s += rng.uniform(0, rng.choice([0.005, 0.05, 0.5]))
+                hold_s = rng.uniform(0, rng.choice([0.02, 0.3, 1.5]))
+                steps.append(Step(len(steps), episode, kind.name, delay_s, rng.choice([0, 0, 1, 3]), hold_s))
+        return cls(seed, settings, tuple(steps))
+
+    def keep(self, numbers: Collection[int]) -> Self:
+        return replace(self, steps=tuple(step for step in self.steps if step.number in numbers))

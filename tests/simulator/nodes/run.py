@@ -1,0 +1,214 @@
+"""One run: deploy, and then for each episode inject its faults, wait for recovery and check everything."""
+
+from __future__ import annotations
+
+import hashlib
+import traceback
+from collections import Counter
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
+
+from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.chaos.history import Event, LossWindow, Operation
+from pyredis_cluster.chaos.workloads import UniqueWrites
+from pyredis_cluster.diagnostics.check import plan_repairs
+from pyredis_cluster.errors import NodeRefused, OperatorError
+from pyredis_cluster.resharding.fix import fix_slots
+
+from . import checks
+from .faults import FAULTS, Injection
+from .invariants import ElectionAudit
+from .load import BURST_S, CREATE_INDEX, Load
+from .losses import Losses
+from .machine.disk import Directory
+from .machine.event_loop import seed_trio
+from .plan import Plan, Step
+from .stdlib import count_only, simulate_stdlib
+from .timeline import Violation
+from .world import DATA_DIRECTORY, Node, World
+
+LOG_WAIT_S = 0.2
+
+
+@dataclass(frozen=True)
+class Result:
+    """The outcome of a run.
+
+    Attributes:
+        violation: Its kind, a colon and the details, or "" if there was none.
+        trace: A digest of the timeline and of every operation, with their times.
+        faults: How many of each kind took effect.
+        undecided_keys: How often the linearizability checker gave up.
+    """
+
+    violation: str
+    trace: str
+    timeline: list[str]
+    faults: Counter[str]
+    operations: int = 0
+    undecided_keys: int = 0
+
+    @property
+    def kind(self) -> str:
+        return self.violation.partition(":")[0]
+
+
+class Run:
+    """Carries out a plan. That changes the process for good, so `isolation` forks one for it."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan = plan
+        self._world = world = World(plan.seed, plan.settings)
+        plan.settings.apply_limits()
+        seed_trio(plan.seed)
+        simulate_stdlib(world.scheduler, world.create_rng("stdlib"))
+        world.network.on_datagram.append(ElectionAudit(world).on_datagram)
+        self._load = Load(world)
+        count_only(self._load.slots)
+        self._history = self._load.history
+        self._losses = Losses(world, self._load.slots)
+        self._probes = UniqueWrites(self._load.tags)
+        self._backups: dict[Node, tuple[Directory, float]] = {}
+        self._faults = Counter[str]()
+        self._undecided_keys = 0
+
+    def execute(self) -> Result:
+        world, violation = self._world, ""
+        try:
+            world.scheduler.run(world.operator.spawn("main", self._main))
+        except Violation as error:
+            violation = str(error)
+        except OperatorError as error:
+            violation = f"unavailable: {error}"
+        except Exception as error:
+            violation = f"internal-error: {error!r}\n{traceback.format_exc()}"
+        operations = [(op.start_s, op.end_s, op.result, op.error) for op in self._history.select(Operation)]
+        trace = hashlib.sha1(repr((world.timeline.lines, operations)).encode()).hexdigest()[:16]
+        return Result(violation, trace, world.timeline.lines, self._faults, len(operations), self._undecided_keys)
+
+    def _main(self) -> None:
+        world = self._world
+        world.deploy()
+        self._settle()
+        if self._load.has_index:
+            world.list_primaries()[0].call(*CREATE_INDEX)
+        self._read_back([])
+        for episode, steps in groupby(self._plan.steps, lambda step: step.episode):
+            self._run_episode(episode, steps)
+        world.timeline.note("", "[final checks]")
+        self._read_back(self._history.events)
+        self._wait_until("unavailable", checks.find_reported_problem, 0.2)
+        if world.settings.has_aof:
+            world.create_rng("reload").choice(world.data_nodes).call("DEBUG", "LOADAOF")
+            self._settle()
+            checks.check_copies(world)
+        self._load.close()
+        self._wait_until("leak", checks.find_leak)
+
+    def _run_episode(self, episode: int, steps: Iterable[Step]) -> None:
+        world, rng, first_event = self._world, self._world.create_rng(f"episode {episode}"), len(self._history.events)
+        self._settle()
+        if world.settings.has_aof or (world.settings.persistence == "rdb" and rng.random() < 0.6):
+            self._save()
+        node = rng.choice(world.data_nodes)
+        directory = node.machine.disk.find(DATA_DIRECTORY)
+        assert isinstance(directory, Directory)
+        self._backups[node] = deepcopy(directory), self._losses.saved_s[node]
+
+        world.timeline.note("", f"[episode {episode}: the shards are {world.list_shards()}]")
+        self._losses.begin_episode()
+        with self._load.running():
+            for thread in [world.operator.spawn("fault", partial(self._inject, step)) for step in steps]:
+                thread.join()
+            world.timeline.note("", "[the faults have stopped]")
+            self._wait_until("unavailable", checks.find_unrecovered)
+        self._wait_until("unavailable", self._repair, 0.2)
+        self._settle()
+        for node in world.nodes:
+            node.may_exit = False
+
+        self._history.events += self._losses.end_episode()
+        checks.check_copies(world)
+        self._read_back(self._history.events[first_event:])
+        if self._load.has_index:
+            self._wait_until("unavailable", lambda _: self._check_search(rng.choice(world.list_primaries())))
+
+    def _inject(self, step: Step) -> None:
+        world, fault, rng = self._world, FAULTS[step.fault], self._world.create_rng(str(step))
+        world.scheduler.sleep(step.delay_s)
+        for _ in range(step.log_lines):
+            world.scheduler.wait_for_change(world.timeline, LOG_WAIT_S / step.log_lines)
+        self._load.burst()
+        world.scheduler.sleep(0 if step.log_lines else rng.uniform(0, BURST_S))
+        try:
+            for _ in fault.inject(Injection(fault, str(step), world, self._load, self._losses, self._backups, rng)):
+                self._faults[fault.name] += 1
+                world.scheduler.sleep(step.hold_s)
+                world.timeline.note("", f"[{step} ends]")
+        except OperatorError as error:
+            world.timeline.note("", f"[{step} failed: {error}]")
+
+    # Recovery
+
+    def _wait_until(self, kind: str, find_problem: Callable[[World], str | None], interval_s: float = 0.03) -> None:
+        def attempt() -> str | None:
+            try:
+                return find_problem(self._world)
+            except OperatorError as error:
+                return str(error)
+
+        self._world.wait_until(kind, attempt, interval_s)
+
+    def _settle(self) -> None:
+        if self._world.sentinels:
+            self._wait_until("unavailable", checks.find_reported_problem, 0.2)
+        self._wait_until("unavailable", checks.find_lag, 0.005)
+
+    @staticmethod
+    def _repair(world: World) -> str | None:
+        """Finish what the operator has begun, and a fault has interrupted."""
+        if problem := checks.find_unrecovered(world):
+            return problem
+        if world.settings.is_cluster and any(node.core.slot_map.open_slots() for node in world.list_primaries()):
+            world.timeline.note("", "[fix]")
+            with read_topology([node.address for node in world.data_nodes], world.access) as topology:
+                fix_slots(topology, plan_repairs(topology), True, lambda _: None)
+            return "slots stay open"
+        for node in world.data_nodes:
+            if world.settings.has_aof and not node.data.config.appendonly:
+                node.call("CONFIG", "SET", "appendonly", "yes")
+        return None
+
+    def _save(self) -> None:
+        """Get all writes onto all disks, so that no later crash may lose them."""
+        world, now_s = self._world, self._world.scheduler.now_s
+        for node in world.data_nodes:
+            with suppress(NodeRefused):  # A child is saving.
+                if world.settings.has_aof:
+                    node.machine.disk.sync_all()
+                else:
+                    node.call("SAVE")
+                self._losses.saved_s[node] = now_s
+
+    # Checks that send commands
+
+    def _read_back(self, events: list[Event]) -> None:
+        """Write to every slot, read the keys of these events, and check the histories of those keys."""
+        keys = {event.key for event in events if isinstance(event, Operation)}
+        reads = [request for each in (*self._load.workloads, self._probes) for request in each.final_reads()]
+        driver = self._load.connect("direct" if self._world.settings.is_cluster else "bundled", "checker")
+        with closing(driver.client):
+            driver.read_all([*map(self._probes.write, self._load.tags), *(each for each in reads if each.key in keys)])
+        relevant = (event for event in self._history.events if not isinstance(event, Operation) or event.key in keys)
+        self._undecided_keys += checks.check_operations(relevant)
+
+    def _check_search(self, node: Node) -> None:
+        if any(window.start_s == 0 for window in self._history.select(LossWindow)):
+            with suppress(NodeRefused):  # Its definition may have been lost with the keys.
+                node.call(*CREATE_INDEX)
+        if problem := checks.find_wrong_search(self._world, node):
+            raise Violation("wrong-search", problem)

@@ -1,0 +1,123 @@
+"""What a seed chooses before anything runs: the topology, the modes, the directives and the buffer sizes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from importlib import import_module
+from random import Random
+from typing import Literal, Self
+
+Topology = Literal["cluster", "sentinel", "standalone"]
+Persistence = Literal["none", "rdb", "no", "everysec", "always"]
+"""No files, snapshots, or an AOF with this `appendfsync`."""
+
+TIMEOUT_MS = 500
+"""When a silent node counts as failed. A longer time would only add idle work."""
+PASSWORD = "secret"
+
+_DIRECTIVES: dict[str, list[object]] = {
+    "aof-timestamp-enabled": ["no", "yes"],
+    "aof-use-rdb-preamble": ["yes", "yes", "no"],
+    "auto-aof-rewrite-min-size": ["4kb", "64mb"],
+    "busy-reply-threshold": [20, 5000],
+    "cluster-require-full-coverage": ["no", "no", "yes"],
+    "hash-max-listpack-entries": [2, 128],
+    "repl-backlog-size": [1, "1mb"],
+    "repl-diskless-load": ["disabled", "on-empty-db", "swapdb"],
+    "repl-diskless-sync": ["yes", "no"],
+    "zset-max-listpack-entries": [2, 128],
+}
+_SHORT_TIMES = {
+    "cluster-busy-timeout": 2 * TIMEOUT_MS,
+    "cluster-node-timeout": TIMEOUT_MS,
+    "gateway-retry-ms": TIMEOUT_MS,
+    "repl-diskless-sync-delay": 0,
+    "repl-ping-replica-period": 1,
+    "repl-timeout": 3,
+    "tcp-keepalive": 2,
+}
+_SMALL_LIMITS = {
+    "cluster.held_output.CONNECTION_MAX_BYTES": 16,
+    "cluster.held_output.UNCOMMITTED_MAX_BYTES": 128,
+    "cluster.migration.incoming.READ_BYTES": 100,
+    "cluster.migration.outgoing.HANDOFF_BACKLOG_BYTES": 200,
+    "cluster.migration.outgoing.WINDOW_BYTES": 300,
+    "cluster.migration.purge.KEYS_PER_DEL": 2,
+    "cluster.migration.snapshot.INLINE_MAX_ARGUMENTS": 0,
+    "cluster.migration.snapshot.PIPELINE_BYTES": 200,
+    "cluster.migration.tail.PIPELINE_BYTES": 100,
+    "execution.connection.TIME_SLICE_NS": 10_000,
+    "networking.reactor.EVENTS_PER_POLL": 4,
+    "networking.resolver.LOOKUPS_MAX": 2,
+    "persistence.aof.load.READ_BYTES": 500,
+    "persistence.aof.rewrite.CHUNK_BYTES": 500,
+    "persistence.aof.writer.WRITE_MAX_BYTES": 50,
+    "persistence.rdb.batch.FULL_BYTES": 100,
+    "persistence.rdb.load.READ_BYTES": 500,
+    "persistence.rdb.writer.CHUNK_BYTES": 500,
+    "replication.full_sync.PIPE_READ_BYTES": 500,
+    "replication.replica_link.SNAPSHOT_OUTPUT_HIGH_BYTES": 100,
+    "replication.replica_link.STREAM_OUTPUT_HIGH_BYTES": 100,
+    "storage.journal.backlog.BLOCK_MIN_BYTES": 256,
+    "storage.journal.backlog.SIZE_MIN_BYTES": 256,
+    "storage.types.rewrite.ELEMENTS_MAX": 4,
+}
+"""Constants of node/ that a seed may lower, so that little data takes the paths of much (FoundationDB: knobs)."""
+
+
+@dataclass(frozen=True)
+class Settings:
+    topology: Topology
+    shards: int
+    replicas: int
+    is_sync: bool
+    persistence: Persistence
+    uses_hostnames: bool
+    password: str | None
+    directives: dict[str, object]
+    limits: dict[str, int]
+
+    @classmethod
+    def choose(cls, rng: Random) -> Self:
+        topologies: list[Topology] = ["cluster", "sentinel", "standalone"]
+        modes: list[Persistence] = ["none", "rdb", "no", "everysec", "always"]
+        [topology] = rng.choices(topologies, [7, 1, 2])
+        shards, replicas = rng.choice(
+            {
+                "cluster": [(1, 2), (2, 1), (2, 1), (2, 1), (2, 2), (3, 0), (3, 1)],
+                "sentinel": [(1, 1), (1, 2)],
+                "standalone": [(1, 0), (1, 1), (1, 2)],
+            }[topology]
+        )
+        is_sync = topology == "cluster" and rng.random() < 0.5
+        [persistence] = rng.choices(modes, [1, 3, 1, 2, 8 if is_sync else 3])
+        directives = {name: rng.choice(values) for name, values in _DIRECTIVES.items()} | _SHORT_TIMES
+        directives["save"] = rng.choice(["1 1", "3600 1"]) if persistence == "rdb" else '""'
+        if persistence not in ("none", "rdb"):
+            directives |= {"appendonly": "yes", "appendfsync": persistence, "save": rng.choice(['""', '""', "2 1"])}
+        if is_sync:
+            directives |= {"cluster-durability": "sync", "min-sync-replicas": rng.randint(0, min(1, replicas))}
+        if password := rng.choice([None, None, PASSWORD]):
+            directives |= dict.fromkeys(["requirepass", "masterauth"], password)
+        limits = {name: value for name, value in _SMALL_LIMITS.items() if rng.random() < 0.4}
+        limits["persistence.snapshots.BGSAVE_RETRY_DELAY_MS"] = TIMEOUT_MS
+        return cls(topology, shards, replicas, is_sync, persistence, rng.random() < 0.5, password, directives, limits)
+
+    @property
+    def is_cluster(self) -> bool:
+        return self.topology == "cluster"
+
+    @property
+    def has_aof(self) -> bool:
+        return "appendonly" in self.directives
+
+    def apply_limits(self) -> None:
+        for path, value in self.limits.items():
+            module, _, name = path.rpartition(".")
+            constants = vars(import_module(f"pyredis_cluster.node.{module}"))
+            assert name in constants, path
+            constants[name] = value
+
+    def __str__(self) -> str:
+        files = f"appendfsync {self.persistence}" if self.has_aof else f"files: {self.persistence}"
+        return f"{self.topology} {self.shards}x{1 + self.replicas}, {'sync' if self.is_sync else 'async'}, {files}"

@@ -1,0 +1,254 @@
+"""The machines of a run, and the real nodes on them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Any
+
+from pyredis_cluster.admin.connections import Access, AdminConnection
+from pyredis_cluster.admin.plan import Address, allocate_slots
+from pyredis_cluster.admin.sentinel import SERVICE_NAME
+from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.local.sentinel import SENTINELS, plan_group, select_settings
+from pyredis_cluster.node.config.config import Config, ConfigFileError
+from pyredis_cluster.node.main import create_server
+from pyredis_cluster.node.networking.listeners import ListenError
+from pyredis_cluster.node.server.base import Server
+from pyredis_cluster.node.server.data_node import DataNode
+from pyredis_cluster.node.server.dataless import SentinelServer
+from pyredis_cluster.node.storage.codecs.errors import LoadError
+
+from .machine.disk import File
+from .machine.event_loop import run_trio
+from .machine.network import Network
+from .machine.process import Machine, Process
+from .machine.scheduler import Scheduler
+from .settings import TIMEOUT_MS, Settings
+from .timeline import Timeline, Violation
+
+CONFIG_FILE = "/etc/node.conf"
+DATA_DIRECTORY = "/data"
+GATEWAY_PORT = 6379
+RESTART_DELAY_S = 0.4
+"""When the supervisor starts a node that has exited by itself."""
+RECOVERY_TIMEOUT_S = 90.0
+"""It allows for the minute by which failed AOF rewrites delay the next."""
+_SENTINEL_TIMING = {
+    "info-period": 1000,
+    "ping-period": 200,
+    "ask-period": 200,
+    "publish-period": 400,
+    "tilt-trigger": 700,
+    "tilt-period": 1000,
+    "min-link-reconnect-period": 1000,
+}
+
+
+class Node:
+    """A machine whose supervisor keeps one server running.
+
+    Attributes:
+        server: The latest one, even after its process has ended. None while it is being built.
+        may_exit: Whether a fault excuses an exit with an error.
+    """
+
+    process: Process
+
+    def __init__(self, world: World, name: str, *arguments: str) -> None:
+        self.name = name
+        self.machine = world.add_machine(name)
+        self.address = Address(self.machine.ip, 7000 + len(world.nodes))
+        self.server: Server | None = None
+        self.is_running = self.is_ready = self.may_exit = False
+        self._world = world
+        self._arguments = arguments
+        world.nodes.append(self)
+
+    def __repr__(self) -> str:
+        return self.name
+
+    @property
+    def data(self) -> DataNode:
+        assert isinstance(self.server, DataNode)
+        return self.server
+
+    @property
+    def core(self) -> ClusterCore:
+        return self.data.cluster.core
+
+    def install(self, *directives: tuple[str, object]) -> None:
+        """Write the config file."""
+        own = {"bind": self.machine.ip, "port": self.address.port, "dir": DATA_DIRECTORY, "protected-mode": "no"}
+        disk = self.machine.disk
+        for directory in (os.path.dirname(CONFIG_FILE), DATA_DIRECTORY):
+            disk.mkdir(directory)
+        file = disk.open(CONFIG_FILE, os.O_CREAT)
+        assert isinstance(file, File)
+        file.data += "".join(f"{name} {value}\n" for name, value in (*directives, *own.items())).encode()
+        disk.sync_all()
+
+    def start(self) -> None:
+        """Turn the machine on and start the server, unless it is running."""
+        if not self.is_running:
+            self.is_running = self.machine.is_on = True
+            self.server, self.process = None, Process(self.machine)
+            self.process.watchers[self] = None
+            self.process.spawn("main", self._main)
+
+    def _main(self) -> None:
+        process, config = self.process, Config()
+        try:
+            config.load_args([CONFIG_FILE, *self._arguments])
+            self.server = server = create_server(config)
+            if isinstance(server, SentinelServer):
+                for name, duration_ms in _SENTINEL_TIMING.items():
+                    server.sentinel.context.timing.set(name, str(duration_ms))
+            status = run_trio(process, partial(server.run, partial(setattr, self, "is_ready", True)))
+        except (ConfigFileError, ListenError, LoadError) as error:
+            self._world.timeline.note(self.name, str(error))
+            status = 1
+        process.exit(status)
+
+    def on_change(self, process: Process) -> None:
+        """Handle the end of the process."""
+        assert process.wait_status is not None
+        world, status = self._world, os.waitstatus_to_exitcode(process.wait_status)
+        if status > 0 and not self.may_exit:
+            world.timeline.fail("exited", world.timeline.lines[-1].strip())
+        world.timeline.note(self.name, f"[exit status {status}]" if self.machine.is_on else "[power cut]")
+        for hook in world.on_exit:
+            hook(self, status)
+        self.is_running = self.is_ready = False
+        if status >= 0:
+            world.scheduler.call_later(RESTART_DELAY_S, lambda: self.start() if self.process is process else None)
+
+    def call(self, *args: Any, timeout_ms: float | None = None) -> Any:
+        """Run a command on a new connection, or raise OperatorError."""
+        with AdminConnection(self.address, self._world.access) as connection:
+            return connection.call(*args, timeout_ms=timeout_ms)
+
+
+class World:
+    """Everything that runs. `operator` is the process of the tools and the checks, which no fault touches."""
+
+    def __init__(self, seed: int, settings: Settings) -> None:
+        self.seed = seed
+        self.settings = settings
+        self.access = Access(password=settings.password, timeout_ms=2 * TIMEOUT_MS)
+        self.scheduler = Scheduler()
+        self.timeline = Timeline(self.scheduler)
+        self.network = Network(self.scheduler, self.create_rng("network"))
+        self.on_exit: list[Callable[[Node, int], None]] = []
+        self.nodes: list[Node] = []
+        self.machines: list[Machine] = []
+        self.data_nodes = [Node(self, f"n{index}") for index in range(settings.shards * (1 + settings.replicas))]
+        has_sentinels = settings.topology == "sentinel"
+        self.sentinels = [Node(self, f"s{index}", "--sentinel") for index in range(SENTINELS * has_sentinels)]
+        self.relays = [Node(self, "relay")] if settings.is_cluster and seed % 5 == 0 else []
+        self.applications = [Process(self.add_machine(f"app{index}")) for index in range(2)]
+        self.operator = Process(Machine(self.network, "admin", "10.0.1.1", self.create_rng("admin")))
+        for process in (*self.applications, self.operator):
+            process.machine.call_cost_ns = 0  # They hold real locks, so they must not be preempted.
+
+    def create_rng(self, purpose: str) -> Random:
+        """Return a separate stream, so that leaving a fault out changes as little else as possible."""
+        return Random(f"{self.seed} {purpose}")
+
+    def add_machine(self, name: str) -> Machine:
+        self.machines.append(Machine(self.network, name, f"10.0.0.{100 + len(self.machines)}", self.create_rng(name)))
+        return self.machines[-1]
+
+    def wait_until(self, kind: str, find_problem: Callable[[], str | None], interval_s: float = 0.03) -> None:
+        """Wait until there is no problem. One that lasts is a violation of this kind."""
+        deadline_s = self.scheduler.now_s + RECOVERY_TIMEOUT_S
+        while problem := find_problem():
+            if self.scheduler.now_s > deadline_s:
+                raise Violation(kind, problem)
+            self.scheduler.sleep(interval_s)
+            interval_s *= 1.05
+
+    # Deployment
+
+    def deploy(self) -> None:
+        """Install and start all nodes, and tell them their roles."""
+        settings = self.settings
+        for node in self.data_nodes:
+            node.install(*settings.directives.items(), ("enable-debug-command", "yes"), *self._list_role(node))
+        for node in self.relays:
+            seeds = " ".join(f"{self.host_of(each)}:{each.address.port}" for each in self.data_nodes)
+            node.install(("gateway-nodes", seeds), ("gateway-port", GATEWAY_PORT), ("tcp-keepalive", 2))
+        if self.sentinels:
+            self._install_sentinels()
+        for node in self.nodes:
+            node.start()
+        self.wait_until("unavailable", self.find_stopped, 0.002)
+        if settings.is_cluster:
+            self._form_cluster()
+
+    def host_of(self, node: Node) -> str:
+        return node.name if self.settings.uses_hostnames and not self.sentinels else node.machine.ip
+
+    def _list_role(self, node: Node) -> list[tuple[str, object]]:
+        if self.settings.is_cluster:
+            hostname = node.name if self.settings.uses_hostnames else '""'
+            return [("cluster-enabled", "yes"), ("gateway-port", GATEWAY_PORT), ("cluster-announce-hostname", hostname)]
+        if not (index := self.data_nodes.index(node)):
+            return []
+        upstream = self.data_nodes[0 if self.sentinels else node.machine.rng.randrange(index)]
+        return [("replicaof", f"{self.host_of(upstream)} {upstream.address.port}")]
+
+    def _install_sentinels(self) -> None:
+        plan = plan_group([each.address for each in self.data_nodes], [each.address for each in self.sentinels])
+        options = self.settings.directives | {"down-after-milliseconds": TIMEOUT_MS, "failover-timeout": 4 * TIMEOUT_MS}
+        shared = select_settings([(name, str(value)) for name, value in options.items()], is_sentinel=True)
+        for node in self.sentinels:
+            node.install(*plan[node.address], *shared, ("tcp-keepalive", 2))
+
+    def _form_cluster(self) -> None:
+        nodes, shards = self.data_nodes, self.settings.shards
+        for node, bounds in zip(nodes, allocate_slots(shards), strict=False):
+            node.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
+        for epoch, node in enumerate(nodes, start=1):
+            node.call("CLUSTER", "SET-CONFIG-EPOCH", epoch)
+        for node in nodes[1:]:
+            nodes[0].call("CLUSTER", "MEET", node.address.host, node.address.port)
+        self.wait_until("unavailable", self.find_disagreement, 0.005)
+        for index, node in enumerate(nodes[shards:]):
+            node.call("CLUSTER", "REPLICATE", nodes[index % shards].core.myself.id)
+
+    # What only the simulation can see: the state of all nodes at one instant
+
+    def list_primaries(self) -> list[Node]:
+        return [node for node in self.data_nodes if node.is_ready and not node.data.state.is_replica]
+
+    def list_replicas(self) -> list[Node]:
+        return [node for node in self.data_nodes if node.is_ready and node.data.state.is_replica]
+
+    def list_shards(self) -> list[list[Node]]:
+        """Return each primary with the replicas that have its history."""
+        replicas = {node: node.data.replication.identity.replid for node in self.list_replicas()}
+        return [
+            [
+                primary,
+                *(node for node, replid in replicas.items() if replid == primary.data.replication.identity.replid),
+            ]
+            for primary in self.list_primaries()
+        ]
+
+    def find_stopped(self) -> str | None:
+        return next((f"{node} does not serve" for node in self.nodes if not node.is_ready), None)
+
+    def find_disagreement(self) -> str | None:
+        if self.settings.is_cluster:
+            digests = {node.core.view.digest for node in self.data_nodes}
+            return "the nodes disagree on the cluster's state" if len(digests) > 1 else None
+        if len(primaries := self.list_primaries()) != 1:
+            return f"the primaries are {primaries}"
+        for node in self.sentinels:
+            assert isinstance(node.server, SentinelServer)
+            if node.server.sentinel.core.monitors[SERVICE_NAME].group.primary.address.port != primaries[0].address.port:
+                return f"{node} does not take {primaries[0]} for the primary"
+        return None
