@@ -204,6 +204,7 @@ class BundledClient:
             startup_nodes=() if via_sentinel else addresses,
             sentinels=addresses if via_sentinel else (),
             service_name=SERVICE_NAME if via_sentinel else "",
+            sentinel_password=access.password if via_sentinel else None,
             username=access.username,
             password=access.password,
             socket_connect_timeout=access.timeout_ms / 1000,
