@@ -190,6 +190,8 @@ class Cluster:
             except ClusterError as error:
                 is_waiting = may_wait and isinstance(error, AnswerPending) and clock.monotonic_ms < deadline_ms
                 return None if is_waiting else self._dispatcher.fail(command, CommandError(str(error)))
+            except CommandError as error:
+                return self._dispatcher.fail(command, error)
             finally:
                 self.bus.apply_effects()
             return OK

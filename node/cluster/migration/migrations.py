@@ -129,6 +129,11 @@ class Migrations:
     def _require_not_migrating(self, slots: Sequence[int]) -> None:
         if self.cluster.has_open_slots(slots):
             raise CommandError("Slots are being moved with CLUSTER SETSLOT")
+        self.require_no_job(slots)
+
+    def require_no_job(self, slots: Sequence[int]) -> None:
+        """Raise CommandError if a job is moving any of these slots, so that CLUSTER SETSLOT must leave them alone."""
+        # 1. MIGRATE moves a key, and deletes it on the source. 2. The job forwards that deletion to the target.
         wanted = set(slots)
         if not wanted.isdisjoint(slot for job in self._active_jobs() for slot in job.slots):
             raise CommandError("There is already an active migration of these slots")

@@ -301,6 +301,7 @@ def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     elif action == b"migrating" and len(args) == 5:
         return cluster.run_when_answered(client, args, lambda: _start_migrating(server, slot, node_id))
     elif action == b"importing" and len(args) == 5:
+        server.migrations.require_no_job([slot])
         server.migrations.require_no_leftovers(slot)
         with cluster.bus.changing():
             admin.set_slot_importing(core, slot, node_id)
@@ -326,6 +327,7 @@ def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
 
 
 def _start_migrating(server: DataNode, slot: int, node_id: str) -> None:
+    server.migrations.require_no_job([slot])
     if not server.cluster.bus.can_take(node_id, slot):
         raise AnswerPending(f"The target has not received the metadata of slot {slot}, see this node's log")
     admin.set_slot_migrating(server.cluster.core, slot, node_id)
@@ -334,6 +336,7 @@ def _start_migrating(server: DataNode, slot: int, node_id: str) -> None:
 def _assign_slot(server: DataNode, client: Client, slot: int, node_id: str) -> None:
     core, now_ms = server.cluster.core, server.cluster.bus.now_ms()
     if node_id == core.myself.id:
+        server.migrations.require_no_job([slot])
         if not client.may_block and core.slot_map.owners[slot] not in (None, core.myself):
             raise ClusterError(f"Can't take hashslot {slot} inside MULTI, because its owner must be asked for its keys")
         admin.require_all_keys_imported(core, slot, now_ms)
