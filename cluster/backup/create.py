@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.node.host.files import sync_directory
+from pyredis_cluster.node.host.files import sync_path
 from pyredis_cluster.node.host.platform import sync_file
 
 from ..admin.connections import Access, AdminConnection, in_parallel
@@ -139,9 +139,9 @@ def take_backup(
             file.write(manifest.render())
             file.flush()
             sync_file(file.fileno())
-        sync_directory(unfinished)
+        sync_path(unfinished)
         unfinished.replace(directory)
-        sync_directory(directory.parent)
+        sync_path(directory.parent)
     except OSError as error:
         raise OperatorError(f"cannot write the backup: {error}") from error
     finally:

@@ -72,7 +72,7 @@ def write_atomically(
             HOST.unlink(temporary)
         raise
     if durable:
-        sync_directory(path.parent)
+        sync_path(path.parent)
 
 
 def write_all(fd: int, chunks: Iterable[bytes], fsync_bytes: int = 0) -> None:
@@ -88,9 +88,9 @@ def write_all(fd: int, chunks: Iterable[bytes], fsync_bytes: int = 0) -> None:
             unsynced = 0
 
 
-def sync_directory(directory: PurePath) -> None:
-    """Make the creation, renaming and deletion of a directory's entries durable."""
-    fd = HOST.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+def sync_path(path: PurePath) -> None:
+    """Make a file's content durable, or the creation, renaming and deletion of a directory's entries."""
+    fd = HOST.open(path, os.O_RDONLY)
     try:
         HOST.sync_file(fd)
     finally:

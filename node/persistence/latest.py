@@ -2,6 +2,7 @@
 
 Replication offsets cannot show that, because they stand still while a node has neither an AOF nor replicas. So an RDB
 file records how far the AOF had got, and an AOF's base records the name of the RDB file that it belongs with.
+A file that cannot be read raises OSError, because a guess could choose the older one.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def find_latest(files: AofFiles, rdb_path: PurePath) -> Latest:
         if not HOST.is_file(rdb_path):
             return Latest.AOF
         rdb_written_s = HOST.stat(rdb_path).st_mtime
-    except OSError:
+    except FileNotFoundError:
         return Latest.EITHER
     aux = _read_aux(rdb_path)
     taken_s = int(aux[b"ctime"][:19]) if aux.get(b"ctime", b"").isdigit() else 0
@@ -85,16 +86,19 @@ def _checksum(files: AofFiles) -> bytes:
     """Return a checksum of the end of each file, which tells an AOF from a new one of the same size."""
     crc = 0
     for entry in files.manifest.files:
-        with suppress(OSError), HOST.open_reader(files.path(entry)) as file:
+        with suppress(FileNotFoundError), HOST.open_reader(files.path(entry)) as file:
             file.seek(max(0, files.size(entry) - _TAIL_BYTES))
             crc = zlib.crc32(file.read(_TAIL_BYTES), crc)
     return b"%d" % crc
 
 
 def _read_aux(path: PurePath) -> dict[bytes, bytes]:
-    """Return the AUX fields at the start of a snapshot, as far as they can be read."""
+    """Return the AUX fields at the start of a snapshot, as far as they are intact."""
     aux: dict[bytes, bytes] = {}
-    with suppress(OSError, RdbFormatError, rdb.NeedMoreData), HOST.open_reader(path) as file:
+    with (
+        suppress(FileNotFoundError, IsADirectoryError, RdbFormatError, rdb.NeedMoreData),
+        HOST.open_reader(path) as file,
+    ):
         head, position = file.read(_HEAD_BYTES), HEADER_BYTES
         while position < len(head) and head[position] == rdb.OPCODE_AUX:
             name, position = rdb.read_string(head, position + 1)

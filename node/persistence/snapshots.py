@@ -220,8 +220,6 @@ class Persistence:
             OSError: If the fork fails, a child is already running, or another node owns the file.
         """
         path, fsync = self.rdb_path, self._config.rdb_save_incremental_fsync
-        # The AOF grows while the child runs.
-        snapshot = partial(self.snapshot, more_aux=self.hooks.append_only.position_aux())
         write = partial(write_snapshot_file, path, incremental_fsync=fsync)
 
         def on_exit(child: Child) -> None:
@@ -233,6 +231,8 @@ class Persistence:
             self._dirty_at_fork = self._keyspace.dirty
         try:
             self.lock.acquire(path)
+            # The AOF grows while the child runs.
+            snapshot = partial(self.snapshot, more_aux=self.hooks.append_only.position_aux())
             self._fork_snapshot("pyredis-rdb-bgsave", snapshot, write, on_exit)
         except ChildActiveError:
             raise

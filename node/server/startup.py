@@ -69,6 +69,8 @@ class Loader:
             latest = self._compare_files()
         except LoadError as error:  # As in Redis, a bad manifest is reported after "Server initialized".
             latest, self._manifest_error = Latest.AOF, error
+        except OSError as error:
+            raise LoadError(f"Can't read the data files: {error}") from None
         if latest is Latest.AOF or (latest is Latest.EITHER and self._config.appendonly):
             self._set_loading(self._aof_load())
         elif self.persistence.has_file:

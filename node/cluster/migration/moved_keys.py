@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import PurePath
 
 from ...config.config import Config
-from ...host.files import sync_directory, write_all
+from ...host.files import sync_path, write_all
 from ...host.system import HOST
 from ...modules.services import Shards
 from ...protocol.errors import CommandError
@@ -86,7 +86,7 @@ class MovedKeys:
         finally:
             HOST.close(fd)
         if not move.size_bytes:
-            sync_directory(move.path.parent)
+            sync_path(move.path.parent)
         move.size_bytes += len(commands)
 
     def cron(self) -> None:

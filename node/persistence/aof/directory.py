@@ -7,7 +7,7 @@ import logging
 from pathlib import PurePath
 
 from ...config.config import Config
-from ...host.files import sync_directory, write_atomically
+from ...host.files import sync_path, write_atomically
 from ...host.system import HOST
 from ...storage.codecs.errors import LoadError
 from ..lock import FileLock
@@ -92,7 +92,8 @@ class AofFiles:
         """Create the directory durably if needed, and lock the files. Raises OSError."""
         with contextlib.suppress(FileExistsError):
             HOST.mkdir(self.directory, 0o755)
-        sync_directory(self.directory.parent)
+        sync_path(self.directory.parent)
+        sync_path(self.directory)  # The last process may have died just after it had replaced the manifest.
         self.lock.acquire(self.manifest_path)
 
     def set_aside(self) -> PurePath:
@@ -102,16 +103,17 @@ class AofFiles:
         HOST.mkdir(aside)
         # The manifest goes first. Without it, a restart loads the RDB file.
         HOST.rename(self.manifest_path, aside / self.manifest_path.name)
-        sync_directory(self.directory)
+        sync_path(self.directory)
         for entry in old.files:
             HOST.rename(self.path(entry), aside / entry.name)
         self.manifest = Manifest(base_number=old.base_number, increment_number=old.increment_number)
         return aside
 
     def put(self, manifest: Manifest) -> None:
-        """Replace the manifest atomically and durably. On OSError, the previous manifest stays in effect."""
-        write_atomically(self.manifest_path, [manifest.text()])
-        self.manifest, self.has_own_data = manifest, True
+        """Replace the manifest atomically and durably. After an OSError, a restart may find either one."""
+        write_atomically(self.manifest_path, [manifest.text()], durable=False)
+        self.manifest, self.has_own_data = manifest, True  # Its file names must not be used again.
+        sync_path(self.directory)
 
     def delete_history(self) -> None:
         """Delete the files that a rewrite has made obsolete. Raises OSError."""

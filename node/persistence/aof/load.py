@@ -66,9 +66,9 @@ class AofLoad:
                 raise LoadError(f"Unable to obtain the AOF file {entry.name} length. stat: {error.strerror}") from None
         if not self.bytes_total:
             return
-        for entry in files:
+        for index, entry in enumerate(files):
             started = monotonic()
-            is_last = entry is files[-1]
+            is_last = not any(map(self._files.size, files[index + 1 :]))  # A failed rewrite leaves an empty file.
             yield from self._load_file(entry, is_last)
             kind = "base" if entry.kind == BASE else "incr"
             log.info("DB loaded from %s file %s: %.3f seconds", kind, entry.name, monotonic() - started)

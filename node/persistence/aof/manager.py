@@ -23,7 +23,7 @@ from ...execution.command import CHECK_ANY, CHECK_WRITE, Command
 from ...execution.connection import close_unanswered
 from ...execution.context import NodeContext
 from ...execution.observability.latency import LatencyMonitor
-from ...host.files import write_snapshot_file
+from ...host.files import sync_path, write_snapshot_file
 from ...host.internal_errors import panic
 from ...host.system import HOST
 from ...networking.reactor import Reactor
@@ -130,6 +130,8 @@ class AppendOnlyFile:
                 log.info("Creating AOF base file %s on server start", manifest.base.name)
             if not manifest.increments:
                 manifest = manifest.with_increment(files.name)
+            for entry in files.manifest.increments:  # Clients are about to see what the last process never synced.
+                sync_path(files.path(entry))
             self._write_to(files.path(manifest.increments[-1]))
             if manifest != files.manifest:
                 files.put(manifest)
@@ -318,8 +320,7 @@ class AppendOnlyFile:
             self.context.admission.remove(Admission.AOF_ERROR)
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        # In sync mode, a read must not show an unacknowledged write that a restart would undo.
-        rejects_reads = self.is_failing_to_sync and self.context.state.is_synchronous
+        rejects_reads = self.is_failing_to_sync  # They could show an unacknowledged write that a restart undoes.
         is_rejected = command.is_write or command.name == "ping" or (rejects_reads and command.is_data_command)
         if not is_rejected or client.flags & CLIENT_PRIMARY or self.context.state.is_replica:
             return None
@@ -339,7 +340,7 @@ class AppendOnlyFile:
         if self._config.appendonly and self.state is State.OFF:
             self.state = State.FIRST_REWRITE
             if not self.rewriting.begin_or_schedule():
-                self.state = State.OFF
+                self.stop()
                 raise ConfigError("Unable to turn on AOF. Check server logs.")
         elif not self._config.appendonly and self.state is not State.OFF:
             self.stop()

@@ -29,6 +29,7 @@ FAILURES_BEFORE_DELAY: Final = 3
 DELAY_MAX_MINUTES: Final = 60
 """After repeated failures, automatic rewrites back off exponentially from one minute up to this limit."""
 
+FIRST_REWRITE_RETRY_MS: Final = 5000
 CHUNK_BYTES: Final = 1 << 16
 
 
@@ -98,11 +99,13 @@ class AofRewriter:
 
     def begin(self) -> None:
         """Switch to a new incremental file and fork the child. Raises OSError."""
+        self._started_ms = self._clock.monotonic_ms
         fsync = self._config.aof_rewrite_incremental_fsync
         try:
             self._file.files.claim()
-            self._older_size += self._file.size
+            size = self.size
             self._file.next_file()
+            self._older_size = size
 
             def write(chunks: Iterable[bytes]) -> None:
                 write_snapshot_file(_child_file(HOST.getpid()), chunks, incremental_fsync=fsync)
@@ -111,11 +114,12 @@ class AofRewriter:
         except OSError as error:
             log.warning("Can't rewrite append only file in background: %s", error)
             self._ok = False
+            self._failures += 1
+            self._retry_if_first()
             raise
         log.info("Background append only file rewriting started by pid %d", child.pid)
         self.active, self.scheduled = True, False
         self._count += 1
-        self._started_ms = self._clock.monotonic_ms
 
     def begin_or_schedule(self) -> bool:
         """Start a rewrite, or schedule it if a child or a transaction is running. Return False on failure."""
@@ -167,6 +171,10 @@ class AofRewriter:
         for path in (temp_path, temporary_rdb_path(child.pid)):
             with contextlib.suppress(OSError):
                 HOST.unlink(path)
+        self._retry_if_first()
+
+    def _retry_if_first(self) -> None:
+        """Start over after a rewrite has failed to create the AOF."""
         if self._file.is_waiting:
             temporary = self._file.files.temporary_increment
             log.info("Removing the temp incr aof file %s in the background", temporary.name)
@@ -176,7 +184,7 @@ class AofRewriter:
             self.scheduled = True
 
     def _install(self, temp_path: PurePath) -> None:
-        """Make the child's file the new base. On OSError, the old files stay authoritative."""
+        """Make the child's file the new base. On OSError, the old files are kept."""
         file, files = self._file, self._file.files
         is_first = file.is_waiting
         is_rdb = self._config.aof_use_rdb_preamble
@@ -225,6 +233,8 @@ class AofRewriter:
         if self._failures < FAILURES_BEFORE_DELAY:
             self._delay_minutes = self._retry_at_ms = 0
             return False
+        if self._file.is_waiting:  # This attempt leaves none, and no write is durable until it succeeds.
+            return now_ms - self._started_ms < FIRST_REWRITE_RETRY_MS
         if self._retry_at_ms:
             if now_ms < self._retry_at_ms:
                 return True

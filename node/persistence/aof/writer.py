@@ -47,6 +47,8 @@ class AofWriter:
         self._sync_target = (0, 0, b"")
         self._timestamp = 0
         self._history = self._synced_history = b""
+        self._has_stale_tail = False
+        """Whether the file may still have bytes beyond `size`, from a failed write."""
         self.size = self.synced_size = HOST.stat(self._fd).st_size
         self.offset = self.synced_offset = self._journal.offset
 
@@ -93,16 +95,22 @@ class AofWriter:
         return lines
 
     def _append(self, data: bytes) -> None:
+        self._trim()
         while data:
             written = HOST.write(self._fd, data)
             self.size += written
             data = data[written:]
 
     def _roll_back(self, size: int, offset: int, history: bytes) -> None:
-        # If this fails too, the next startup truncates the incomplete tail.
+        self.size, self.offset, self._history, self._has_stale_tail = size, offset, history, True
         with contextlib.suppress(OSError):
-            HOST.truncate(self._fd, size)
-        self.size, self.offset, self._history = size, offset, history
+            self._trim()
+
+    def _trim(self) -> None:
+        """Remove what was rolled back. Writing it again behind that would repeat or garble commands."""
+        if self._has_stale_tail:
+            HOST.truncate(self._fd, self.size)
+            self._has_stale_tail = False
 
     def begin_sync(self) -> None:
         """Start an fsync of everything written so far on the disk thread."""
@@ -132,10 +140,10 @@ class AofWriter:
         """Block until everything written so far is on disk."""
         self.wait()
         self.poll_sync()
-        if self.synced_size != self.size:
-            self.begin_sync()
-            self.wait()
-            self.poll_sync()
+        self._trim()
+        self.begin_sync()
+        self.wait()
+        self.poll_sync()
 
     def close(self) -> None:
         """Fsync and close the file in the background."""

@@ -108,8 +108,9 @@ def check_copies(world: World) -> None:
                     raise Violation("stray-key", f"{primary} has {key!r}, but not its slot")
 
 
-def find_wrong_search(world: World, node: Node) -> str | None:
-    """Compare a search with a scan of all shards."""
+def check_search(world: World, node: Node) -> str | None:
+    """Compare a search with a scan of all shards, or say why that has to be repeated."""
+    changes = [each.data.keyspace.dirty for each in world.data_nodes]
     _, *found = node.call(*SEARCH)
     expected = [
         key
@@ -117,7 +118,11 @@ def find_wrong_search(world: World, node: Node) -> str | None:
         for key in primary.call("KEYS", "document:*")
         if int(primary.call("HGET", key, "n") or 50) < 50
     ]
-    return None if sorted(found) == sorted(expected) else f"{node} finds {sorted(found)}, not {sorted(expected)}"
+    if changes != [each.data.keyspace.dirty for each in world.data_nodes]:
+        return "requests that have timed out are still arriving"
+    if sorted(found) != sorted(expected):
+        raise Violation("wrong-search", f"{node} finds {sorted(found)}, not {sorted(expected)}")
+    return None
 
 
 def check_operations(events: Iterable[Event]) -> int:

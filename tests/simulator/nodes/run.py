@@ -206,9 +206,8 @@ class Run:
         relevant = (event for event in self._history.events if not isinstance(event, Operation) or event.key in keys)
         self._undecided_keys += checks.check_operations(relevant)
 
-    def _check_search(self, node: Node) -> None:
+    def _check_search(self, node: Node) -> str | None:
         if any(window.start_s == 0 for window in self._history.select(LossWindow)):
             with suppress(NodeRefused):  # Its definition may have been lost with the keys.
                 node.call(*CREATE_INDEX)
-        if problem := checks.find_wrong_search(self._world, node):
-            raise Violation("wrong-search", problem)
+        return checks.check_search(self._world, node)

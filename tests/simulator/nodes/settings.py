@@ -101,6 +101,7 @@ class Settings:
             directives |= dict.fromkeys(["requirepass", "masterauth"], password)
         limits = {name: value for name, value in _SMALL_LIMITS.items() if rng.random() < 0.4}
         limits["persistence.snapshots.BGSAVE_RETRY_DELAY_MS"] = TIMEOUT_MS
+        limits["persistence.aof.rewrite.FIRST_REWRITE_RETRY_MS"] = TIMEOUT_MS
         return cls(topology, shards, replicas, is_sync, persistence, rng.random() < 0.5, password, directives, limits)
 
     @property
