@@ -5,16 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import cycle
 from random import Random
 
 from pyredis_cluster.admin.plan import Address, allocate_slots
 from pyredis_cluster.chaos import workloads
-from pyredis_cluster.chaos.clients import BundledClient, Client, DirectClient, Request, StandaloneClient, Words
+from pyredis_cluster.chaos.clients import BundledClient, Client, DirectClient, Request, Words
 from pyredis_cluster.chaos.history import History, Operation
 from pyredis_cluster.chaos.load import Recorder, Worker
 from pyredis_cluster.chaos.workloads import SMALL_KEY_WORKLOADS, Workload, find_tags, tag_slot
 
 from .machine.scheduler import Waitable
+from .sessions import Session, WatchingClient
 from .world import GATEWAY_PORT, World
 
 CLIENTS = 6
@@ -73,6 +75,13 @@ class Load:
             Worker(self.connect(kind, f"{kind}-{index}"), self.workloads, Random(rng.random()), 0, PIPELINE_MAX)
             for index, kind in enumerate((kinds[world.settings.topology] * CLIENTS)[:CLIENTS])
         ]
+        addresses = [node.address for node in world.data_nodes] + self._list_gateways() * 2 * world.settings.is_cluster
+        self._sessions = [
+            Session(addresses, world.access, self.tags, Random(rng.random())) for _ in range(rng.choice([0, 0, 3]))
+        ]
+
+    def _list_gateways(self) -> list[Address]:
+        return [Address(node.machine.ip, GATEWAY_PORT) for node in self._world.relays or self._world.data_nodes]
 
     def connect(self, kind: str, name: str) -> Recorder:
         world, rng = self._world, Random(self._rng.random())
@@ -86,18 +95,17 @@ class Load:
         elif kind == "direct":
             client = DirectClient(lambda: seeds, access, rng)
         else:
-            gateways = [Address(node.machine.ip, GATEWAY_PORT) for node in world.relays or nodes]
-            client = StandaloneClient(lambda: rng.choice(gateways), access)
+            choose = partial(rng.choice, self._list_gateways())
+            client = WatchingClient(choose, access, lambda: world.scheduler.sleep(rng.uniform(0, PAUSE_MAX_S)))
         return Recorder(name, client, self.history)
 
     @contextmanager
     def running(self) -> Iterator[None]:
         """Send requests during the block, and wait for the last replies after it."""
         self._is_running = True
-        processes = self._world.applications * CLIENTS
-        threads = [
-            processes[index].spawn("client", partial(self._run, each)) for index, each in enumerate(self._workers)
-        ]
+        workers: list[Worker | Session] = [*self._workers, *self._sessions]
+        placed = zip(cycle(self._world.applications), workers)
+        threads = [process.spawn("client", partial(self._run, worker)) for process, worker in placed]
         yield
         self._is_running = False
         self._wakeup.notify()
@@ -108,7 +116,7 @@ class Load:
         self._burst_until_s = self._world.scheduler.now_s + BURST_S
         self._wakeup.notify()
 
-    def _run(self, worker: Worker) -> None:
+    def _run(self, worker: Worker | Session) -> None:
         scheduler = self._world.scheduler
         while self._is_running:
             if scheduler.now_s < self._burst_until_s:
@@ -120,3 +128,5 @@ class Load:
     def close(self) -> None:
         for worker in self._workers:
             worker.recorder.client.close()
+        for session in self._sessions:
+            session.close()

@@ -49,6 +49,7 @@ class Losses:
 
     def begin_episode(self) -> None:
         self._start_s = self._world.scheduler.now_s
+        self._is_regrouped = False
         self._moved: set[int] = set()
         self._moved_by_key: set[int] = set()
         self._shards = [
@@ -68,6 +69,10 @@ class Losses:
 
     def on_migration(self, slots: Iterable[int], *, is_atomic: bool) -> None:
         (self._moved if is_atomic else self._moved_by_key).update(slots)
+
+    def on_regrouping(self) -> None:
+        """Record that nodes may change shards."""
+        self._is_regrouped = True
 
     def on_disk_replaced(self, node: Node, saved_s: float) -> None:
         self.saved_s[node] = min(saved_s, self.saved_s[node])
@@ -93,6 +98,8 @@ class Losses:
     def end_episode(self) -> Iterator[LossWindow]:
         """Yield what may have been lost. The nodes must have recovered."""
         world = self._world
+        if self._is_regrouped or any({*each.members} not in map(set, world.list_shards()) for each in self._shards):
+            self._share_faults()
         for shard in self._shards:
             if (since_s := self._find_loss(shard)) != NOTHING_LOST:
                 world.timeline.note("", f"[{shard.members} may have lost their writes since {since_s:.4f}]")
@@ -101,6 +108,16 @@ class Losses:
                     ranges = tuple((slot, slot) for slot in slots)
                     for node in world.data_nodes if slots else ():
                         yield LossWindow("faults", node.address.port, ranges, start_s, world.scheduler.now_s)
+
+    def _share_faults(self) -> None:
+        """Allow that any node may have been in any shard, with the files of another."""
+        self.saved_s = dict.fromkeys(self.saved_s, 0.0)
+        has_restarts = any(shard.on_disk_s != NOTHING_LOST for shard in self._shards)
+        has_unplanned_fault = any(shard.has_unplanned_fault for shard in self._shards)
+        for shard in self._shards:
+            shard.members += self._world.data_nodes
+            shard.faults += 2
+            shard.has_unplanned_fault, shard.on_disk_s = has_unplanned_fault, 0 if has_restarts else NOTHING_LOST
 
     def _find_loss(self, shard: _Shard) -> float:
         settings, primary = self._world.settings, shard.members[0].data

@@ -47,7 +47,8 @@ class Plan:
         while len(steps) < STEPS_MIN:
             kinds = [each for each in usable if each.is_planned] if rng.random() < 0.2 else usable
             episode, size, delay_s = next(episodes), rng.choice([1, 2, 3, 5, 8, 12]), 0.0
-            for kind in rng.choices(kinds, [weights[each] for each in kinds], k=size):
+            first, *others = rng.choices(kinds, [weights[each] for each in kinds], k=size)
+            for kind in [first, *(each for each in others if not (first.runs_alone or each.runs_alone))]:
                 delay_s += rng.uniform(0, rng.choice([0.005, 0.05, 0.5]))
                 hold_s = rng.uniform(0, rng.choice([0.02, 0.3, 1.5]))
                 steps.append(Step(len(steps), episode, kind.name, delay_s, rng.choice([0, 0, 1, 3]), hold_s))

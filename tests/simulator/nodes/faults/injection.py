@@ -26,6 +26,7 @@ class Fault:
     inject: Callable[[Injection], Steps]
     weight: float
     is_planned: bool
+    runs_alone: bool
     applies: Callable[[Settings], object]
 
 
@@ -33,13 +34,17 @@ FAULTS: dict[str, Fault] = {}
 
 
 def fault(
-    weight: float = 1, *, is_planned: bool = False, applies: Callable[[Settings], object] = lambda _: True
+    weight: float = 1,
+    *,
+    is_planned: bool = False,
+    runs_alone: bool = False,
+    applies: Callable[[Settings], object] = lambda _: True,
 ) -> Callable[[Callable[[Injection], Steps]], None]:
-    """Register a fault under the name of its function. One without weight runs only on request."""
+    """Register a fault under the name of its function."""
 
     def register(inject: Callable[[Injection], Steps]) -> None:
         name = inject.__name__.replace("_", "-")
-        FAULTS[name] = Fault(name, inject, weight, is_planned, applies)
+        FAULTS[name] = Fault(name, inject, weight, is_planned, runs_alone, applies)
 
     return register
 

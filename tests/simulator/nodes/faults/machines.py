@@ -11,7 +11,7 @@ from math import inf
 
 from ..machine.disk import Directory, File
 from ..machine.network import StreamSocket
-from ..machine.process import CALL_COST_NS, Machine
+from ..machine.process import CALL_COST_NS, MEMORY_BYTES, Machine
 from ..settings import Settings
 from ..world import DATA_DIRECTORY, Node
 from .injection import Injection, Steps, fault
@@ -107,6 +107,12 @@ def no_descriptors(run: Injection) -> Steps:
     yield
     for fd in taken if process.is_alive else ():
         process.close(fd)
+
+
+@fault(applies=lambda settings: settings.directives["maxmemory"])
+def no_memory(run: Injection) -> Steps:
+    """Exceed `maxmemory`. Only keys with a TTL are evicted, and no checked key has one."""
+    return _set(run.hit_one(run.world.data_nodes).machine, "used_memory_bytes", 2 << 30, MEMORY_BYTES)
 
 
 @fault()

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import NodeUnreachable, OperatorError
+from pyredis_cluster.gossip.model.slot_set import slots_of
 from pyredis_cluster.resharding.migrate_keys import move_slot
+from pyredis_cluster.resharding.migrate_slots import start_job
 
+from ..checks import find_unrecovered
+from ..machine.process import CALL_COST_NS
 from ..settings import Settings
 from ..world import Node
 from .injection import Injection, Steps, fault
@@ -55,6 +61,49 @@ def forced_failover(run: Injection) -> Steps:
 @fault(2, is_planned=True, applies=lambda settings: settings.topology == "sentinel")
 def sentinel_failover(run: Injection) -> Steps:
     run.hit_one(run.world.sentinels).call("SENTINEL", "FAILOVER", SERVICE_NAME)
+    yield
+
+
+@fault(3, is_planned=True, runs_alone=True, applies=lambda settings: settings.topology == "standalone")
+def coordinated_failover(run: Injection) -> Steps:
+    """Run FAILOVER there and back, because the clients know only the first node."""
+    world = run.world
+    first, second = run.hit_one(world.data_nodes[:1]), run.choose(world.data_nodes[1:2])
+
+    def hand_over(primary: Node, replica: Node) -> None:
+        primary.call("FAILOVER", "TO", replica.address.host, replica.address.port, "TIMEOUT", 5000)
+        world.wait_until("unavailable", lambda: None if primary.data.replication.link_up else f"{primary} has no link")
+        world.wait_until("unavailable", lambda: find_unrecovered(world))
+
+    hand_over(first, second)
+    yield
+    hand_over(second, first)
+
+
+# Membership
+
+
+def _can_spare_a_replica(settings: Settings) -> bool:
+    return _has_shards(settings) and settings.replicas > 0 and not settings.directives.get("min-sync-replicas")
+
+
+@fault(0.7, is_planned=True, applies=_can_spare_a_replica)
+def move_replica(run: Injection) -> Steps:
+    primary = run.choose(run.world.list_primaries())
+    replica = run.hit_one(run.world.list_replicas(), f"to {primary}")
+    run.losses.on_regrouping()
+    replica.call("CLUSTER", "REPLICATE", primary.core.myself.id)
+    yield
+
+
+@fault(0.3, is_planned=True, applies=_can_spare_a_replica)
+def drain_shard(run: Injection) -> Steps:
+    """Move all slots of a primary, which may then become a replica of the target."""
+    source, target, _ = _plan_move(run, is_atomic=True)
+    run.losses.on_migration(run.load.slots, is_atomic=True)
+    run.losses.on_regrouping()
+    with AdminConnection(source.address, run.world.access) as connection:
+        start_job(connection, [*slots_of(source.core.myself.record.slots)], target.core.myself.id)
     yield
 
 
@@ -106,7 +155,7 @@ def migrate_keys(run: Injection) -> Steps:
 
 @fault(1.5, is_planned=True, applies=lambda settings: settings.persistence != "none")
 def save(run: Injection) -> Steps:
-    command = run.rng.choice(["SAVE", "BGSAVE", "BGSAVE SCHEDULE"])
+    command = run.rng.choice(["SAVE", "BGSAVE", "BGSAVE SCHEDULE", "DEBUG RELOAD"])
     run.hit_one(run.world.data_nodes, command).call(*command.split())
     yield
 
@@ -139,6 +188,21 @@ def slow_command(run: Injection) -> Steps:
     duration_s = run.rng.choice([0.1, 0.7, 1.5])
     run.hit_one(run.world.data_nodes, f"{duration_s} s").call("DEBUG", "SLEEP", duration_s, timeout_ms=2000)
     yield
+
+
+@fault()
+def busy_script(run: Injection) -> Steps:
+    """Run a script that writes, and is slow enough for the node to serve other clients meanwhile."""
+    node = run.hit_one(run.world.list_primaries())
+    is_cluster = run.world.settings.is_cluster
+    for tag in [tag for tag in run.load.tags if not is_cluster or node.data.cluster.owns_all([tag_slot(tag)])][:1]:
+        script = "for i = 1, 10 do redis.call('INCR', KEYS[1]) for j = 1, 100000 do end end"
+        node.machine.call_cost_ns = run.rng.choice([300, 1500]) * CALL_COST_NS
+        try:
+            node.call("EVAL", script, 1, f"busy:{{{tag}}}", timeout_ms=3000)
+        finally:
+            node.machine.call_cost_ns = CALL_COST_NS
+        yield
 
 
 @fault()

@@ -52,6 +52,7 @@ class Machine:
         self.call_cost_ns = call_cost_ns
         self.uptime_ns = rng.randrange(10**10, 10**15)
         self.clock_error_ns = 0
+        self.used_memory_bytes = MEMORY_BYTES
         self.delay_s = self.loss_rate = self.lookup_s = 0.0
         self.can_start_threads = self.can_fork = self.can_resolve = True
         self.disk = Disk(Random(rng.random()), lambda: self.unix_ns(network.scheduler.now_ns) / 1e9)
@@ -401,6 +402,6 @@ class Process(Host, Waitable):
     read_thread_usage = getrusage
 
     def resident_bytes(self) -> int:
-        return MEMORY_BYTES
+        return self.machine.used_memory_bytes
 
     private_bytes = private_dirty_bytes = resident_bytes
