@@ -210,7 +210,7 @@ class _CommandReader:
             self._annotated_to = position = self._read_offset - after
             if line.startswith(HISTORY_MARK):
                 offset, _, history = line.removeprefix(HISTORY_MARK).partition(b" ")
-                self._history_mark = history, int(offset), position
+                self._history_mark = (history, int(offset[:19]), position) if offset.isdigit() else None
             elif self._history_mark is not None:
                 history, journal_offset, start = self._history_mark
                 # Annotations do not advance the journal offset.

@@ -17,6 +17,7 @@ from .load import SEARCH
 from .machine.descriptors import PipeReader, PipeWriter
 from .machine.disk import OpenFile
 from .machine.network import StreamSocket
+from .sessions import DATABASE
 from .timeline import Violation
 from .world import Node, World
 
@@ -102,9 +103,11 @@ def check_copies(world: World) -> None:
             if (found := fingerprint(replica)) != expected:
                 key = next(key for key in expected | found if found.get(key) != expected.get(key))
                 raise Violation("diverged", f"{key} is {found.get(key)} on {replica}, {expected.get(key)} on {primary}")
-        for database in filter(None, primary.data.keyspace.databases) if world.settings.is_cluster else ():
+        for database in filter(None, primary.data.keyspace.databases):
             for key in database.keys():  # noqa: SIM118 - not a dict
-                if not primary.data.cluster.is_ours(database.slot_of(key)):
+                if key.startswith(b"forbidden:") or key.startswith(b"session:") != (database.index == DATABASE):
+                    raise Violation("wrong-identity", f"{primary} has {key!r} in database {database.index}")
+                if world.settings.is_cluster and not primary.data.cluster.is_ours(database.slot_of(key)):
                     raise Violation("stray-key", f"{primary} has {key!r}, but not its slot")
 
 
@@ -147,7 +150,9 @@ def find_leak(world: World) -> str | None:
             "children": [*process.children],
             "threads": [name for name, count in threads.items() if count > 1],
             "open files": [path for path in files if not path.endswith(".lock") or files.count(path) > 1][1:],
-            "pipes": [each for each in descriptions if isinstance(each, PipeReader | PipeWriter)][PIPE_ENDS_MAX:],
+            "pipes": [type(each).__name__ for each in descriptions if isinstance(each, PipeReader | PipeWriter)][
+                PIPE_ENDS_MAX:
+            ],
             "sockets": [each.address for each in descriptions if isinstance(each, StreamSocket) and each.is_dead],
             "clients": [c.id for c in node.server.clients.values() if c.connection and c.connection.closed],
             "temporary files": [

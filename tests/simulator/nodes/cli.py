@@ -6,8 +6,10 @@ import argparse
 import os
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 
 from ..shrinking import shrink
+from .bugs import BUGS
 from .faults import FAULTS
 from .isolation import prepare, run_all, run_one
 from .plan import Plan
@@ -28,6 +30,8 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("seeds", type=_parse_numbers, help="for example 7, 0-99 or 3,8")
     parser.add_argument("--jobs", type=int, default=1, help="how many seeds run at a time")
     parser.add_argument("--fault", action="append", default=[], choices=FAULTS, help="make this fault frequent")
+    parser.add_argument("--bug", choices=BUGS, metavar="NAME", help="insert this deliberate bug from bugs.py")
+    parser.add_argument("--find", choices=BUGS, metavar="NAME", help="succeed once a seed fails only with this bug")
     parser.add_argument("--only", type=_parse_numbers, help="inject only the faults with these numbers")
     parser.add_argument("--timeline", action="store_true", help="print each whole timeline, and reduce nothing")
     parser.add_argument("--keep-going", action="store_true", help="run all seeds, and reduce no failure")
@@ -50,6 +54,7 @@ def _reduce(plan: Plan, result: Result) -> tuple[Plan, Result]:
 
 def _report_failure(plan: Plan, result: Result, options: argparse.Namespace) -> None:
     command = " ".join([PROGRAM, str(plan.seed), "--timeline", *(f"--fault {name}" for name in options.fault)])
+    command += f" --bug {plan.bug}" if plan.bug else ""
     print(f"Replay: {command}\nReducing {len(plan.steps)} faults...", flush=True)
     plan, result = _reduce(plan, result)
     print(*result.timeline[-TIMELINE_LINES_MAX:], result.violation, sep="\n")
@@ -57,10 +62,24 @@ def _report_failure(plan: Plan, result: Result, options: argparse.Namespace) -> 
     print(f"Replay: {command} --only={','.join(str(step.number) for step in plan.steps)}")
 
 
+def _find_bug(name: str, seeds: Sequence[int]) -> bool:
+    bug = BUGS[name]
+    bug.compile()
+    plans = (Plan.choose(seed, bug.faults.split()) for seed in seeds)
+    for runs, plan in enumerate((plan for plan in plans if bug.applies(plan.settings)), start=1):
+        if (result := run_one(replace(plan, bug=name))).violation and not run_one(plan).violation:
+            print(f"{name}: found in run {runs}, by seed {plan.seed}: {result.violation.splitlines()[0]}")
+            return True
+    print(f"{name}: not found")
+    return False
+
+
 def main() -> int:
     options = _parse_arguments()
     prepare()
-    plans = (Plan.choose(seed, options.fault) for seed in options.seeds)
+    if options.find:
+        return int(not _find_bug(options.find, options.seeds))
+    plans = (replace(Plan.choose(seed, options.fault), bug=options.bug) for seed in options.seeds)
     plans = (plan if options.only is None else plan.keep(options.only) for plan in plans)
     totals = Counter[str]()
     for plan, result in run_all(plans, options.jobs):

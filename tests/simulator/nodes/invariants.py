@@ -5,7 +5,7 @@ from __future__ import annotations
 from pyredis_cluster.gossip.model.messages import TAG_BYTES, Kind, decode
 from pyredis_cluster.gossip.model.nodes_conf import load
 
-from .machine.disk import File
+from .machine.disk import Directory, File
 from .machine.network import Address
 from .world import DATA_DIRECTORY, Node, World
 
@@ -38,7 +38,8 @@ class ElectionAudit:
     def _check_vote(self, node: Node, candidate: Address, epoch: int) -> None:
         if self._votes.setdefault((node.core.myself.id, epoch), candidate) != candidate:
             self._fail("second-vote", f"{node} votes again in epoch {epoch}")
-        file = node.machine.disk.find(f"{DATA_DIRECTORY}/nodes.conf")
-        assert isinstance(file, File)
-        if not file.synced or load(file.synced.decode()).last_vote_epoch < epoch:
+        directory = node.machine.disk.find(DATA_DIRECTORY)
+        assert isinstance(directory, Directory)
+        file = directory.synced_entries.get("nodes.conf")
+        if not isinstance(file, File) or not file.synced or load(file.synced.decode()).last_vote_epoch < epoch:
             self._fail("unsaved-vote", f"{node} votes in epoch {epoch} before that is on disk")

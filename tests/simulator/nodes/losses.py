@@ -4,7 +4,8 @@ An episode starts with all copies equal. Afterwards a shard may have gone back:
 
 - nowhere, if its primary has served throughout;
 - to the start of the episode, if an unplanned fault has hit it in async mode;
-- to what a restarted member had on disk, unless that was the shard's only fault and another copy could take over.
+- to what a restarted member had on disk, unless that was the shard's only fault and another copy could take over,
+  or `min-sync-replicas` had put each write on a member that kept it.
 
 So nothing may ever be lost in sync mode with `appendfsync always`, short of a replaced disk and a second fault.
 """
@@ -12,7 +13,7 @@ So nothing may ever be lost in sync mode with `appendfsync always`, short of a r
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 
 from pyredis_cluster.chaos.history import LossWindow
@@ -29,8 +30,8 @@ class _Shard:
     slots: set[int]
     faults: int = 0
     has_unplanned_fault: bool = False
-    on_disk_s: float = NOTHING_LOST
-    """Every restarted member came back with the writes that were acknowledged before this time."""
+    restarted: dict[Node, float] = field(default_factory=dict)
+    """The members that may have lost writes, but none that was acknowledged before this time."""
 
 
 class Losses:
@@ -50,6 +51,7 @@ class Losses:
     def begin_episode(self) -> None:
         self._start_s = self._world.scheduler.now_s
         self._is_regrouped = False
+        self._killed: list[Node] = []
         self._moved: set[int] = set()
         self._moved_by_key: set[int] = set()
         self._shards = [
@@ -62,7 +64,7 @@ class Losses:
         return {slot for slot in self._slots if not is_cluster or primary.data.cluster.owns_all([slot])}
 
     def on_fault(self, nodes: Iterable[Node], *, is_planned: bool) -> None:
-        affected = {*nodes}
+        affected = {*nodes} if not is_planned else set()  # A planned one counts only if a node exits.
         for shard in self._shards:
             shard.faults += len(affected.intersection([*shard.members, *self._world.sentinels]))
             shard.has_unplanned_fault |= bool(shard.faults) and not is_planned
@@ -79,8 +81,14 @@ class Losses:
         self._fall_back_to_disk(node)
 
     def _on_exit(self, node: Node, status: int) -> None:
+        for shard in self._shards:
+            shard.faults += status == 0 and node in shard.members
         if node in self.saved_s and node.is_ready and not self._has_everything_on_disk(node, status):
-            self._fall_back_to_disk(node)
+            aof = node.data.append_only
+            if self._world.settings.persistence == "no" and aof.is_on and not node.may_exit:
+                self._killed.append(node)  # The kernel still has its writes.
+            else:
+                self._fall_back_to_disk(node)
 
     def _has_everything_on_disk(self, node: Node, status: int) -> bool:
         settings, aof = self._world.settings, node.data.append_only
@@ -93,11 +101,14 @@ class Losses:
     def _fall_back_to_disk(self, node: Node) -> None:
         for shard in self._shards:
             if node in (shard.members[:1] if self._world.settings.topology == "standalone" else shard.members):
-                shard.on_disk_s = min(shard.on_disk_s, self.saved_s[node])
+                shard.restarted[node] = self.saved_s[node]
 
     def end_episode(self) -> Iterator[LossWindow]:
         """Yield what may have been lost. The nodes must have recovered."""
         world = self._world
+        for node in self._killed:
+            if node.machine.power_cut_s >= self._start_s:
+                self._fall_back_to_disk(node)
         if self._is_regrouped or any({*each.members} not in map(set, world.list_shards()) for each in self._shards):
             self._share_faults()
         for shard in self._shards:
@@ -112,21 +123,24 @@ class Losses:
     def _share_faults(self) -> None:
         """Allow that any node may have been in any shard, with the files of another."""
         self.saved_s = dict.fromkeys(self.saved_s, 0.0)
-        has_restarts = any(shard.on_disk_s != NOTHING_LOST for shard in self._shards)
+        restarted = {node: 0.0 for shard in self._shards for node in shard.restarted}
         has_unplanned_fault = any(shard.has_unplanned_fault for shard in self._shards)
         for shard in self._shards:
             shard.members += self._world.data_nodes
             shard.faults += 2
-            shard.has_unplanned_fault, shard.on_disk_s = has_unplanned_fault, 0 if has_restarts else NOTHING_LOST
+            shard.has_unplanned_fault, shard.restarted = has_unplanned_fault, restarted
 
     def _find_loss(self, shard: _Shard) -> float:
         settings, primary = self._world.settings, shard.members[0].data
         if not primary.state.is_replica and primary.replication.identity.replid == shard.replid:
             # Sentinel may still have promoted another node for a while.
             return self._start_s if self._world.sentinels and shard.has_unplanned_fault else NOTHING_LOST
+        on_disk_s = min(shard.restarted.values(), default=NOTHING_LOST)
         if settings.topology == "standalone" or len(shard.members) == 1:
-            return shard.on_disk_s
+            return on_disk_s
+        if settings.directives.get("min-sync-replicas") and len(shard.restarted) < 2:
+            return NOTHING_LOST
         # Under Sentinel, a restarted primary serves at once.
-        is_unplanned = shard.has_unplanned_fault or (not settings.is_cluster and shard.on_disk_s != NOTHING_LOST)
+        is_unplanned = shard.has_unplanned_fault or (not settings.is_cluster and shard.restarted)
         tail_s = self._start_s if is_unplanned and not settings.is_sync else NOTHING_LOST
-        return min(tail_s, shard.on_disk_s) if shard.faults > 1 else tail_s
+        return min(tail_s, on_disk_s) if shard.faults > 1 else tail_s

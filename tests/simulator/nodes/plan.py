@@ -34,6 +34,7 @@ class Plan:
     seed: int
     settings: Settings
     steps: tuple[Step, ...]
+    bug: str | None = None
 
     @classmethod
     def choose(cls, seed: int, required: Collection[str] = ()) -> Self:

@@ -20,6 +20,7 @@ from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.resharding.fix import fix_slots
 
 from . import checks
+from .bugs import BUGS
 from .faults import FAULTS, Injection
 from .invariants import ElectionAudit
 from .load import BURST_S, CREATE_INDEX, Load
@@ -64,6 +65,8 @@ class Run:
         self._plan = plan
         self._world = world = World(plan.seed, plan.settings)
         plan.settings.apply_limits()
+        if plan.bug:
+            BUGS[plan.bug].insert()
         seed_trio(plan.seed)
         simulate_stdlib(world.scheduler, world.create_rng("stdlib"))
         world.network.on_datagram.append(ElectionAudit(world).on_datagram)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from itertools import count
 from random import Random
 from typing import Any
@@ -15,13 +16,14 @@ from pyredis_cluster.client.protocol.resp import PushNotification
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.errors import OperatorError
 
+from .settings import PASSWORD, SESSION_USER
 from .timeline import Violation
 
 DATABASE = 1
 """The sessions' own. If a node lost track of a SELECT, their FLUSHDB would delete the keys that are checked."""
 _LIBRARY = "#!lua name=counter\nredis.register_function('bump', function(keys) return redis.call('INCR', keys[1]) end)"
 _SCRIPT = "return redis.call('INCR', KEYS[1])"
-# K and L are keys or channels, mostly in different slots, and N is a new number.
+# K and L are keys or channels, mostly in different slots, F is a forbidden key, and N is a new number.
 _COMMANDS = (
     "SET K N, SET K N PX 50, INCR K, GET K, MGET K L, MSET K N L N, DEL K L, EXISTS K L, RENAME K L, COPY K L, "
     "SCAN 0, KEYS *, DBSIZE, RANDOMKEY, FLUSHDB, WAIT 1 20, WAITAOF 0 1 20, BLPOP K 0.05, XREAD BLOCK 20 STREAMS K $, "
@@ -29,6 +31,7 @@ _COMMANDS = (
     "SCRIPT LOAD LUA, EVAL LUA 1 K, FUNCTION LOAD REPLACE LIBRARY, FCALL bump 1 K, FUNCTION LIST, SCRIPT EXISTS 0, "
     "SUBSCRIBE K, SSUBSCRIBE K, PSUBSCRIBE __key*, UNSUBSCRIBE, SUNSUBSCRIBE K, PUBLISH K N, SPUBLISH K N, "
     "PUBSUB NUMSUB K, CLIENT TRACKING on, CLIENT TRACKING off, CLIENT SETNAME N, CLIENT NO-TOUCH on, READONLY, "
+    "SET F N, MSET K N F N, MULTI; INCR F; EXEC, EVAL LUA 1 F, "
     "INFO keyspace, CONFIG GET save, CONFIG SET notify-keyspace-events KA, ACL WHOAMI, ROLE, CLUSTER SHARDS"
 )
 _numbers = count()
@@ -40,7 +43,7 @@ class Session:
     def __init__(self, addresses: Sequence[Address], access: Access, tags: Sequence[str], rng: Random) -> None:
         self.rng = rng
         self._addresses = addresses
-        self._access = access
+        self._access = replace(access, username=SESSION_USER, password=PASSWORD)
         self._tags = tags
         self._connection: Connection | None = None
         self._messages: set[bytes] = set()
@@ -61,7 +64,7 @@ class Session:
         rng, token = self.rng, b"token %d" % next(_numbers)
         lines = "; ".join(rng.choices(_COMMANDS.split(", "), k=rng.randint(1, 4))).split("; ")
         values = {name: f"session:{{{rng.choice(self._tags)}}}:{name}" for name in "KL"}
-        values |= {"LUA": _SCRIPT, "LIBRARY": _LIBRARY}
+        values |= {"LUA": _SCRIPT, "LIBRARY": _LIBRARY, "F": f"forbidden:{{{rng.choice(self._tags)}}}"}
         for line in lines:
             connection.send(*(next(_numbers) if word == "N" else values.get(word, word) for word in line.split()))
         if rng.random() < 0.05:

@@ -14,6 +14,7 @@ Persistence = Literal["none", "rdb", "no", "everysec", "always"]
 TIMEOUT_MS = 500
 """When a silent node counts as failed. A longer time would only add idle work."""
 PASSWORD = "secret"
+SESSION_USER = "session"
 
 _DIRECTIVES: dict[str, list[object]] = {
     "aof-timestamp-enabled": ["no", "yes"],
@@ -21,10 +22,8 @@ _DIRECTIVES: dict[str, list[object]] = {
     "auto-aof-rewrite-min-size": ["4kb", "64mb"],
     "busy-reply-threshold": [20, 5000],
     "cluster-require-full-coverage": ["no", "no", "yes"],
-    "cluster-databases": [2],
     "cluster-secret": ['""', "0123456789abcdef0123456789abcdef"],
     "cluster-unsharded-databases": ['""', 1],
-    "databases": [2],
     "maxmemory": [0, "1gb"],
     "maxmemory-policy": ["noeviction", "volatile-random", "volatile-lru"],
     "hash-max-listpack-entries": [2, 128],
@@ -33,7 +32,10 @@ _DIRECTIVES: dict[str, list[object]] = {
     "repl-diskless-sync": ["yes", "no"],
     "zset-max-listpack-entries": [2, 128],
 }
-_SHORT_TIMES = {
+_COMMON_DIRECTIVES = {
+    "cluster-databases": 2,
+    "databases": 2,
+    "user": f"{SESSION_USER} on >{PASSWORD} ~session:* &* +@all",
     "cluster-busy-timeout": 2 * TIMEOUT_MS,
     "cluster-node-timeout": TIMEOUT_MS,
     "gateway-retry-ms": TIMEOUT_MS,
@@ -97,7 +99,7 @@ class Settings:
         )
         is_sync = topology == "cluster" and rng.random() < 0.5
         [persistence] = rng.choices(modes, [1, 3, 1, 2, 8 if is_sync else 3])
-        directives = {name: rng.choice(values) for name, values in _DIRECTIVES.items()} | _SHORT_TIMES
+        directives = {name: rng.choice(values) for name, values in _DIRECTIVES.items()} | _COMMON_DIRECTIVES
         directives["save"] = rng.choice(["1 1", "3600 1"]) if persistence == "rdb" else '""'
         if persistence not in ("none", "rdb"):
             directives |= {"appendonly": "yes", "appendfsync": persistence, "save": rng.choice(['""', '""', "2 1"])}

@@ -34,8 +34,8 @@ DATA_DIRECTORY = "/data"
 GATEWAY_PORT = 6379
 RESTART_DELAY_S = 0.4
 """When the supervisor starts a node that has exited by itself."""
-RECOVERY_TIMEOUT_S = 90.0
-"""It allows for the minute by which failed AOF rewrites delay the next."""
+RECOVERY_TIMEOUT_S = 20.0
+"""Twice the longest fixed timeouts of a node, such as that for a silent migration target."""
 _SENTINEL_TIMING = {
     "info-period": 1000,
     "ping-period": 200,

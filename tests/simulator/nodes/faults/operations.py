@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from pyredis_cluster.admin.connections import AdminConnection
+from pyredis_cluster.admin.membership import add_node, forget_node, prepare_node
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.workloads import tag_slot
@@ -12,6 +13,7 @@ from pyredis_cluster.errors import NodeUnreachable, OperatorError
 from pyredis_cluster.gossip.model.slot_set import slots_of
 from pyredis_cluster.resharding.migrate_keys import move_slot
 from pyredis_cluster.resharding.migrate_slots import start_job
+from pyredis_cluster.resharding.reshard import Goal, Resharder
 
 from ..checks import find_unrecovered
 from ..machine.process import CALL_COST_NS
@@ -96,6 +98,20 @@ def move_replica(run: Injection) -> Steps:
     yield
 
 
+@fault(2, is_planned=True, runs_alone=True, applies=_can_spare_a_replica)
+def rejoin(run: Injection) -> Steps:
+    """Run `del-node` and `add-node` on a replica."""
+    world = run.world
+    node, primary = run.hit_one(world.list_replicas()), run.choose(world.list_primaries())
+    run.losses.on_regrouping()
+    with read_topology([primary.address], world.access) as topology:
+        forget_node(topology, node.core.myself.id)
+    yield
+    with read_topology([primary.address], world.access) as topology, AdminConnection(node.address, world.access) as new:
+        prepare_node(topology, new, topology.members[primary.core.myself.id])
+        add_node(topology, new, topology.members[primary.core.myself.id])
+
+
 @fault(0.3, is_planned=True, applies=_can_spare_a_replica)
 def drain_shard(run: Injection) -> Steps:
     """Move all slots of a primary, which may then become a replica of the target."""
@@ -128,6 +144,16 @@ def migrate_slots(run: Injection) -> Steps:
     yield
     if run.rng.random() < 0.2:
         source.call("CLUSTER", "CANCELSLOTMIGRATIONS")
+
+
+@fault(0.5, is_planned=True, applies=_has_shards)
+def reshard(run: Injection) -> Steps:
+    """Run the tool, which retries through failovers."""
+    _, target, slot = _plan_move(run, is_atomic=True)
+    shard = next(members for members in run.world.list_shards() if target in members)
+    goal = Goal(frozenset(node.core.myself.id for node in shard), (slot,))
+    Resharder([node.address for node in run.world.data_nodes], run.world.access, [goal], lambda _: None).run()
+    yield
 
 
 @fault(1.5, is_planned=True, applies=_has_shards)

@@ -53,6 +53,10 @@ class Directory:
     def entries(self) -> dict[str, File | Directory]:
         return self._versions[-1]
 
+    @property
+    def synced_entries(self) -> dict[str, File | Directory]:
+        return self._versions[0]
+
     def change(self, changes: dict[str, File | Directory | None]) -> None:
         self._versions.append({name: inode for name, inode in (self.entries | changes).items() if inode is not None})
 

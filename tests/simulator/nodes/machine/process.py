@@ -49,6 +49,7 @@ class Machine:
         self.ip = ip
         self.rng = rng
         self.is_on = True
+        self.power_cut_s = -inf
         self.call_cost_ns = call_cost_ns
         self.uptime_ns = rng.randrange(10**10, 10**15)
         self.clock_error_ns = 0
@@ -64,7 +65,7 @@ class Machine:
 
     def cut_power(self) -> None:
         """End all processes without a word to their peers, and lose what was not synced."""
-        self.is_on = False
+        self.is_on, self.power_cut_s = False, self.network.scheduler.now_s
         for process in [*self.processes.values()]:
             process.terminate(signal.SIGKILL)
         self.disk.root.lose_power(self.disk.rng)

@@ -1,0 +1,185 @@
+"""Deliberate bugs, which show that random seeds can fail. Several were real."""
+
+from __future__ import annotations
+
+import inspect
+import textwrap
+from collections.abc import Callable
+from pkgutil import resolve_name
+from types import CodeType
+from typing import Any, NamedTuple
+
+from .settings import Settings
+
+
+class Bug(NamedTuple):
+    """An edit to one function of node/.
+
+    Attributes:
+        applies: Selects the seeds whose configuration runs that code.
+        faults: The kinds that the search makes frequent. Their times, victims and order stay random.
+    """
+
+    function: str
+    old: str
+    new: str
+    applies: Callable[[Settings], object]
+    faults: str = ""
+
+    def compile(self) -> tuple[Any, CodeType]:
+        """Return the function and its edited code, or raise LookupError if the edit no longer fits."""
+        function = resolve_name(f"pyredis_cluster.node.{self.function}")
+        source = inspect.getsource(function)
+        if source.count(self.old) != 1:
+            raise LookupError(f"{self.function} must contain {self.old!r} exactly once")
+        module = compile(textwrap.dedent(source.replace(self.old, self.new)), self.function, "exec")
+        return function, next(each for each in module.co_consts if getattr(each, "co_name", "") == function.__name__)
+
+    def insert(self) -> None:
+        function, code = self.compile()
+        function.__code__ = code
+
+
+def _syncs_alone(settings: Settings) -> bool:
+    return settings.persistence == "always" and (settings.topology == "standalone" or not settings.replicas)
+
+
+def _has_shards(settings: Settings) -> bool:
+    return settings.shards > 1
+
+
+def _has_replicas(settings: Settings) -> bool:
+    return settings.replicas > 0
+
+
+BUGS = {
+    # Files
+    "skipped-fsync": Bug(
+        "persistence.aof.writer:AofWriter.begin_sync", "partial(HOST.sync_data, self._fd)", "int", _syncs_alone
+    ),
+    "unsynced-manifest": Bug(
+        "persistence.aof.directory:AofFiles.put", "sync_path(self.directory)", "pass", _syncs_alone, "power-cut"
+    ),
+    "torn-nodes-conf": Bug(
+        "host.files:write_atomically", "HOST.sync_file(fd)", "durable and HOST.sync_file(fd)", _has_shards
+    ),
+    "unsaved-vote": Bug("cluster.bus:Bus._persist", "effect.durable", "False", _has_shards),
+    "stale-aof": Bug(
+        "server.startup:Loader._compare_files",
+        "find_latest(files, rdb_path)",
+        "Latest.EITHER",
+        lambda settings: settings.has_aof and settings.topology == "standalone",
+        "pause-aof",
+    ),
+    "aof-repeats-a-write": Bug(
+        "persistence.aof.writer:AofWriter._append",
+        "self._trim()",
+        "self._has_stale_tail = False",
+        _syncs_alone,
+        "failing-disk",
+    ),
+    "torn-transaction-kept": Bug(
+        "persistence.aof.load:AofLoad._handle_truncation",
+        "HOST.truncate(path, valid_size)",
+        "HOST.truncate(path, commands.end)",
+        lambda settings: settings.persistence == "no" and settings.topology == "standalone",
+        "power-cut",
+    ),
+    "first-rewrite-not-retried": Bug(
+        "persistence.aof.rewrite:AofRewriter.begin",
+        "self._retry_if_first()",
+        "pass",
+        lambda settings: settings.has_aof and settings.replicas and settings.topology == "standalone",
+        "no-forks empty-disk",
+    ),
+    # The commit barrier
+    "reply-before-fsync": Bug(
+        "networking.reactor:Reactor._flush",
+        "self._before_send()",
+        "self.flush_all([*self._pending]); self._before_send()",
+        _syncs_alone,
+        "power-cut",
+    ),
+    "reply-before-replication": Bug(
+        "cluster.held_output:HeldOutput.update_commit",
+        "self._leadership.followers.acknowledged_offset(self._journal.offset)",
+        "self._journal.offset",
+        lambda settings: settings.is_sync and settings.replicas and settings.persistence == "always",
+    ),
+    "reply-despite-disk-error": Bug(
+        "persistence.aof.manager:AppendOnlyFile._on_write_error",
+        'close_unanswered(self.clients, "AOF write failed")',
+        "pass",
+        _syncs_alone,
+        "full-disk crash",
+    ),
+    # Replication
+    "partial-sync-skips-a-byte": Bug(
+        "replication.replica_link:ReplicaLink.resume", "next_offset = offset", "next_offset = offset + 1", _has_replicas
+    ),
+    "partial-sync-of-another-history": Bug(
+        "replication.identity:Identity.shares_history",
+        " and offset <= self.second_offset",
+        "",
+        lambda settings: settings.replicas and not settings.is_sync,
+    ),
+    "aof-kept-after-full-sync": Bug(
+        "persistence.aof.manager:AppendOnlyFile.data_replaced",
+        "self.state is not State.OFF",
+        "False",
+        lambda settings: settings.has_aof and settings.replicas,
+    ),
+    "failover-without-pause": Bug(
+        "cluster.bus:Bus._pause_writes",
+        "self.blocking.pause(PausePurpose.FAILOVER, until_ms, writes_only=True)",
+        "pass",
+        lambda settings: settings.is_cluster and settings.replicas and not settings.is_sync,
+        "failover",
+    ),
+    # Slot migration
+    "reshard-loses-saved-keys": Bug(
+        "cluster.migration.outgoing:OutgoingMigration._save_on_target",
+        "self._migrations.is_shard_persistent",
+        "False",
+        lambda settings: _has_shards(settings) and settings.persistence == "rdb" and not settings.replicas,
+        "migrate-slots crash",
+    ),
+    "handoff-without-pause": Bug(
+        "cluster.migration.migrations:Migrations.pause_writes",
+        "self.blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)",
+        "pass",
+        _has_shards,
+    ),
+    "failed-import-not-purged": Bug(
+        "cluster.migration.migrations:Migrations._on_incoming_end",
+        "self.purge.add(ended.job.slots)",
+        "pass",
+        _has_shards,
+    ),
+    "setslot-during-a-job": Bug(
+        "cluster.migration.migrations:Migrations.require_no_job",
+        "set(slots)",
+        "set(slots if isinstance(slots, tuple) else ())",
+        lambda settings: _has_shards(settings) and not settings.is_sync,
+        "migrate-keys migrate-slots",
+    ),
+    # The gateway
+    "gateway-repeats-a-write": Bug(
+        "cluster.gateway.forwarder:Forwarder.send", "not is_repeatable or ", "", _has_shards, "reset-connections"
+    ),
+    # Resources
+    "dns-leak": Bug(
+        "networking.resolver:Resolver.start",
+        "self._lookups.append(lookup := Lookup(hostname, port))",
+        "self._lookups.append(lookup := object.__new__(Lookup)); lookup.__init__(hostname, port)",
+        lambda settings: settings.uses_hostnames and settings.replicas and settings.topology == "standalone",
+        "no-descriptors no-threads reset-connections",
+    ),
+    "failed-fork-leaks-a-pipe": Bug(
+        "persistence.fork:fork",
+        "HOST.close(read_fd)",
+        "pass",
+        lambda settings: settings.persistence == "rdb",
+        "no-forks",
+    ),
+}
