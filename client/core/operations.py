@@ -61,6 +61,7 @@ ROUND_REQUESTS_MAX: Final = 10_000
 REFRESH_TIMEOUT_MS: Final = 1000.0
 # No further node is tried after this long, because the request that needs the slot map has its own deadline.
 REFRESH_TOTAL_MS: Final = 3000.0
+_UNKNOWN_COMMAND = CommandSpec()
 LEARNED_COMMANDS_MAX: Final = 1024
 
 CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
@@ -215,7 +216,11 @@ class Operations:
                     key = yield from _ask_first_key(args, self.ask)
                 elif spec.keys is Keys.CHANNEL and len(args) > 1:
                     key = args[1]
-            return Plan(command, [self._single_request(args, spec, None if key is None else key_slot(key))])
+            request = self._single_request(args, spec, None if key is None else key_slot(key))
+            # If the lookup has failed, only a redirect finds the keys, and later commands must not overtake that.
+            return Plan(
+                command, [request], is_barrier=key is None and (spec is _UNKNOWN_COMMAND or spec.keys is Keys.ASK)
+            )
         if spec.target is Target.SPLIT:
             return self._split(command, spec)
         return self._broadcast(command, spec)
@@ -311,7 +316,7 @@ class Operations:
         table = table_from_info(name, reply[0]) if isinstance(reply, list) and reply else {}
         if len(self._learned) < LEARNED_COMMANDS_MAX:
             self._learned.update(table)
-        return find_spec(args, table) or CommandSpec()
+        return find_spec(args, table) or _UNKNOWN_COMMAND
 
     def ask(self, payload: bytes) -> Operation[Any]:
         """Send a command that changes nothing to any primary, and return its reply or ClientError."""
