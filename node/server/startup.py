@@ -201,6 +201,8 @@ class Loader:
 
     def reload(self, *, save: bool = True, flush: bool = True, merge: bool = False) -> bool:
         """Save, flush and load the dataset (DEBUG RELOAD). Return whether that succeeded."""
+        if save and not self.append_only.rewriting.active:
+            self.persistence.kill_child()  # Its older snapshot could replace the file before that is loaded.
         if save and not self.persistence.save():
             return False
         changes = self.persistence.changes
