@@ -1,25 +1,28 @@
 """Describe this node's copy of its shard to the other nodes, and all copies to `rule.choose`.
 
-This is where the durability modes differ. With an in-sync set, its members are required, and those that have not
-restarted are intact. Without one, a failed primary is required, and so is every replica until a deadline. A replica is
-then intact if it has recently followed the primary.
+This is where the durability modes differ. Each has a section that says which copies are intact and which are required.
+A shard in sync mode follows the async policy until it has an in-sync set.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
+from dataclasses import replace
 
 from ..model.config import ClusterConfig
 from ..model.interfaces import LocalReplication, Rng
 from ..model.member import NEVER, ClusterNode
 from ..model.messages import Kind
 from ..model.position import CAN_LEAD, INTACT, LEADING, LOADING, NO_DATA, UNHEALTHY, CopyStatus, Position, shard_tag
+from ..model.sync_set import SyncSet
 from ..model.view import ClusterView
 from ..state.broadcast import EAGER_ALL_MAX
 from ..state.clock import Clock
 from ..state.outbox import Outbox
 from ..state.registry import Registry
 from .rule import Copy
+
+_Reports = dict[ClusterNode, Copy]
 
 
 class Copies:
@@ -72,18 +75,7 @@ class Copies:
         return is_willing and not self._myself.is_learner and not self.is_shutting_down
 
     def _is_intact(self) -> bool:
-        config, primary = self._config, self._view.my_primary()
-        if self._registry.set_of(self._myself) is not None:
-            return self._registry.is_intact()
-        if primary is None:
-            return False
-        if not config.replica_validity_factor:
-            return primary.failed or self.synced_at_ms != NEVER
-        age_ms = self._replication.age_ms()
-        if self._replication.in_sync():
-            age_ms = min(age_ms, self._clock.now_ms - primary.busy_at_ms)  # A busy primary sends nothing on the link.
-        limit_ms = config.repl_ping_replica_period_ms + config.node_timeout_ms * (config.replica_validity_factor + 1)
-        return self.synced_at_ms != NEVER and age_ms <= limit_ms
+        return self._registry.is_intact() if self._registry.set_of(self._myself) else self._has_followed_recently()
 
     def is_redundant(self) -> bool:
         """Return whether this copy's writes are known to be on its primary, or on the target of its last slots."""
@@ -138,10 +130,8 @@ class Copies:
         known = self._registry.set_of(primary)
         nodes = self._view.member_index.shard(primary.record.shard_id)
         if known is not None:
-            nodes = [
-                *nodes,
-                *(self._view.nodes[node_id] for node_id, _ in known.members if node_id in self._view.nodes),
-            ]
+            listed = [self._view.nodes[node_id] for node_id, _ in known.members if node_id in self._view.nodes]
+            nodes = [*nodes, *listed]
         else:
             nodes = [node for node in nodes if not _is_rival(self._view.nodes.get(node.primary_id, node), primary)]
         return [*dict.fromkeys([primary, *self._view.member_index.replicas_of(primary.id), *nodes])]
@@ -165,58 +155,98 @@ class Copies:
 
     def after_failure(self, primary: ClusterNode) -> list[Copy]:
         """Return the copies as a replica of the failed `primary` sees them."""
-        known = self._registry.set_of(primary)
-        copies = []
-        for node in self.holders(primary):
-            copy = Copy(node.id, None) if node is primary else self.describe(node, primary)
-            copy.can_lead &= node.primary_id == primary.id and not node.failed
-            if known is not None:
-                copy.is_required = known.lists(node.id)
-                copy.can_lead &= copy.is_required
-            else:
-                copy.is_required = node is primary
-                copy.is_intact &= node is self._myself or node.copy_at_ms >= primary.failed_at_ms
-            copies.append(copy)
-        return copies if known is not None else self._mark_intact_by_position(copies, primary)
+        reports = {node: self.describe(node, primary) for node in self.holders(primary)}
+        reports[primary] = Copy(primary.id, None)  # It may have written more since its last report.
+        if (known := self._registry.set_of(primary)) is not None:
+            return list(self._sync_after_failure(reports, primary, known))
+        return list(self._async_after_failure(reports, primary))
 
     def before_leading(self, asked_at_ms: float, promised: Container[str]) -> list[Copy]:
-        """Return the copies as this primary sees them, which has been asking for an epoch since `asked_at_ms`.
+        """Return the copies as this primary sees them, which has been asking for an epoch since `asked_at_ms`."""
+        reports = {node: self.describe(node, self._myself) for node in self.holders(self._myself)}
+        if (known := self._registry.set_of(self._myself)) is not None:
+            return list(self._sync_before_leading(reports, asked_at_ms, known, promised))
+        return list(self._async_before_leading(reports, asked_at_ms))
 
-        A member of the in-sync set counts as reported only once it has `promised` to support no earlier leader.
-        """
-        myself = self._myself
-        known = self._registry.set_of(myself)
-        copies = []
-        for node in self.holders(myself):
-            copy = self.describe(node, myself)
-            is_in_time = self._clock.now_ms < max(asked_at_ms, node.heard_at_ms) + self._config.rejoin_delay_ms
-            copy.is_expected = is_in_time and not node.is_down
-            copy.is_required = is_in_time or node is myself
-            if known is None:
-                # Silence is no reason to give up what may be the only copy, until a majority has marked it FAIL.
-                copy.is_required |= not node.failed and (copy.position is not None or not self.offset_of(myself))
-            elif not known.lists(node.id):
-                copy.is_intact = False
-                # Replicas leave the set when the whole shard shuts down, and may have what this node has lost since.
-                copy.is_required |= self.position() < myself.record.final_position
+    def _is_in_time(self, node: ClusterNode, asked_at_ms: float) -> bool:
+        return self._clock.now_ms < max(asked_at_ms, node.heard_at_ms) + self._config.rejoin_delay_ms
+
+    # Sync mode: a member of the in-sync set is intact until it restarts.
+
+    def _sync_after_failure(self, reports: _Reports, primary: ClusterNode, known: SyncSet) -> Iterator[Copy]:
+        """Require the members of the set, and let only them lead."""
+        for node, copy in reports.items():
+            can_lead = copy.can_lead and _is_live_replica(node, primary) and known.lists(node.id)
+            yield replace(copy, can_lead=can_lead, is_required=known.lists(node.id))
+
+    def _sync_before_leading(
+        self, reports: _Reports, asked_at_ms: float, known: SyncSet, promised: Container[str]
+    ) -> Iterator[Copy]:
+        """Require the members of the set, and the other nodes until a deadline."""
+        # Replicas leave the set when the whole shard shuts down, and may have what this node has lost since.
+        has_lost_data = self.position() < self._myself.record.final_position
+        for node, copy in reports.items():
+            is_in_time = self._is_in_time(node, asked_at_ms)
+            is_expected = is_in_time and not node.is_down
+            if known.lists(node.id):
+                # A member counts as reported only once it has promised to support no earlier leader.
+                position = copy.position if node is self._myself or node.id in promised else None
+                yield replace(copy, position=position, is_required=True, is_expected=is_expected)
             else:
-                copy.is_required = True
-                copy.position = copy.position if node is myself or node.id in promised else None
-            copies.append(copy)
-        return copies if known is not None else self._mark_intact_by_position(copies, myself)
+                is_required = node is self._myself or is_in_time or has_lost_data
+                yield replace(copy, is_intact=False, is_required=is_required, is_expected=is_expected)
 
-    def _mark_intact_by_position(self, copies: list[Copy], primary: ClusterNode) -> list[Copy]:
-        """Count as intact the copies that have as much as an intact replica, and all that `primary` has published.
+    # Async mode: a replica is intact if it has recently followed the primary.
+
+    def _async_after_failure(self, reports: _Reports, primary: ClusterNode) -> Iterator[Copy]:
+        """Require the failed primary, so that only an intact replica can lead."""
+        intact = self._find_intact(reports, primary, reported_since_ms=primary.failed_at_ms)
+        for node, copy in reports.items():
+            can_lead = copy.can_lead and _is_live_replica(node, primary)
+            yield replace(copy, can_lead=can_lead, is_intact=node in intact, is_required=node is primary)
+
+    def _async_before_leading(self, reports: _Reports, asked_at_ms: float) -> Iterator[Copy]:
+        """Require every node until a deadline."""
+        intact = self._find_intact(reports, self._myself, reported_since_ms=NEVER)
+        for node, copy in reports.items():
+            is_in_time = self._is_in_time(node, asked_at_ms)
+            is_expected = is_in_time and not node.is_down
+            # Silence is no reason to give up what may be the only copy, until a majority has marked it FAIL.
+            may_be_needed = not node.failed and (copy.position is not None or not self.offset_of(self._myself))
+            is_required = node is self._myself or is_in_time or may_be_needed
+            yield replace(copy, is_intact=node in intact, is_required=is_required, is_expected=is_expected)
+
+    def _find_intact(self, reports: _Reports, primary: ClusterNode, reported_since_ms: float) -> list[ClusterNode]:
+        """Return the nodes that have as much as a recent follower, and all that `primary` has published.
 
         Its config epoch covers the slots that it has imported. As in Redis, a validity factor of 0 waives that.
         """
+        positions = {node: copy.position for node, copy in reports.items() if copy.position is not None}
+        current = [node for node in positions if node is self._myself or node.copy_at_ms >= reported_since_ms]
+        followers = [node for node in current if reports[node].is_intact]
+        if not followers:
+            return []
         is_waived = primary.failed and not self._config.replica_validity_factor
         published = max(primary.record.final_position, NO_DATA if is_waived else Position(primary.config_epoch, 0, 0))
-        intact = [copy.position for copy in copies if copy.is_intact and copy.position is not None]
-        for copy in copies:
-            is_sound = copy.is_intact or (copy.is_healthy and bool(intact))
-            copy.is_intact = is_sound and copy.position is not None and copy.position >= max(published, min(intact))
-        return copies
+        floor = max(published, min(positions[node] for node in followers))
+        sound = [node for node in positions if node in followers or reports[node].is_healthy]
+        return [node for node in sound if positions[node] >= floor]
+
+    def _has_followed_recently(self) -> bool:
+        config, primary = self._config, self._view.my_primary()
+        if primary is None:
+            return False
+        if not config.replica_validity_factor:
+            return primary.failed or self.synced_at_ms != NEVER
+        age_ms = self._replication.age_ms()
+        if self._replication.in_sync():
+            age_ms = min(age_ms, self._clock.now_ms - primary.busy_at_ms)  # A busy primary sends nothing on the link.
+        limit_ms = config.repl_ping_replica_period_ms + config.node_timeout_ms * (config.replica_validity_factor + 1)
+        return self.synced_at_ms != NEVER and age_ms <= limit_ms
+
+
+def _is_live_replica(node: ClusterNode, primary: ClusterNode) -> bool:
+    return node.primary_id == primary.id and not node.failed
 
 
 def _is_answering(node: ClusterNode) -> bool:

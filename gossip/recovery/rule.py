@@ -9,7 +9,7 @@ from ..model.member import DEFAULT_PRIORITY
 from ..model.position import NO_DATA, Position
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class Copy:
     """One node's copy of a shard's data.
 

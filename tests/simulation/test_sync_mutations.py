@@ -282,7 +282,7 @@ RULES = {
         "primary restarts empty",
     ),
     "recovery waits for all members": (
-        Edit(Copies, "before_leading", "copy.is_required = True", "pass"),
+        Edit(Copies, "_sync_before_leading", "is_required=True", "is_required=node is self._myself or is_in_time"),
         "cluster restarts, with the only copy last",
     ),
     "compare epochs before offsets": (
