@@ -14,13 +14,13 @@ from typing import Final
 from ..model.member import ClusterNode
 from ..model.messages import Kind, Message
 from ..model.view import ClusterView
+from ..ownership.ballot import Ballot
 from ..ownership.config_epoch import ConfigEpoch
 from ..ownership.slot_handoff import SlotHandoff
 from ..ownership.voting import Voter, slot_rumors, slots_digest
 from ..state.clock import Clock
 from ..state.outbox import Outbox
 from ..state.registry import Registry
-from .quorum import Quorum
 
 RENEW_AFTER_MS: Final = 100.0
 """How long a primary waits for other voters after one has objected, before it asks for a later epoch."""
@@ -44,9 +44,8 @@ class ClaimConfirmation:
         self._myself = view.myself
         self._confirmed = (-1, 0)
         """The config epoch and the slots that a majority has confirmed."""
-        self._requested = (-1, 0)
-        self._quorum: Quorum | None = None
-        self._objections: dict[str, None] = {}
+        self._ballot: Ballot | None = None
+        self._requested_slots = 0
 
     # The primary
 
@@ -56,40 +55,41 @@ class ClaimConfirmation:
         return not slots or (epoch == self._myself.config_epoch and not slots & ~confirmed)
 
     def reset(self) -> None:
-        self._confirmed, self._quorum = (-1, 0), None
+        self._confirmed, self._ballot = (-1, 0), None
 
     def deadline_ms(self) -> float:
-        if self._quorum is None:
+        if self._ballot is None:
             return inf
-        return min(self._quorum.repeat_at_ms, self._clock.now_ms + RENEW_POLL_MS if self._objections else inf)
+        return min(self._ballot.repeat_at_ms, self._clock.now_ms + RENEW_POLL_MS if self._ballot.refused else inf)
 
     def tick(self) -> None:
         myself = self._myself
         if self.is_confirmed(myself.owned):
-            self._confirmed, self._quorum = (self._confirmed[0], myself.owned), None
+            self._confirmed, self._ballot = (self._confirmed[0], myself.owned), None
             return
         claim = myself.config_epoch, myself.owned
-        quorum = self._quorum
-        if quorum is None or claim != self._requested or quorum.is_outdated():
-            quorum = self._quorum = Quorum(self._clock, self._view, self._outbox, self._registry)
-            self._requested, self._objections = claim, {}
-            (self._objections if self._voter.has_granted_later(myself) else quorum.agreed)[myself.id] = None
-        if quorum.is_reached():
-            self._confirmed, self._quorum = claim, None
+        ballot, membership = self._ballot, self._registry.membership_digest()
+        if ballot is None or claim != (ballot.epoch, self._requested_slots) or ballot.digest != membership:
+            ballot = Ballot(self._clock, self._view, myself.config_epoch, self._registry.quorum, membership)
+            self._ballot, self._requested_slots = ballot, myself.owned
+            (ballot.refused if self._voter.has_granted_later(myself) else ballot.granted).add(myself.id)
+        if ballot.is_won():
+            self._confirmed, self._ballot = claim, None
             return
-        if quorum.is_due():
-            body = (myself.config_epoch, slots_digest(myself.owned), quorum.membership)
-            quorum.ask(Kind.CLAIM_REQUEST, body, slot_rumors(self._view, myself), [])
-        is_hopeless = len(self._view.nodes) - len(self._view.failed) - len(self._objections) < quorum.size()
-        is_late = self._clock.now_ms - quorum.started_at_ms >= RENEW_AFTER_MS
-        needs_epoch = self._objections and (is_hopeless or is_late) and not self._handoff.is_in_progress()
+        if ballot.is_due():
+            body, rumors = (ballot.epoch, slots_digest(myself.owned), membership), slot_rumors(self._view, myself)
+            for node in ballot.start_quorum_round():
+                self._outbox.send_to(node, Kind.CLAIM_REQUEST, body, rumors)
+        is_hopeless = len(self._view.nodes) - len(self._view.failed) - len(ballot.refused) < ballot.quorum()
+        is_late = self._clock.now_ms - ballot.started_at_ms >= RENEW_AFTER_MS
+        needs_epoch = ballot.refused and (is_hopeless or is_late) and not self._handoff.is_in_progress()
         if needs_epoch and self._config_epoch.renew_epoch():
             self.tick()
 
     def on_answer(self, sender: ClusterNode, message: Message) -> None:
         epoch, digest, is_confirmed = message.body
-        if self._quorum is not None and (epoch, digest) == (self._requested[0], slots_digest(self._requested[1])):
-            (self._quorum.agreed if is_confirmed else self._objections)[sender.id] = None
+        if self._ballot is not None and (epoch, digest) == (self._ballot.epoch, slots_digest(self._requested_slots)):
+            (self._ballot.granted if is_confirmed else self._ballot.refused).add(sender.id)
 
     # The voter
 

@@ -4,11 +4,19 @@ In async mode an election is enough. A restarted primary, and every primary in s
 a new epoch, and then lets `recovery.rule` choose among the shard's copies. If a replica's copy wins, the primary asks
 it to take over and keeps its replicas from syncing. In sync mode the promises also bring the latest in-sync set, and
 the primary leads once a set of its own has been chosen.
+
+    From       To         When
+    idle       preparing  The primary needs an epoch.
+    preparing  idle       Async mode: it has the promises and its copy has won. It starts the epoch.
+    preparing  proposing  Sync mode: likewise, but it first proposes a set.
+    proposing  leading    A majority has accepted the set. The first one starts the epoch.
+    leading    proposing  A replica joins or leaves the set.
+    any        idle       It steps down to try a later epoch, or its role, its shard or the mode changes.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
@@ -22,6 +30,7 @@ from ..model.messages import Kind, Message
 from ..model.position import LEADING, NO_DATA
 from ..model.sync_set import FORMER, MEMBERS_MAX, SyncSet
 from ..model.view import ClusterView
+from ..ownership.ballot import Ballot
 from ..ownership.key_migration import KeyMigration
 from ..recovery.copies import Copies
 from ..recovery.rule import Copy, choose
@@ -32,10 +41,39 @@ from ..state.registry import Registry
 from .acceptor import Acceptor
 from .claims import ClaimConfirmation
 from .followers import LEASE_MS, Followers
-from .quorum import Quorum
 
 RETRY_MS: Final = 20.0
 NOMINATION_REPEAT_MS: Final = 100.0
+
+
+@dataclass(slots=True)
+class _Idle:
+    """Asks nothing of the voters: a replica, a leader in async mode, or a primary between two attempts."""
+
+    not_before_ms: float = -inf
+
+
+@dataclass(slots=True)
+class _Preparing:
+    """Collects promises for a new epoch, and then compares the copies."""
+
+    ballot: Ballot
+
+
+@dataclass(slots=True)
+class _Proposing:
+    """Collects acceptances of `proposal`. If an earlier set has been `chosen`, it keeps leading under that."""
+
+    ballot: Ballot
+    proposal: SyncSet
+    chosen: SyncSet | None
+
+
+@dataclass(slots=True)
+class _Leading:
+    """Leads in sync mode."""
+
+    chosen: SyncSet
 
 
 class Leadership:
@@ -44,7 +82,6 @@ class Leadership:
     Attributes:
         is_recovering: Whether this is a primary whose copy has not been chosen yet, so that it serves no data.
         awaited: The copies that it is waiting for: to report, to become electable or to take over.
-        chosen: The set that a majority has accepted from this process, or None if it is not the leader.
         halt_reason: Why this primary cannot commit in sync mode for the time being and must reject commands, or "".
     """
 
@@ -67,37 +104,39 @@ class Leadership:
         self._key_migration = key_migration
         self._acceptor = acceptor
         self._myself = view.myself
-        self.is_recovering = has_restarted and self._myself.is_primary and not self._myself.is_witness
-        self.awaited: list[Copy] = []
         self.followers = followers
         self.claims = claims
-        self.chosen: SyncSet | None = None
-        self.halt_reason = ""
-        self._may_lose_data = False
-        """Whether the operator has allowed this primary to lead without all committed writes."""
-        self._forced_until_ms = -inf
-        self._may_drop_tail = False
+        self._state: _Idle | _Preparing | _Proposing | _Leading = _Idle()
         self._started: EpochStarted | None = None
         """The epoch that this primary writes under."""
+
+        # Why this primary needs a new epoch, and on what terms. These outlast failed attempts.
+        self.is_recovering = has_restarted and self._myself.is_primary and not self._myself.is_witness
+        self.awaited: list[Copy] = []
         self._is_outranked = False
-        """Whether a replica has seen a later one."""
-        self._ballot = 0
-        """The epoch that the voters have been asked to promise, or 0."""
+        """Whether a replica has seen a later epoch than the started one."""
+        self._may_lose_data = False
+        """Whether the operator has allowed this primary to lead without all committed writes."""
+        self._may_drop_tail = False
         self._asked_at_ms = inf
-        self._quorum: Quorum | None = None
-        self._proposal: SyncSet | None = None
-        """The set that `_quorum` is about, or None while it collects promises."""
-        self._not_before_ms = self._nominate_at_ms = -inf
-        self._commit_from_ms = -inf
+        self._forced_until_ms = self._nominate_at_ms = self._commit_from_ms = -inf
+
+        # What `tick` reports to the data plane.
+        self.halt_reason = ""
         self._waiting_since_ms = inf
         self._status = (False, "", 0, view.boot)
+
+    @property
+    def chosen(self) -> SyncSet | None:
+        """The set that a majority has accepted from this process, or None if it is not the leader."""
+        return self._state.chosen if isinstance(self._state, (_Leading, _Proposing)) else None
 
     @property
     def may_be_leading(self) -> bool:
         """Whether this node is the leader, or could learn at any moment that it is."""
         if not self._registry.is_sync:
             return not self.is_recovering
-        return self.chosen is not None or self._proposal is not None
+        return isinstance(self._state, (_Leading, _Proposing))
 
     def can_commit(self) -> bool:
         """Return whether writes that all followers have may be acknowledged."""
@@ -144,12 +183,11 @@ class Leadership:
 
     def reset(self) -> None:
         """Start over, because this node's role, its shard or the mode has changed."""
-        self.chosen = self._quorum = self._proposal = self._started = None
-        self._ballot, self._is_outranked, self.awaited = 0, False, []
+        self._become_idle()
+        self._started, self._is_outranked, self.awaited = None, False, []
         self.followers.reset()
         self.claims.reset()
         self._waiting_since_ms = self._asked_at_ms = inf
-        self._not_before_ms = -inf
         self._may_lose_data = self._clock.now_ms < self._forced_until_ms and self._myself.is_primary
         self._set_behind(is_behind=False)
 
@@ -163,13 +201,6 @@ class Leadership:
         is_forced = self._clock.now_ms < self._forced_until_ms
         return registry.set_of(self._myself) is None or registry.is_intact() or is_forced
 
-    def _step_down(self) -> None:
-        self.followers.on_stepped_down()
-        self.chosen = self._quorum = self._proposal = None
-        self._ballot = 0
-        wait_ms = self._clock.retry_delay_ms(RETRY_MS, len(self._view.nodes) - 1)
-        self._not_before_ms = self._clock.now_ms + wait_ms * (0.5 + self._rng.random())
-
     def on_slots_lost(self, slots: int) -> None:
         """Withdraw the pending replies if some were computed under a claim that has now lost."""
         if self._registry.is_sync and not self.claims.is_confirmed(slots):
@@ -179,11 +210,12 @@ class Leadership:
         if not self._is_active():
             return inf
         due_ms = min(self.followers.deadline_ms(), self.claims.deadline_ms()) if self._registry.is_sync else inf
-        due_ms = min(due_ms, self._quorum.repeat_at_ms if self._quorum is not None else inf)
-        for at_ms in (self._not_before_ms, self._commit_from_ms):
-            if at_ms > self._clock.now_ms:
-                due_ms = min(due_ms, at_ms)
-        return due_ms
+        state, now_ms = self._state, self._clock.now_ms
+        if isinstance(state, (_Preparing, _Proposing)):
+            due_ms = min(due_ms, state.ballot.repeat_at_ms)
+        elif isinstance(state, _Idle) and state.not_before_ms > now_ms:
+            due_ms = min(due_ms, state.not_before_ms)
+        return min(due_ms, self._commit_from_ms) if self._commit_from_ms > now_ms else due_ms
 
     def _is_active(self) -> bool:
         myself = self._myself
@@ -224,7 +256,7 @@ class Leadership:
         self._outbox.emit(self._started)
 
     def _find_halt_reason(self) -> str:
-        proposal = self._proposal
+        proposal = self._state.proposal if isinstance(self._state, _Proposing) else None
         is_shrinking = proposal is not None and any(each not in proposal.in_sync_ids() for each in self.followers.ids())
         is_waiting = is_shrinking or not self.can_commit()
         self._waiting_since_ms = min(self._waiting_since_ms, self._clock.now_ms) if is_waiting else inf
@@ -236,75 +268,106 @@ class Leadership:
             return "no majority has agreed on the in-sync set"
         return ""
 
+    # Transitions
+
     def _advance(self) -> None:
-        registry = self._registry
-        known = registry.set_of(self._myself)
-        if self._ballot and known is not None and known.epoch > self._ballot:
+        """Run the current state and those that follow from it. A sole voter passes through all of them at once."""
+        if not isinstance(self._state, _Idle):
+            self._drop_outdated_votes(self._state)
+        if isinstance(self._state, _Idle) and self._may_prepare(self._state):
+            self._become_preparing()
+        if isinstance(self._state, _Preparing):
+            self._collect_promises(self._state.ballot)
+        if isinstance(self._state, _Leading) and not self._health.is_isolated:
+            chosen = self._state.chosen
+            members = self.followers.wanted_members(chosen, can_commit=self.can_commit())
+            if members != chosen.members:
+                self._become_proposing(replace(chosen, version=chosen.version + 1, members=members))
+        if isinstance(self._state, _Proposing):
+            self._collect_acceptances(self._state.ballot, self._state.proposal)
+
+    def _drop_outdated_votes(self, state: _Preparing | _Proposing | _Leading) -> None:
+        epoch = state.chosen.epoch if isinstance(state, _Leading) else state.ballot.epoch
+        known = self._registry.set_of(self._myself)
+        if known is not None and known.epoch > epoch:
             self._step_down()
-        if self._quorum is not None and self._quorum.is_outdated():
+        elif not isinstance(state, _Leading) and state.ballot.digest != self._registry.membership_digest():
             if self.chosen is None:
                 self._step_down()  # The promises may not cover the new majorities.
             else:
-                self._quorum = Quorum(self._clock, self._view, self._outbox, self._registry)
-        if not self._ballot and self._may_prepare():
-            self._prepare()
-        if self._quorum is not None and self._proposal is None:
-            self._collect_promises(self._quorum)
-        if self.chosen is not None and self._quorum is None and not self._health.is_isolated:
-            members = self.followers.wanted_members(self.chosen, can_commit=self.can_commit())
-            if members != self.chosen.members:
-                self._propose(replace(self.chosen, version=self.chosen.version + 1, members=members))
-        if self._quorum is not None and self._proposal is not None:
-            self._collect_acceptances(self._quorum, self._proposal)
+                state.ballot = self._open_ballot(epoch)
 
-    # Phase 1: promises
+    def _become_idle(self, not_before_ms: float = -inf) -> None:
+        self._state = _Idle(not_before_ms)
 
-    def _may_prepare(self) -> bool:
-        if self._clock.now_ms < self._not_before_ms or self._replication.loading() or not self._health.confirmed:
+    def _become_preparing(self) -> None:
+        taken = self._registry.promised_epoch(self._myself.record.shard_id)
+        self._view.current_epoch = max(self._view.current_epoch, self._view.last_vote_epoch, taken) + 1
+        self._asked_at_ms = min(self._asked_at_ms, self._clock.now_ms)
+        self._state = _Preparing(self._open_ballot(self._view.current_epoch))
+
+    def _become_proposing(self, sync_set: SyncSet) -> None:
+        self._state = _Proposing(self._open_ballot(sync_set.epoch), sync_set, self.chosen)
+        self.followers.on_proposed(sync_set)
+
+    def _become_leading(self, sync_set: SyncSet) -> None:
+        if self.chosen is None:
+            self.followers.epoch_offset = COUNTER_MAX
+            self._start_epoch(sync_set.epoch)
+        self._state = _Leading(sync_set)
+        self.followers.on_chosen(sync_set)
+        self._outbox.log("notice", f"In-sync replicas: {', '.join(sync_set.in_sync_ids()[1:]) or 'none'}")
+
+    def _step_down(self, taken_epoch: int = 0) -> None:
+        """Try again after a random delay, with an epoch above `taken_epoch`."""
+        self._view.current_epoch = max(self._view.current_epoch, taken_epoch)
+        self.followers.on_stepped_down()
+        wait_ms = self._clock.retry_delay_ms(RETRY_MS, len(self._view.nodes) - 1)
+        self._become_idle(self._clock.now_ms + wait_ms * (0.5 + self._rng.random()))
+
+    def _open_ballot(self, epoch: int) -> Ballot:
+        return Ballot(self._clock, self._view, epoch, self._registry.quorum, self._registry.membership_digest())
+
+    # Preparing
+
+    def _may_prepare(self, state: _Idle) -> bool:
+        if self._clock.now_ms < state.not_before_ms or self._replication.loading() or not self._health.confirmed:
             return False
         return not self._myself.is_learner and (self._registry.is_sync or self.is_recovering or self._is_outranked)
-
-    def _prepare(self) -> None:
-        taken = self._registry.promised_epoch(self._myself.record.shard_id)
-        self._view.current_epoch = self._ballot = max(self._view.current_epoch, self._view.last_vote_epoch, taken) + 1
-        self._asked_at_ms = min(self._asked_at_ms, self._clock.now_ms)
-        self._quorum = Quorum(self._clock, self._view, self._outbox, self._registry)
 
     def on_promise(self, sender: ClusterNode, message: Message) -> None:
         """Count a promise. The set and the report that came with it have already been merged."""
         epoch, is_promised, taken = message.body
-        if self._quorum is None or self._proposal is not None or epoch != self._ballot:
+        if not isinstance(self._state, _Preparing) or epoch != self._state.ballot.epoch:
             return
         if is_promised:
-            self._quorum.agreed[sender.id] = None
+            self._state.ballot.granted.add(sender.id)
         elif taken >= epoch:
-            self._on_preempted(taken)
+            self._step_down(taken)
 
-    def _on_preempted(self, epoch: int) -> None:
-        self._view.current_epoch = max(self._view.current_epoch, epoch)
-        self._step_down()
-
-    def _collect_promises(self, quorum: Quorum) -> None:
+    def _collect_promises(self, ballot: Ballot) -> None:
         registry, myself = self._registry, self._myself
         shard_id, known = myself.record.shard_id, registry.set_of(myself)
-        if myself.id not in quorum.agreed:
-            if self._acceptor.promise(myself, shard_id, self._ballot, quorum.membership):
-                quorum.agreed[myself.id] = None
-            elif self._view.last_vote_epoch >= self._ballot:
+        if myself.id not in ballot.granted:
+            if self._acceptor.promise(myself, shard_id, ballot.epoch, ballot.digest):
+                ballot.granted.add(myself.id)
+            elif self._view.last_vote_epoch >= ballot.epoch:
                 self._step_down()
                 return
-        if quorum.is_reached() and self._health.confirmed:
+        if ballot.is_won() and self._health.confirmed:
             if self._may_lose_data or (not self.is_recovering if known is None else registry.is_intact()):
-                self._take_over(known)
+                self._take_over(ballot.epoch, known)
             else:
-                self._recover(known, self._copies.before_leading(self._asked_at_ms, quorum.agreed))
-        if self._quorum is quorum and quorum.is_due():
-            body = (bytes.fromhex(shard_id), self._ballot, quorum.membership)
-            quorum.ask(Kind.PREPARE, body, (registry.mode_rumor(), record_rumor(myself)), self._copies.holders(myself))
+                self._recover(ballot, known)
+        if isinstance(self._state, _Preparing) and ballot.is_due():
+            body = (bytes.fromhex(shard_id), ballot.epoch, ballot.digest)
+            rumors = (registry.mode_rumor(), record_rumor(myself))
+            for node in ballot.start_quorum_round(always_ask=self._copies.holders(myself)):
+                self._outbox.send_to(node, Kind.PREPARE, body, rumors)
 
-    def _recover(self, known: SyncSet | None, copies: list[Copy]) -> None:
+    def _recover(self, ballot: Ballot, known: SyncSet | None) -> None:
         """Lead, ask a replica to take over, or keep waiting."""
-        choice = choose(copies)
+        choice = choose(self._copies.before_leading(self._asked_at_ms, ballot.granted))
         winner, was_behind = choice.winner, self._myself.is_behind
         self.is_recovering = True
         self._wait_for(choice.awaited if winner is None or winner.is_primary else [winner])
@@ -318,7 +381,7 @@ class Leadership:
         else:
             self._may_drop_tail = False
             self._commit_from_ms = self._clock.now_ms + LEASE_MS
-            self._take_over(known)
+            self._take_over(ballot.epoch, known)
 
     def _wait_for(self, copies: list[Copy]) -> None:
         was_outranked = any(copy.position is not None for copy in self.awaited)
@@ -343,24 +406,18 @@ class Leadership:
         if leader is None or leader.copy is None or leader.copy_at_ms <= self._asked_at_ms:
             return
         is_rival = leader.copy.flags & LEADING and leader.record.shard_id == self._myself.record.shard_id
-        if (
-            is_rival
-            and leader.serves_slots
-            and self._myself.owned
-            and not leader.record.slots & self._myself.record.slots
-        ):
+        has_other_slots = leader.serves_slots and not leader.record.slots & self._myself.record.slots
+        if is_rival and has_other_slots and self._myself.owned:
             self._outbox.log("warning", f"{leader.label} has the same shard ID but other slots. Taking a new shard ID.")
             self._records.change_self(shard_id=random_id(self._rng))  # The replicas adopt it.
             self.reset()
 
-    # Phase 2: acceptances
-
-    def _take_over(self, known: SyncSet | None) -> None:
+    def _take_over(self, epoch: int, known: SyncSet | None) -> None:
         """Start the new epoch or, in sync mode, propose its first set, with the members that can still follow."""
         self.awaited = []
         if not self._registry.is_sync:
-            self._start_epoch(max(self._ballot, self._myself.config_epoch))
-            self._ballot, self._quorum = 0, None
+            self._start_epoch(max(epoch, self._myself.config_epoch))
+            self._become_idle()
             return
         kept = () if known is None or self._may_lose_data else known.members
         members = [(self._myself.id, self._registry.incarnation)]
@@ -371,40 +428,30 @@ class Leadership:
         self._set_behind(is_behind=False)
         self._commit_from_ms = max(self._commit_from_ms, self.followers.granted_until_ms)
         members = self.followers.prune_former_members(members)[:MEMBERS_MAX]
-        self._propose(SyncSet(self._myself.record.shard_id, self._registry.mode_epoch, self._ballot, 1, tuple(members)))
+        first = SyncSet(self._myself.record.shard_id, self._registry.mode_epoch, epoch, 1, tuple(members))
+        self._become_proposing(first)
 
-    def _propose(self, sync_set: SyncSet) -> None:
-        self._proposal = sync_set
-        self._quorum = Quorum(self._clock, self._view, self._outbox, self._registry)
-        self.followers.on_proposed(sync_set)
+    # Proposing
 
-    def _collect_acceptances(self, quorum: Quorum, proposal: SyncSet) -> None:
-        if self._myself.id not in quorum.agreed:
+    def _collect_acceptances(self, ballot: Ballot, proposal: SyncSet) -> None:
+        if self._myself.id not in ballot.granted:
             # Saving the set first is what stops this node from following an earlier leader again.
-            if not self._acceptor.accept(self._myself, proposal, quorum.membership):
-                self._on_preempted(self._registry.promised_epoch(proposal.shard_id))
+            if not self._acceptor.accept(self._myself, proposal, ballot.digest):
+                self._step_down(self._registry.promised_epoch(proposal.shard_id))
                 return
-            quorum.agreed[self._myself.id] = None
-        if quorum.is_reached():
-            self._on_chosen(proposal)
-        elif quorum.is_due():
-            quorum.ask(Kind.SYNC_PROPOSE, (proposal.pack(), quorum.membership), (), [])
+            ballot.granted.add(self._myself.id)
+        if ballot.is_won():
+            self._become_leading(proposal)
+        elif ballot.is_due():
+            for node in ballot.start_quorum_round():
+                self._outbox.send_to(node, Kind.SYNC_PROPOSE, (proposal.pack(), ballot.digest), ())
 
     def on_accepted(self, sender: ClusterNode, message: Message) -> None:
         epoch, version, is_accepted, promised_epoch = message.body
-        proposal = self._proposal
-        if self._quorum is None or proposal is None or (epoch, version) != (proposal.epoch, proposal.version):
+        state = self._state
+        if not isinstance(state, _Proposing) or (epoch, version) != (state.proposal.epoch, state.proposal.version):
             return
         if is_accepted:
-            self._quorum.agreed[sender.id] = None
+            state.ballot.granted.add(sender.id)
         elif promised_epoch > epoch:
-            self._on_preempted(promised_epoch)
-
-    def _on_chosen(self, sync_set: SyncSet) -> None:
-        if self.chosen is None:
-            self.followers.epoch_offset = COUNTER_MAX
-            self._start_epoch(sync_set.epoch)
-        self.chosen = sync_set
-        self._quorum = self._proposal = None
-        self.followers.on_chosen(sync_set)
-        self._outbox.log("notice", f"In-sync replicas: {', '.join(sync_set.in_sync_ids()[1:]) or 'none'}")
+            self._step_down(promised_epoch)

@@ -19,8 +19,9 @@ from ..model.messages import Kind, Message, Rumor, RumorKind
 from ..model.position import Position
 from ..model.stats import Failover
 from ..model.view import ClusterView
+from ..ownership.ballot import Ballot
 from ..ownership.slot_handoff import SlotHandoff
-from ..ownership.voting import EPOCH_STEP, Voter, request_timeout_ms, slot_rumors, slots_digest, valid_votes, votes_left
+from ..ownership.voting import EPOCH_STEP, Voter, slot_rumors, slots_digest
 from ..recovery.copies import Copies
 from ..recovery.rule import Choice, Copy, choose
 from ..state.clock import Clock
@@ -50,23 +51,16 @@ class _Candidacy:
     """One election attempt.
 
     Attributes:
-        epoch: 0 until votes have been requested.
-        claim: The digest of the slots that the votes are for.
+        ballot: None until votes have been requested. Its digest is that of the claimed slots.
         floor: The highest epoch that a rejecting voter has closed. The next attempt starts above it.
         updated: The voters that have been sent this node's slot records and asked again.
     """
 
     start_at_ms: float
     rank: int = 0
-    epoch: int = 0
-    claim: int = 0
+    ballot: Ballot | None = None
     floor: int = 0
-    granted: dict[str, None] = field(default_factory=dict)
-    refused: dict[str, None] = field(default_factory=dict)
-    updated: dict[str, None] = field(default_factory=dict)
-    repeat_ms: float = REQUEST_REPEAT_MS
-    repeat_at_ms: float = 0.0
-    give_up_at_ms: float = 0.0
+    updated: set[str] = field(default_factory=set)
 
 
 @dataclass(slots=True)
@@ -133,9 +127,8 @@ class Election:
             due += [self._manual.deadline_ms, self._clock.now_ms + wait_ms]
         candidacy = self._candidacy
         if candidacy is not None:
-            due.append(
-                min(candidacy.repeat_at_ms, candidacy.give_up_at_ms) if candidacy.epoch else candidacy.start_at_ms
-            )
+            ballot = candidacy.ballot
+            due.append(candidacy.start_at_ms if ballot is None else min(ballot.repeat_at_ms, ballot.expires_at_ms))
         elif self._wants_election():
             due.append(max(self._not_before_ms, self._fenced_at_ms()))
         return min(due)
@@ -153,17 +146,16 @@ class Election:
         if candidacy is None:
             if now_ms >= max(self._not_before_ms, self._fenced_at_ms()):
                 self._schedule()
-        elif not candidacy.epoch:
+        elif (ballot := candidacy.ballot) is None:
             self._update_rank(candidacy)
             if now_ms >= candidacy.start_at_ms or self._is_known_best():
                 self._request(candidacy)
-        elif now_ms >= candidacy.give_up_at_ms:
+        elif now_ms >= ballot.expires_at_ms:
             self._retry_later("expired")
-        elif now_ms >= candidacy.repeat_at_ms:
-            candidacy.repeat_ms *= 2
-            self._ask_voters(candidacy)
+        elif ballot.is_due():
+            self._ask_voters(ballot)
         else:
-            self._count(candidacy)
+            self._count(ballot)
 
     # Candidacy
 
@@ -301,82 +293,74 @@ class Election:
         if self._yield_to_siblings(primary):
             candidacy.start_at_ms = self._clock.now_ms + RANK_DELAY_MS
             return
-        candidacy.epoch = epoch = self._next_epoch(primary)
-        candidacy.claim = slots_digest(primary.owned)
+        epoch = self._next_epoch(primary)
+        ballot = Ballot(self._clock, self._view, epoch, self._view.majority, slots_digest(primary.owned))
+        candidacy.ballot = ballot
         self._view.current_epoch = max(self._view.current_epoch, epoch)
-        candidacy.give_up_at_ms = self._clock.now_ms + request_timeout_ms(self._view)
         self._outbox.stats.record_election_start(epoch, self._clock.now_ms)
         self._outbox.log("notice", f"Starting a failover election for epoch {epoch}.")
         if self._voter.can_vote():
             self._voter.vote_for_replica(epoch, self._myself.id, primary)
-            candidacy.granted[self._myself.id] = None
+            ballot.granted.add(self._myself.id)
         self._outbox.persist()
-        self._ask_voters(candidacy)
-        self._count(candidacy)
+        self._ask_voters(ballot)
+        self._count(ballot)
 
-    def _ask_voters(self, candidacy: _Candidacy) -> None:
-        candidacy.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(
-            candidacy.repeat_ms, len(self._view.nodes)
-        )
-        for voter in self._view.voters():
-            if voter is self._myself or voter.failed:
-                continue
-            if voter.id not in candidacy.granted and voter.id not in candidacy.refused:
-                self._ask(voter, candidacy)
+    def _ask_voters(self, ballot: Ballot) -> None:
+        for voter in ballot.start_full_round(REQUEST_REPEAT_MS * 2**ballot.rounds):
+            if not voter.failed:
+                self._ask(voter, ballot)
 
-    def _ask(self, voter: ClusterNode, candidacy: _Candidacy, rumors: tuple[Rumor, ...] = ()) -> None:
+    def _ask(self, voter: ClusterNode, ballot: Ballot, rumors: tuple[Rumor, ...] = ()) -> None:
         primary = self._view.my_primary()
         assert primary is not None
         raw = bytes.fromhex(primary.id)
-        body = (candidacy.epoch, raw, primary.config_epoch, candidacy.claim, self._manual is not None)
+        body = (ballot.epoch, raw, primary.config_epoch, ballot.digest, self._manual is not None)
         fail = ((int(RumorKind.FAIL), raw, primary.record.version),) if primary.failed else ()
         self._outbox.send_to(voter, Kind.AUTH_REQUEST, body, rumors + fail)
 
     def on_ack(self, sender: ClusterNode, message: Message) -> None:
         candidacy = self._candidacy
-        if candidacy is None or not candidacy.epoch or message.body[0] != candidacy.epoch:
+        if candidacy is None or (ballot := candidacy.ballot) is None or message.body[0] != ballot.epoch:
             return
         if sender.id in self._view.voter_ids():
-            candidacy.granted[sender.id] = None
+            ballot.granted.add(sender.id)
             if self._manual is not None:
                 self._tick_manual(self._manual)  # This ends the candidacy if the primary has restarted.
             if self._candidacy is candidacy:
-                self._count(candidacy)
+                self._count(ballot)
 
     def on_nack(self, sender: ClusterNode, message: Message) -> None:
         """Handle a rejected vote request. If the slot maps differed, one of the two nodes has just been updated."""
         epoch, floor, slots_differ = message.body
         candidacy = self._candidacy
-        if candidacy is None or not candidacy.epoch or epoch != candidacy.epoch:
+        if candidacy is None or (ballot := candidacy.ballot) is None or epoch != ballot.epoch:
             return
         candidacy.floor = max(candidacy.floor, floor)
         primary = self._view.my_primary()
         if slots_differ and primary is not None:
-            if slots_digest(primary.owned) != candidacy.claim:
+            if slots_digest(primary.owned) != ballot.digest:
                 self._retry_later("refused")
             elif sender.id not in candidacy.updated:
-                candidacy.updated[sender.id] = None
-                self._ask(sender, candidacy, slot_rumors(self._view, primary))
+                candidacy.updated.add(sender.id)
+                self._ask(sender, ballot, slot_rumors(self._view, primary))
             return
-        candidacy.refused[sender.id] = None
-        if votes_left(self._view, candidacy.refused) < self._view.majority():
+        ballot.refused.add(sender.id)
+        if ballot.is_lost():
             self._retry_later("refused")
 
     def _retry_later(self, outcome: str) -> None:
-        if self._candidacy is not None:
-            self._epoch_floor = max(self._epoch_floor, self._candidacy.epoch, self._candidacy.floor)
+        if self._candidacy is not None and self._candidacy.ballot is not None:
+            self._epoch_floor = max(self._epoch_floor, self._candidacy.ballot.epoch, self._candidacy.floor)
         self._abandon(outcome)
         wait_ms = self._clock.retry_delay_ms(min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS))
         self._attempts = min(self._attempts + 1, 16)
         self._not_before_ms = self._clock.now_ms + wait_ms * (0.25 + self._rng.random())
 
-    def _count(self, candidacy: _Candidacy) -> None:
-        if len(candidacy.granted) < self._view.majority() or self._clock.now_ms >= candidacy.give_up_at_ms:
-            return  # Validating the voters after every vote would take quadratic time.
-        votes = valid_votes(self._view, candidacy.granted)
-        if votes < self._view.majority() or not self._wants_election():
+    def _count(self, ballot: Ballot) -> None:
+        if self._clock.now_ms >= ballot.expires_at_ms or not ballot.is_won() or not self._wants_election():
             return
-        epoch, manual = candidacy.epoch, self._manual
+        epoch, votes, manual = ballot.epoch, ballot.count_votes(), self._manual
         primary = self._view.my_primary()
         assert primary is not None
         if manual is not None and self._clock.now_ms >= manual.deadline_ms:
@@ -384,7 +368,7 @@ class Election:
         if manual is not None and not manual.ready and not self._can_replace(primary):
             return
         is_outdated = max(primary.config_epoch, self._copies.position().epoch) >= epoch
-        if is_outdated or slots_digest(primary.owned) != candidacy.claim:
+        if is_outdated or slots_digest(primary.owned) != ballot.digest:
             self._retry_later("abandoned")  # The votes were for a different set of slots.
             return
         if self._yield_to_siblings(primary):
@@ -493,7 +477,8 @@ class Election:
 
     def _abandon(self, outcome: str = "abandoned") -> None:
         if self._candidacy is not None:
-            self._outbox.stats.record_election_end(outcome, len(self._candidacy.granted), self._clock.now_ms)
+            ballot = self._candidacy.ballot
+            self._outbox.stats.record_election_end(outcome, len(ballot.granted) if ballot else 0, self._clock.now_ms)
         self._candidacy = None
 
     def _build_timeline(self, primary: ClusterNode, epoch: int, votes: int | None) -> Failover:

@@ -8,8 +8,6 @@ them died and was forgotten, the other half would be a majority.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-
 from ..model.effects import EpochReserved
 from ..model.interfaces import Rng
 from ..model.member import ClusterNode
@@ -17,23 +15,13 @@ from ..model.messages import Kind, Message
 from ..model.view import ClusterView
 from ..state.clock import Clock
 from ..state.outbox import Outbox
+from .ballot import Ballot
 from .slot_handoff import SlotHandoff
-from .voting import Voter, request_timeout_ms, slot_rumors, slots_digest, valid_votes, votes_left
+from .voting import Voter, slot_rumors, slots_digest
 
 REPEAT_MS = 100
 RETRY_BASE_MS = 50
 RETRY_MAX_MS = 1000
-
-
-@dataclass(slots=True)
-class _Ballot:
-    """The votes for one epoch."""
-
-    epoch: int
-    expires_at_ms: float
-    repeat_at_ms: float
-    granted: dict[str, None] = field(default_factory=dict)
-    refused: dict[str, None] = field(default_factory=dict)
 
 
 class EpochReservation:
@@ -49,7 +37,7 @@ class EpochReservation:
         self._handoff = handoff
         self._voter = voter
         self._myself = view.myself
-        self._ballots: dict[str, _Ballot] = {}
+        self._ballots: dict[str, Ballot] = {}
         """The open ballots, by the ID of the primary that will use the epoch."""
         self._floor = 0
         self._attempts = 0
@@ -66,18 +54,15 @@ class EpochReservation:
             if self._clock.now_ms < self._not_before_ms:
                 return 0
             ballot = self._begin(node)
-        elif self._clock.now_ms >= ballot.repeat_at_ms:
+        elif ballot.is_due():
             self._ask(node, ballot)
-        if not self._is_won(ballot):
+        if not ballot.is_won():
             return 0
         del self._ballots[node.id]
         self._attempts = 0
         return ballot.epoch
 
-    def _is_won(self, ballot: _Ballot) -> bool:
-        return valid_votes(self._view, ballot.granted) >= self._view.majority()
-
-    def _begin(self, node: ClusterNode) -> _Ballot:
+    def _begin(self, node: ClusterNode) -> Ballot:
         now_ms = self._clock.now_ms
         self._ballots = {key: ballot for key, ballot in self._ballots.items() if now_ms < ballot.expires_at_ms}
         # Primaries whose epochs collide ask for different ones, by the order of their IDs.
@@ -86,24 +71,22 @@ class EpochReservation:
             for other in self._view.nodes.values()
         )
         self._view.current_epoch = max(self._view.max_epoch(), self._voter.floor, self._floor) + max(1, rivals)
-        ballot = _Ballot(self._view.current_epoch, now_ms + request_timeout_ms(self._view), now_ms)
+        ballot = Ballot(self._clock, self._view, self._view.current_epoch, self._view.majority)
         if self._voter.can_vote() and self._voter.reserve(ballot.epoch, self._myself, node):
-            ballot.granted[self._myself.id] = None
+            ballot.granted.add(self._myself.id)
         self._handoff.record_offer(self._myself, node, ballot.epoch)
         self._outbox.persist()
         self._ballots[node.id] = ballot
         self._ask(node, ballot)
         return ballot
 
-    def _ask(self, node: ClusterNode, ballot: _Ballot) -> None:
-        ballot.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(REPEAT_MS, len(self._view.nodes))
+    def _ask(self, node: ClusterNode, ballot: Ballot) -> None:
         body = (ballot.epoch, bytes.fromhex(node.id), slots_digest(self._myself.owned))
         rumors = slot_rumors(self._view, self._myself)
-        for voter in self._view.voters():
-            if voter is not self._myself and voter.id not in ballot.granted and voter.id not in ballot.refused:
-                self._outbox.send_to(voter, Kind.EPOCH_REQUEST, body, rumors)
+        for voter in ballot.start_full_round(REPEAT_MS):
+            self._outbox.send_to(voter, Kind.EPOCH_REQUEST, body, rumors)
 
-    def _ballot(self, epoch: int) -> _Ballot | None:
+    def _ballot(self, epoch: int) -> Ballot | None:
         return next((ballot for ballot in self._ballots.values() if ballot.epoch == epoch), None)
 
     def has_ballot(self, epoch: int) -> bool:
@@ -113,8 +96,8 @@ class EpochReservation:
         """Count a vote."""
         ballot = self._ballot(message.body[0])
         if ballot is not None:
-            ballot.granted[sender.id] = None
-            if self._is_won(ballot):
+            ballot.granted.add(sender.id)
+            if ballot.is_won():
                 self._outbox.emit(EpochReserved())
 
     def on_nack(self, sender: ClusterNode, message: Message) -> None:
@@ -124,8 +107,8 @@ class EpochReservation:
         if ballot is None:
             return
         self._floor = max(self._floor, floor)
-        ballot.refused[sender.id] = None
-        if votes_left(self._view, ballot.refused) < self._view.majority() and self._clock.now_ms < ballot.expires_at_ms:
+        ballot.refused.add(sender.id)
+        if ballot.is_lost() and self._clock.now_ms < ballot.expires_at_ms:
             ballot.expires_at_ms = self._clock.now_ms
             wait_ms = self._clock.retry_delay_ms(min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS))
             self._attempts = min(self._attempts + 1, 16)

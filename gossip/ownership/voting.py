@@ -230,17 +230,6 @@ def request_timeout_ms(view: ClusterView) -> int:
     return REQUEST_TIMEOUT_MS + REQUEST_TIMEOUT_PER_VOTER_MS * len(view.nodes)
 
 
-def valid_votes(view: ClusterView, granted: dict[str, None]) -> int:
-    """Return how many of the given IDs belong to current voters."""
-    voters = view.voter_ids()
-    return sum(voter in voters for voter in granted)
-
-
-def votes_left(view: ClusterView, refused: dict[str, None]) -> int:
-    """Return the most votes that are still possible after the given rejections."""
-    return sum(voter.id not in refused and not voter.failed for voter in view.voters())
-
-
 def slots_digest(slots: int) -> int:
     """Return a 64-bit hash of a set of slots."""
     return int.from_bytes(blake2b(slots.to_bytes(SLOT_COUNT // 8, "little"), digest_size=8).digest(), "big")

@@ -191,6 +191,14 @@ class Registry:
 
     # Quorums and promises
 
+    def quorum(self) -> int:
+        """Return how many voters must agree to a promise, a set or a claim.
+
+        In sync mode that takes a majority of all members, because learners may already have become voters. In async
+        mode half of the voters is enough, because the other half cannot elect a successor.
+        """
+        return len(self._view.nodes) // 2 + 1 if self.is_sync else self._view.blocking_quorum(0)
+
     def membership_digest(self) -> int:
         """Return a hash of the mode and, in sync mode, the member IDs. Only nodes with the same one form a quorum."""
         digest = self.mode_epoch

@@ -24,7 +24,8 @@ from pyredis_cluster.gossip.model.effects import Effect, PauseWrites, Persist, S
 from pyredis_cluster.gossip.model.member import COUNTER_MAX
 from pyredis_cluster.gossip.model.messages import Evidence, Kind
 from pyredis_cluster.gossip.model.position import CopyStatus
-from pyredis_cluster.gossip.ownership.epoch_reservation import EpochReservation
+from pyredis_cluster.gossip.ownership import epoch_reservation
+from pyredis_cluster.gossip.ownership.ballot import Ballot
 from pyredis_cluster.gossip.ownership.key_migration import KeyMigration
 from pyredis_cluster.gossip.ownership.slot_handoff import SlotHandoff
 from pyredis_cluster.gossip.ownership.voting import Voter
@@ -352,7 +353,11 @@ def serve_unreleased_slots(patch: Patch) -> None:
 
 
 def take_back_without_asking(patch: Patch) -> None:
-    patch.setattr(EpochReservation, "_is_won", lambda self, ballot: True)
+    class WonBallot(Ballot):
+        def is_won(self) -> bool:
+            return True
+
+    patch.setattr(epoch_reservation, "Ballot", WonBallot)
 
 
 def vote_twice(patch: Patch) -> None:
@@ -379,8 +384,8 @@ def forget_votes_over_a_restart(patch: Patch) -> None:
 
 
 def promote_without_majority(patch: Patch) -> None:
-    def count(election: Election, candidacy: Any) -> None:
-        election._roles.promote(candidacy.epoch, votes=None, may_drop_tail=True)
+    def count(election: Election, ballot: Ballot) -> None:
+        election._roles.promote(ballot.epoch, votes=None, may_drop_tail=True)
 
     patch.setattr(Election, "_count", count)
 
@@ -389,8 +394,8 @@ def count_votes_of_other_epochs(patch: Patch) -> None:
     on_ack = Election.on_ack
 
     def any_epoch(election: Election, sender: Any, message: Any) -> None:
-        if election._candidacy is not None:
-            message.body = (election._candidacy.epoch,)
+        if election._candidacy is not None and election._candidacy.ballot is not None:
+            message.body = (election._candidacy.ballot.epoch,)
         on_ack(election, sender, message)
 
     patch.setattr(Election, "on_ack", any_epoch)

@@ -256,7 +256,7 @@ RULES = {
         "primary is killed",
     ),
     "wait until the shrink is chosen": (
-        Edit(Leadership, "_propose", "on_proposed(sync_set)",
+        Edit(Leadership, "_become_proposing", "on_proposed(sync_set)",
              "on_proposed(sync_set); self.followers.on_chosen(sync_set)"),
         "primary is cut off while it shrinks the set",
     ),

@@ -1,0 +1,75 @@
+"""Collect the votes for an election, an epoch reservation, a promise, an in-sync set or a claim."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from ..model.member import ClusterNode
+from ..model.view import ClusterView
+from ..state.clock import Clock
+from .voting import request_timeout_ms
+
+REPEAT_MS: Final = 20.0
+REPEAT_MAX_MS: Final = 400.0
+SPARE_ONE_IN: Final = 8
+"""In a large cluster, the first request goes to a quorum and to this share of the members in addition."""
+
+
+class Ballot:
+    """The answers to one request, which is repeated in rounds.
+
+    Attributes:
+        quorum: Returns how many votes it takes to win, which changes with the members.
+        digest: A hash of the slots or the members that the votes depend on. They are void if those change.
+    """
+
+    def __init__(self, clock: Clock, view: ClusterView, epoch: int, quorum: Callable[[], int], digest: int = 0) -> None:
+        self._clock = clock
+        self._view = view
+        self.epoch = epoch
+        self.quorum = quorum
+        self.digest = digest
+        self.granted: set[str] = set()
+        self.refused: set[str] = set()
+        self.rounds = 0
+        self.started_at_ms = self.repeat_at_ms = clock.now_ms
+        self.expires_at_ms = clock.now_ms + request_timeout_ms(view)
+        """The end of an election or a reservation. Other votes stay valid."""
+
+    def count_votes(self) -> int:
+        """Return how many of the current voters have granted the request."""
+        return len(self._view.voter_ids().keys() & self.granted)
+
+    def is_won(self) -> bool:
+        # Counting after every vote would take quadratic time.
+        return len(self.granted) >= self.quorum() and self.count_votes() >= self.quorum()
+
+    def is_lost(self) -> bool:
+        return sum(voter.id not in self.refused and not voter.failed for voter in self._view.voters()) < self.quorum()
+
+    def is_due(self) -> bool:
+        return self._clock.now_ms >= self.repeat_at_ms
+
+    def start_full_round(self, repeat_ms: float) -> list[ClusterNode]:
+        """Return all other voters that have not answered, and schedule the next round."""
+        self._schedule_round(repeat_ms, len(self._view.nodes))
+        skipped = {self._view.myself.id, *self.granted, *self.refused}
+        return [voter for voter in self._view.voters() if voter.id not in skipped]
+
+    def start_quorum_round(self, always_ask: Iterable[ClusterNode] = ()) -> list[ClusterNode]:
+        """Return the other members whose vote is needed or that are in `always_ask`, and schedule the next round."""
+        needed = self.quorum() - self.count_votes()
+        others = [node for node in self._view.nodes.values() if node is not self._view.myself]
+        missing = [node for node in others if node.id not in self.granted] if needed > 0 else []
+        if self._view.is_large() and not self.rounds:
+            # Each answer costs a save of nodes.conf, so try the members that have been heard from last.
+            missing = sorted(missing, key=lambda node: -node.contact_at_ms)[: needed + len(others) // SPARE_ONE_IN]
+        wanted = {*missing, *always_ask}
+        asked = [node for node in others if node in wanted]
+        self._schedule_round(min(REPEAT_MS * 2**self.rounds, REPEAT_MAX_MS), len(asked))
+        return asked
+
+    def _schedule_round(self, repeat_ms: float, datagrams: int) -> None:
+        self.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(repeat_ms, datagrams)
+        self.rounds = min(self.rounds + 1, 16)  # It is used as an exponent.
