@@ -115,7 +115,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         for name in marker.args:
             requirements.require(name)
     if _get_tier(item) == "default" and not item.get_closest_marker("headline"):
-        # An in-process node may still fork, as for BGSAVE.
+        # An in-process node may still fork, as for BGSAVE, and `simulated` may start its interpreter.
         for owner, name in ((subprocess.Popen, "__init__"), (ForkServer, "__init__"), (ForkServer, "spawn_all")):
             _process_ban.setattr(owner, name, _reject_process)
 

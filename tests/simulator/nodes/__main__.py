@@ -3,11 +3,11 @@
 import os
 import sys
 
-ENVIRONMENT = {"PYTHONHASHSEED": "0", "PYREDIS_NO_SPEEDUPS": "1", "PYREDIS_INTERNAL_ERRORS_FILE": ""}
+from . import ENVIRONMENT
 
 if not ENVIRONMENT.items() <= os.environ.items():
     os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | ENVIRONMENT)
 
-from .cli import main  # noqa: E402
+from .cli import main
 
 sys.exit(main())

@@ -28,6 +28,7 @@ from .losses import Losses
 from .machine.disk import Directory
 from .machine.event_loop import seed_trio
 from .plan import Plan, Step
+from .settings import Settings
 from .stdlib import count_only, simulate_stdlib
 from .timeline import Violation
 from .world import DATA_DIRECTORY, Node, World
@@ -58,18 +59,24 @@ class Result:
         return self.violation.partition(":")[0]
 
 
+def create_world(seed: int, settings: Settings) -> World:
+    """Turn this process into a simulation, with the invariants that are checked all the time."""
+    world = World(seed, settings)
+    settings.apply_limits()
+    seed_trio(seed)
+    simulate_stdlib(world.scheduler, world.create_rng("stdlib"))
+    world.network.on_datagram.append(ElectionAudit(world).on_datagram)
+    return world
+
+
 class Run:
     """Carries out a plan. That changes the process for good, so `isolation` forks one for it."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
-        self._world = world = World(plan.seed, plan.settings)
-        plan.settings.apply_limits()
         if plan.bug:
             BUGS[plan.bug].insert()
-        seed_trio(plan.seed)
-        simulate_stdlib(world.scheduler, world.create_rng("stdlib"))
-        world.network.on_datagram.append(ElectionAudit(world).on_datagram)
+        self._world = world = create_world(plan.seed, plan.settings)
         self._load = Load(world)
         count_only(self._load.slots)
         self._history = self._load.history

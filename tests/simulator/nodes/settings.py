@@ -36,6 +36,8 @@ _COMMON_DIRECTIVES = {
     "cluster-databases": 2,
     "databases": 2,
     "user": f"{SESSION_USER} on >{PASSWORD} ~session:* &* +@all",
+}
+SHORT_TIMES = {
     "cluster-busy-timeout": 2 * TIMEOUT_MS,
     "cluster-node-timeout": TIMEOUT_MS,
     "gateway-retry-ms": TIMEOUT_MS,
@@ -99,7 +101,9 @@ class Settings:
         )
         is_sync = topology == "cluster" and rng.random() < 0.5
         [persistence] = rng.choices(modes, [1, 3, 1, 2, 8 if is_sync else 3])
-        directives = {name: rng.choice(values) for name, values in _DIRECTIVES.items()} | _COMMON_DIRECTIVES
+        directives = (
+            {name: rng.choice(values) for name, values in _DIRECTIVES.items()} | _COMMON_DIRECTIVES | SHORT_TIMES
+        )
         directives["save"] = rng.choice(["1 1", "3600 1"]) if persistence == "rdb" else '""'
         if persistence not in ("none", "rdb"):
             directives |= {"appendonly": "yes", "appendfsync": persistence, "save": rng.choice(['""', '""', "2 1"])}

@@ -1,0 +1,70 @@
+"""What a scripted test needs in place of a random plan. See `tests.support.simulated`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from itertools import product
+
+from . import checks
+from .run import create_world
+from .settings import SHORT_TIMES, Persistence, Settings, Topology
+from .world import Node, World
+
+
+def build_world(
+    topology: Topology,
+    *,
+    seed: int = 1,
+    shards: int = 1,
+    replicas: int = 1,
+    is_sync: bool = False,
+    persistence: Persistence = "none",
+    uses_hostnames: bool = False,
+    password: str | None = None,
+    directives: Mapping[str, object] = {},
+    limits: Mapping[str, int] = {},
+) -> World:
+    """Return a world with these `Settings`. All other directives but `SHORT_TIMES` have their defaults."""
+    implied: dict[str, object] = {**SHORT_TIMES, "save": "3600 1" if persistence == "rdb" else '""'}
+    if persistence not in ("none", "rdb"):
+        implied |= {"appendonly": "yes", "appendfsync": persistence}
+    if is_sync:
+        implied["cluster-durability"] = "sync"
+    if password:
+        implied |= dict.fromkeys(["requirepass", "masterauth"], password)
+    modes = is_sync, persistence, uses_hostnames, password
+    return create_world(seed, Settings(topology, shards, replicas, *modes, {**implied, **directives}, {**limits}))
+
+
+def run_script(world: World, script: Callable[[], None]) -> None:
+    def main() -> None:
+        world.deploy()
+        settle(world)
+        world.timeline.note("", "[the script starts]")
+        script()
+        world.scheduler.sleep(0)  # Raise a violation that has just been found.
+
+    world.scheduler.run(world.operator.spawn("main", main))
+
+
+def settle(world: World) -> None:
+    """Wait until all nodes run and agree, and every copy has every write."""
+    if world.sentinels:
+        world.wait_until("unavailable", lambda: checks.find_unrecovered(world) or checks.find_reported_problem(world))
+    world.wait_until("unavailable", lambda: checks.find_lag(world), 0.005)
+
+
+def wait_for(world: World, condition: Callable[[], object]) -> None:
+    world.wait_until("timeout", lambda: None if condition() else "the condition stays false", 0.002)
+
+
+@contextmanager
+def partitioned(world: World, side: Iterable[Node], others: Iterable[Node] | None = None) -> Iterator[None]:
+    """Cut some nodes off from others, by default from all. The script still reaches both sides."""
+    near = [node.machine for node in side]
+    far = [node.machine for node in others or world.nodes if node.machine not in near]
+    paths = [*product(near, far), *product(far, near)]
+    world.network.cuts.update(paths)
+    yield
+    world.network.cuts.subtract(paths)
