@@ -93,7 +93,9 @@ class Losses:
     def _has_everything_on_disk(self, node: Node, status: int) -> bool:
         settings, aof = self._world.settings, node.data.append_only
         if status == 0 and settings.persistence != "none" and not node.may_exit:
-            return True
+            # With the AOF turned off and no save points, only SHUTDOWN SAVE writes a file.
+            config = node.data.config
+            return bool(config.appendonly or config.save) or node.data.persistence.has_saved_everything()
         if settings.persistence == "always" and node.data.config.appendonly:
             return settings.is_sync or (aof.is_on and not (aof.error and node.data.state.is_replica))
         return False
