@@ -18,10 +18,10 @@ unexport PYTHONDONTWRITEBYTECODE
 unexport PYTHONPATH
 
 .PHONY: help cluster stop test test-fast test-system test-interop test-long coverage check format sanitize docs
-.PHONY: redis-8 valkey-9 lock bench pictures profile soak simulate measure release pythons clean
+.PHONY: redis-8 valkey-9 lock bench pictures profile soak simulate simulate-coverage simulate-cores measure release pythons clean
 
 help: ## List these targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 cluster: $(BIN)/.runtime ## Create a local cluster, or start its stopped nodes
 	$(BIN)/pyredis-cluster $$(test -e .pyredis-cluster/cluster.json && echo start || echo create)
@@ -88,7 +88,19 @@ profile: $(BIN)/.runtime ## Profile a node [ARGS="--tests get,set --cprofile"]
 # Without -P, the sources in the working directory would hide the compiled simulator.
 RUN_SIMULATOR := PYTHONPATH=build/compiled $(BIN)/python -P -m tests.simulator
 
-simulate: build/compiled/.built ## Simulate one cluster [ARGS="--nodes 50 --seed 7 --faults all"]
+SIMULATE_NODES = -m tests.simulator.nodes $(or $(SEEDS),0-99) --jobs $(or $(JOBS),2) $(ARGS)
+
+simulate: $(BIN)/.test ## Run whole nodes under random faults in virtual time [SEEDS=0-99, JOBS=, ARGS=]
+	$(BIN)/python $(SIMULATE_NODES)
+
+simulate-coverage: export COVERAGE_RCFILE = tests/simulator/nodes/coverage.ini
+simulate-coverage: $(BIN)/.test ## List the lines that `simulate` does not reach [SEEDS=0-99]
+	$(BIN)/coverage erase
+	$(BIN)/python -m coverage run $(SIMULATE_NODES)
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report
+
+simulate-cores: build/compiled/.built ## Simulate the cluster cores of one cluster [ARGS="--nodes 50 --seed 7 --faults all"]
 	$(RUN_SIMULATOR) $(ARGS)
 
 soak: build/compiled/.built ## Simulate many clusters [FIRST=, SEEDS=, MINUTES=, JOBS=, DURABILITY=sync]

@@ -74,4 +74,5 @@ nav:
       - internals/glossary.md
       - internals/node.md
       - internals/protocol.md
+      - internals/simulation.md
       - CONTRIBUTING.md

@@ -1,0 +1,142 @@
+"""A node's files stay right whichever disk operation fails. Random seeds meet these cases only now and then."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
+
+import pytest
+from pyredis_cluster.errors import NodeRefused, NodeUnreachable, OperatorError
+
+from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import simulated
+
+RETRY_SOON = {"persistence.aof.rewrite.FIRST_REWRITE_RETRY_MS": 100}
+
+
+@contextmanager
+def failing_disk(node: Node, operations: range) -> Iterator[None]:
+    """Fail those of the process's next outputs that have these numbers, and go to the disk."""
+    numbers, disk, process = count(), node.machine.disk, node.process
+    process.before_output = lambda: setattr(disk, "failure_rate", int(next(numbers) in operations))
+    node.may_exit = True
+    yield
+    process.before_output, disk.failure_rate = None, 0
+
+
+def cut_power(world: World, node: Node) -> None:
+    node.machine.cut_power()
+    node.may_exit = False
+    node.start()
+    settle(world)
+
+
+def shut_down(world: World, node: Node, *options: str) -> None:
+    with pytest.raises(NodeUnreachable):
+        node.call("SHUTDOWN", *options)
+    wait_for(world, lambda: not node.is_running)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("length", [1, 2])
+@pytest.mark.parametrize("action", ["BGREWRITEAOF", "CONFIG SET appendonly yes"])
+@simulated(topology="standalone", replicas=0, persistence="always", limits=RETRY_SOON)
+def test_no_failure_loses_or_repeats_a_write(world: World, action: str, length: int) -> None:
+    [node] = world.nodes
+    for first in range(36):
+        node.call("CONFIG", "SET", "appendonly", "no" if "appendonly" in action else "yes")
+        with failing_disk(node, range(first, first + length)):
+            for command in ("INCR n", action, "INCR n"):
+                with suppress(OperatorError):
+                    node.call(*command.split())
+            wait_for(world, lambda: not node.process.children)
+        node.call("CONFIG", "SET", "appendonly", "yes")
+        settle(world)
+        expected = node.call("INCR", "n")
+        node.call("CONFIG", "SET", "appendfsync", "no")
+        node.call("SET", "torn", "x" * 100)
+        cut_power(world, node)
+        assert int(node.call("GET", "n")) == expected
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_write_that_is_not_on_disk_cannot_be_read(world: World) -> None:
+    [node] = world.nodes
+    with failing_disk(node, range(1000)):
+        with pytest.raises(NodeUnreachable):
+            node.call("SET", "k", "v")
+        with pytest.raises(NodeRefused, match="MISCONF"):
+            node.call("GET", "k")
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_unsynced_write_that_a_restart_has_revealed_survives_a_power_cut(world: World) -> None:
+    [node] = world.nodes
+    for expected in (b"1", b"2", b"3"):
+        node.call("CONFIG", "SET", "appendfsync", "no")
+        node.call("INCR", "n")
+        node.process.terminate(signal.SIGKILL)
+        node.start()
+        settle(world)
+        assert node.call("GET", "n") == expected
+        cut_power(world, node)
+        assert node.call("GET", "n") == expected
+
+
+@pytest.mark.exhaustive
+@simulated(topology="standalone", replicas=0, persistence="everysec")
+def test_read_error_at_start_up_never_selects_the_older_file(world: World) -> None:
+    [node] = world.nodes
+    for number in range(30):
+        node.call("CONFIG", "SET", "appendonly", "no")
+        expected = node.call("INCR", "n")
+        shut_down(world, node, "SAVE")
+        node.start()
+        with failing_disk(node, range(number, number + 1)):
+            wait_for(world, lambda: node.is_ready or not node.is_running)
+        settle(world)
+        assert int(node.call("GET", "n") or 0) == expected
+
+
+@simulated(topology="standalone", persistence="everysec", limits=RETRY_SOON)
+def test_aof_is_rebuilt_after_a_full_sync_without_a_fork(world: World) -> None:
+    primary, replica = world.nodes
+    replica.machine.can_fork = False
+    replica.call("REPLICAOF", "NO", "ONE")
+    primary.call("SET", "k", "v")
+    replica.call("REPLICAOF", primary.address.host, primary.address.port)
+    wait_for(world, lambda: replica.data.replication.link_up)
+    replica.call("REPLICAOF", "NO", "ONE")
+    with pytest.raises(NodeRefused, match="Errors trying to SHUTDOWN"):
+        replica.call("SHUTDOWN")
+    replica.machine.can_fork = True
+    wait_for(world, lambda: replica.data.append_only.is_on)
+
+
+@simulated(topology="standalone", replicas=0, persistence="rdb")
+def test_background_save_does_not_replace_the_later_file_of_a_reload(world: World) -> None:
+    [node] = world.nodes
+    node.machine.disk.sync_s = 0.1
+    node.call("BGSAVE")
+    [child] = node.process.children.values()
+    child.freeze()
+    node.call("SET", "k", "v")
+    node.call("DEBUG", "RELOAD")
+    child.thaw()
+    wait_for(world, lambda: not child.is_alive)
+    cut_power(world, node)
+    assert node.call("GET", "k") == b"v"
+
+
+@simulated(topology="cluster", shards=3, replicas=0)
+def test_nodes_conf_survives_a_power_cut_after_a_lazy_save(world: World) -> None:
+    node, other, _ = world.nodes
+    node_id = node.call("CLUSTER", "MYID")
+    for number in range(4):
+        other.call("CONFIG", "SET", "cluster-announce-human-nodename", f"name{number}")
+        wait_for(world, lambda name=b"name%d" % number: name in node.machine.disk.find("/data/nodes.conf").data)
+        cut_power(world, node)
+        assert node.call("CLUSTER", "MYID") == node_id

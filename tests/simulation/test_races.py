@@ -1,0 +1,48 @@
+"""Orders of events that random seeds have found. A seed changes its meaning with the code, so each is a script."""
+
+from __future__ import annotations
+
+import pytest
+from pyredis_cluster.client.sync.client import ClusterClient
+from pyredis_cluster.errors import NodeRefused
+from pyredis_cluster.gossip.model.slots import key_slot
+
+from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.world import World
+from tests.support.simulated import simulated
+
+
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_setslot_is_rejected_while_a_job_moves_the_slot(world: World) -> None:
+    (source, target), slot = world.nodes, key_slot(b"b")
+    source_id, target_id = (node.core.myself.id for node in world.nodes)
+    source.call("SET", "b", "x" * 1000)
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target_id, "MAXRATE", 1000)
+    wait_for(world, lambda: target.data.keyspace.count_in_slot(slot))
+    for node, *action in (
+        (target, "IMPORTING", source_id),
+        (source, "MIGRATING", target_id),
+        (target, "NODE", target_id),
+    ):
+        with pytest.raises(NodeRefused, match="already an active migration"):
+            node.call("CLUSTER", "SETSLOT", slot, *action)
+    settle(world)
+    assert target.call("STRLEN", "b") == 1000
+
+
+@simulated(topology="cluster", shards=2, replicas=0, directives={"user": "default on nopass ~* &* +@all -command"})
+def test_pipeline_keeps_its_order_when_the_client_cannot_look_up_a_command(world: World) -> None:
+    with ClusterClient(world.nodes[0].address.host, world.nodes[0].address.port) as client:
+        for key in "abcdefgh":
+            pipeline = client.pipeline()
+            pipeline.execute_command("TOPK.RESERVE", key, 1)
+            assert pipeline.delete(key).execute()[1] == 1
+
+
+@simulated(topology="standalone", replicas=0)
+def test_first_postponed_command_needs_no_descriptor(world: World) -> None:
+    [node] = world.nodes
+    with world.access.connect(node.address) as connection:
+        connection.call("PING")
+        node.process.exhaust_descriptors(spare=0)
+        assert connection.pipeline([("BLPOP", "k", 0.01), ("ECHO", "a")]) == [None, b"a"]

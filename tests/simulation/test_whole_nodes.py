@@ -1,0 +1,72 @@
+"""Whole nodes pass fixed seeds, a seed can be replayed, and random seeds find deliberate bugs."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from pyredis_cluster.node.host.system import Host
+
+from tests.simulator.nodes.bugs import BUGS
+from tests.simulator.nodes.machine.process import Process
+from tests.simulator.nodes.plan import Plan
+
+ROOT = Path(__file__).parents[2]
+FIXED_SEEDS = (4, 5, 6, 8, 15, 16)
+
+
+def simulate(*arguments: str, status: int = 0) -> str:
+    command = [sys.executable, "-m", "tests.simulator.nodes", *arguments]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout
+
+
+def find_traces(output: str) -> dict[str, str]:
+    return dict(re.findall(r"^seed (\d+) .* trace (\w+)", output, re.MULTILINE))
+
+
+@pytest.mark.headline
+def test_fixed_seeds_pass() -> None:
+    settings = [Plan.choose(seed).settings for seed in FIXED_SEEDS]
+    assert len({(each.topology, each.is_sync) for each in settings}) == 4
+    assert len(find_traces(simulate(",".join(map(str, FIXED_SEEDS))))) == len(FIXED_SEEDS)
+
+
+@pytest.mark.system
+def test_more_seeds_pass_and_have_the_same_traces_in_another_process() -> None:
+    traces = find_traces(simulate("20-43"))
+    assert len({*traces.values()}) == 24
+    again = find_traces(simulate("29,27,25,24,21,20", "--timeline"))
+    assert len(again) == 6
+    assert again.items() <= traces.items()
+
+
+@pytest.mark.system
+def test_failure_is_reduced_to_a_command_that_replays_it() -> None:
+    [seed] = re.findall(r"by seed (\d+)", simulate("0-999", "--find", "skipped-fsync"))
+    output = simulate(seed, "--bug", "skipped-fsync", status=1)
+    arguments = output.rpartition("tests.simulator.nodes ")[2].split()
+    assert 0 < output.rpartition("Reduced to:")[2].count("#") < 5
+    [violation] = re.findall(r"^not-linearizable: .*", output, re.MULTILINE)
+    assert "[power cut]" in output
+    assert violation in simulate(*arguments, status=1)
+
+
+def test_simulated_process_leaves_no_call_to_the_real_machine() -> None:
+    derived = {"absolute", "exists", "is_file", "make_current", "random_hex", "read_file", "touch"}
+    assert {name for name in vars(Host).keys() - vars(Process) if not name.startswith("_")} == derived
+
+
+def test_deliberate_bugs_fit_the_code() -> None:
+    for bug in BUGS.values():
+        bug.compile()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", BUGS)
+def test_random_seeds_find(name: str) -> None:
+    simulate("0-4999", "--find", name)
