@@ -155,7 +155,7 @@ $(PACKAGE_LINKS): $(wildcard cluster/*)
 	rm -rf $@ && mkdir -p $@
 	for each in cluster/* node gossip client; do ln -s ../../../$$each $@/; done
 
-build/compiled/.built: $(BIN)/.lint $(shell find gossip tests/simulator -name '*.py')
+build/compiled/.built: $(BIN)/.lint $(shell find gossip tests/simulator -name '*.py' ! -path '*/nodes/*')
 	scripts/compile-simulator
 
 build/traffic/.recorded: scripts/record_traffic.py | build/redis-8/bin/redis-server
