@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from pyredis_cluster.admin.connections import AdminConnection
+from pyredis_cluster.admin.membership import add_node, forget_node
+from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.gossip.model.slots import key_slot
@@ -46,3 +49,16 @@ def test_first_postponed_command_needs_no_descriptor(world: World) -> None:
         connection.call("PING")
         node.process.exhaust_descriptors(spare=0)
         assert connection.pipeline([("BLPOP", "k", 0.01), ("ECHO", "a")]) == [None, b"a"]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.xfail(strict=True, reason="Nodes take the second removal for a late rumor of the first.")
+@simulated(topology="cluster", shards=2, replicas=2, is_sync=True)
+def test_node_can_be_removed_twice_within_a_minute(world: World) -> None:
+    primary, *_, node = world.data_nodes
+    for _ in range(2):
+        with read_topology([primary.address], world.access) as topology:
+            forget_node(topology, node.core.myself.id)
+        with read_topology([primary.address], world.access) as topology:
+            add_node(topology, AdminConnection(node.address, world.access), topology.members[primary.core.myself.id])
+        settle(world)

@@ -82,6 +82,14 @@ def coordinated_failover(run: Injection) -> Steps:
     hand_over(second, first)
 
 
+@fault(is_planned=True, applies=lambda settings: settings.is_cluster and not settings.is_sync)
+def switch_durability(run: Injection) -> Steps:
+    """Run in sync mode for a while. The checks stay those of async mode."""
+    run.hit_one(run.world.data_nodes).call("CONFIG", "SET", "cluster-durability", "sync")
+    yield
+    run.choose(run.world.data_nodes).call("CONFIG", "SET", "cluster-durability", "async")
+
+
 # Membership
 
 
@@ -102,7 +110,10 @@ def move_replica(run: Injection) -> Steps:
 def rejoin(run: Injection) -> Steps:
     """Run `del-node` and `add-node` on a replica."""
     world = run.world
-    node, primary = run.hit_one(world.list_replicas()), run.choose(world.list_primaries())
+    # A second removal within the minute of the first ban does not spread. See tests/simulation/test_races.py.
+    bans = [each.core.blacklist for each in world.data_nodes]
+    replicas = [node for node in world.list_replicas() if not any(ban.is_lifted(node.core.myself.id) for ban in bans)]
+    node, primary = run.hit_one(replicas), run.choose(world.list_primaries())
     run.losses.on_regrouping()
     with read_topology([primary.address], world.access) as topology:
         forget_node(topology, node.core.myself.id)
