@@ -399,9 +399,6 @@ class Bus(LocalReplication):
         if self.scripting.running is None:
             self._advance()
 
-    def on_fault(self) -> None:
-        return None
-
     def _move_timer(self) -> None:
         if self._nursery is not None:
             due_ms = self.core.next_deadline_ms()

@@ -116,9 +116,6 @@ class HeldOutput:
     def flush(self) -> None:
         return None  # Being scheduled is enough to make the reactor call `_flush_or_hold`.
 
-    def on_fault(self) -> None:
-        return None
-
     def _track_status_command(self, client: Client, command: Command, args: list[bytes]) -> None:
         """Let status commands such as INFO be answered while a commit is stuck, unless they follow other commands."""
         has_written = client.waiting_offset > self.committed_offset  # Its reply may have been suppressed.

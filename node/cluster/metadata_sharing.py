@@ -107,6 +107,3 @@ class MetadataSharing:
             peer.failure = reply.message
             log.warning("Cannot share the metadata of modules. %s", reply.message)
         peer.is_comparing = False
-
-    def on_fault(self) -> None:
-        return None

@@ -63,9 +63,6 @@ class _Link:
         hint = " (check masteruser and masterauth)" if error.startswith(("NOAUTH", "NOPERM", "WRONGPASS")) else ""
         return CommandError(f"The node {self._name} rejected a request of this node{hint}: {error}")
 
-    def on_drained(self) -> None:
-        return None
-
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         if self.is_lost:
             return

@@ -282,9 +282,6 @@ class Blocking:
     def on_time_slice(self) -> None:
         self.serve_ready()
 
-    def on_fault(self) -> None:
-        return None
-
     def _serve_key(self, index: int, key: bytes) -> None:
         database = self._keyspace.databases[index]
         if self.on_key_ready is not None and self.pauses.active:

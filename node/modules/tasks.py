@@ -55,6 +55,3 @@ class Tasks:
             report(f"the background task {getattr(task, '__qualname__', type(task).__name__)} of a module", error)
             _, on_failure = self._running.pop(task)
             on_failure()
-
-    def on_fault(self) -> None:
-        return None

@@ -18,7 +18,7 @@ from ..config.kinds import ConfigError
 from ..host import platform
 from ..host.system import HOST
 from .handshakes import Handshakes, Serve
-from .reactor import READABLE, Reactor
+from .reactor import READABLE, Handler, Reactor
 from .traffic import Stats
 
 log = logging.getLogger("pyredis")
@@ -68,7 +68,7 @@ def listen(address: str, port: int, backlog: int) -> socket.socket | None:
 
 
 @dataclass(eq=False)
-class _Listener:
+class _Listener(Handler):
     """One listening socket, as a reactor handler."""
 
     listeners: Listeners
@@ -88,9 +88,6 @@ class _Listener:
                 self.suspend(str(error.strerror))
                 return
             self.listeners.on_accepted(sock, address, self)
-
-    def on_writable(self) -> None:
-        return None
 
     def on_fault(self) -> None:
         self.suspend("internal error")

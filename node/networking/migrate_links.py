@@ -74,9 +74,6 @@ class MigrateLink:
         except hiredis.ProtocolError:
             self.disconnect_reason = DisconnectReason.CLOSED
 
-    def on_drained(self) -> None:
-        return None
-
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self.disconnect_reason = why
 

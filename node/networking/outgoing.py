@@ -66,9 +66,6 @@ class Owner(Faultable, Protocol):
     def on_data(self, data: bytes) -> None:
         """Handle received bytes."""
 
-    def on_drained(self) -> None:
-        """Send more data. This is called while the socket is writable and `wants_drain` is set."""
-
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         """Handle the loss of the connection. `detail` is the system's or the peer's message, if any."""
 
@@ -97,9 +94,9 @@ class Outgoing:
         "connected",
         "fd",
         "last_received_ms",
+        "on_drained",
         "output",
         "reading",
-        "wants_drain",
     )
 
     def __init__(
@@ -114,8 +111,8 @@ class Outgoing:
     ) -> None:
         self.address = address
         self.connected = False
-        self.wants_drain = False
-        """Whether the owner wants `on_drained` calls. Call `watch` after changing it."""
+        self.on_drained: Callable[[], None] | None = None
+        """If set, called while the socket is writable. Call `watch` after changing it."""
         self.reading = True
         """Whether incoming data is read. Call `watch` after changing it."""
         self.last_received_ms = connector.clock.monotonic_ms
@@ -330,14 +327,14 @@ class Outgoing:
             return
         if not self.connected:
             self._continue_connecting(sock)
-        elif self.wants_drain:
-            self._owner.on_drained()
+        elif self.on_drained:
+            self.on_drained()
         self.flush()
 
     def watch(self) -> None:
         """Update the events that the reactor watches for."""
         if self._sock is not None and self.connected:
-            events = (READABLE if self.reading else 0) | (WRITABLE if self.output or self.wants_drain else 0)
+            events = (READABLE if self.reading else 0) | (WRITABLE if self.output or self.on_drained else 0)
             if events != self._watching:
                 self._watching = events
                 self._reactor.modify(self._sock.fileno(), events)

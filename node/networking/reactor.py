@@ -10,7 +10,7 @@ from __future__ import annotations
 import select
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, runtime_checkable
 
 import trio
 
@@ -47,38 +47,40 @@ shorter timeouts reprogram the hardware timer, which costs as much as a request.
 """
 
 
+@runtime_checkable
 class Faultable(Protocol):
-    """The base of all objects that the reactor calls."""
+    """An object that the reactor calls, and that has something to close after a bug."""
 
     def on_fault(self) -> None:
         """Clean up after another method has raised an exception."""
 
 
-class Handler(Faultable, Protocol):
+class Handler(Protocol):
     """The handler of a file descriptor. Its methods must not raise or block."""
 
     def on_readable(self) -> None:
         """Handle input, the end of input or an error."""
 
     def on_writable(self) -> None:
-        """Handle the descriptor becoming writable."""
+        """Handle the descriptor becoming writable. A handler that never asks for that inherits this method."""
+        return
 
 
-class Flushable(Faultable, Protocol):
+class Flushable(Protocol):
     """A handler with pending output."""
 
     def flush(self) -> None:
         """Send the pending output, and watch for WRITABLE if some remains. Must not raise."""
 
 
-class Resumable(Faultable, Protocol):
+class Resumable(Protocol):
     """A handler with work that did not fit into its time slice."""
 
     def on_time_slice(self) -> None:
         """Do a bounded part of the work, and call `continue_later` again if more remains."""
 
 
-class _ResumeQueue:
+class _ResumeQueue(Handler):
     """The queue of `Resumable` handlers. Its pipe is readable while it is not empty."""
 
     def __init__(self, reactor: Reactor) -> None:
@@ -114,12 +116,6 @@ class _ResumeQueue:
                 handler.on_time_slice()
             except Exception as error:
                 self._reactor.fault(handler, error)
-
-    def on_writable(self) -> None:
-        return None
-
-    def on_fault(self) -> None:
-        return None
 
 
 def _nothing() -> None:
@@ -298,10 +294,11 @@ class Reactor:
         return self._working
 
     @staticmethod
-    def fault(handler: Faultable, error: Exception) -> None:
-        """Log a handler's exception and let it clean up."""
+    def fault(handler: object, error: Exception) -> None:
+        """Log a handler's exception and, if it is `Faultable`, let it clean up."""
         report(f"{type(handler).__name__}, which is being closed", error)
-        run_logging_errors("end", handler.on_fault)
+        if isinstance(handler, Faultable):
+            run_logging_errors("end", handler.on_fault)
 
     @overridden_in_c("reactor__drain")
     def _drain(self, events: list[tuple[int, int]]) -> None:

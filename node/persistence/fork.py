@@ -14,7 +14,7 @@ from functools import partial
 from ..host import internal_errors
 from ..host.logging import log_descriptors
 from ..host.system import CANCEL_SIGNAL, HOST
-from ..networking.reactor import Reactor
+from ..networking.reactor import Handler, Reactor
 from .rdb.writer import Progress
 
 REPORT_INTERVAL_NS = 1_000_000_000
@@ -28,7 +28,7 @@ Write = Callable[[Iterable[bytes]], None]
 """Writes that content to a file or a pipe."""
 
 
-class Child:
+class Child(Handler):
     """A running child process. `on_end(child)` is called once, after it exits.
 
     Attributes:
@@ -62,9 +62,6 @@ class Child:
             self._parse_report(line)
         if not data:
             self._reap()
-
-    def on_writable(self) -> None:
-        return None
 
     def on_fault(self) -> None:
         HOST.kill(self.pid, signal.SIGKILL)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from ..config.config import Config
 from ..host.system import HOST
-from ..networking.reactor import READABLE, Reactor
+from ..networking.reactor import READABLE, Handler, Reactor
 from ..persistence.snapshots import Persistence
 from .replica_link import ReplicaLink, SyncState
 
@@ -21,7 +21,7 @@ log = logging.getLogger("pyredis")
 PIPE_READ_BYTES = 256 * 1024
 
 
-class FullSync:
+class FullSync(Handler):
     """One snapshot transfer.
 
     Args:
@@ -100,9 +100,6 @@ class FullSync:
 
     def on_readable(self) -> None:
         self._pump()
-
-    def on_writable(self) -> None:
-        return None
 
     def on_fault(self) -> None:
         self._finish(False)

@@ -149,9 +149,6 @@ class PrimaryLink:
         self._replication.stats.net_repl_input_bytes += len(data)
         self._on_received(data)
 
-    def on_drained(self) -> None:
-        return None
-
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         if why is DisconnectReason.CLOSED and self._reply_handlers == [self._on_psync_reply]:
             log.warning("Master did not reply to PSYNC, will try later")

@@ -374,9 +374,6 @@ class Replication:
         for callback in self.on_replica_lost:
             callback()
 
-    def on_fault(self) -> None:
-        return None
-
     def _resize_backlog(self) -> None:
         if self.primary.backlog is not None:
             self.primary.backlog.resize(self._config.repl_backlog_size)

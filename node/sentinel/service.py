@@ -200,9 +200,6 @@ class _Receiver:
             self._link.close()
         self._service.apply_effects()
 
-    def on_drained(self) -> None:
-        return None
-
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self._link.close()
 

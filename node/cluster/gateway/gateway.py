@@ -164,6 +164,3 @@ class Gateway:
                 self.reactor.fault(frontend, error)
         while self._closed:
             self._closed.pop().release()
-
-    def on_fault(self) -> None:
-        return None

@@ -138,9 +138,6 @@ class _Probe:
         if len(self._replies) >= len(self._commands):
             self._done.set()
 
-    def on_drained(self) -> None:
-        return None
-
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self._done.set()
 
@@ -203,7 +200,7 @@ class _Tunnel:
         if node is not None and self._handshake is None:
             if not node.output and not self._has_client_eof:
                 events |= READABLE
-            node.reading, node.wants_drain = not self._to_client, bool(node.output)
+            node.reading, node.on_drained = not self._to_client, self._watch if node.output else None
             node.watch()
         if (events or NO_EVENTS) != self._events and not self._connection.closed:
             self._events = events or NO_EVENTS
@@ -260,9 +257,6 @@ class _Tunnel:
             self.on_readable()  # Under TLS, input may already have been taken from the socket.
         elif reply is not None:
             self._finish(reply + b"\r\n")
-
-    def on_drained(self) -> None:
-        self._watch()
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         assert self._node is not None

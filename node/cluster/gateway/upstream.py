@@ -149,9 +149,6 @@ class Upstream:
             batch.covered_slots = slot_set.decode(payload)
         self._owner.on_batch_ended()
 
-    def on_drained(self) -> None:
-        return None
-
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self.abort()
 

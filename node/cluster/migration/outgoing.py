@@ -172,9 +172,6 @@ class OutgoingMigration:
         self.job.keys_moved += pipeline.keys
         self.connection.send(bytes(pipeline.data))
 
-    def on_drained(self) -> None:
-        return None
-
     def on_data(self, data: bytes) -> None:
         connection = self.connection
         try:

@@ -16,7 +16,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...host.files import write_all
 from ...host.system import HOST
-from ...networking.reactor import Reactor
+from ...networking.reactor import Handler, Reactor
 from ...persistence.fork import Child
 from ...persistence.rdb.batch import Step, encode_batches
 from ...persistence.rdb.reader import Entry
@@ -95,7 +95,7 @@ def _frames(steps: Iterable[Step]) -> Iterator[bytes]:
         yield frame(pipeline)
 
 
-class ForkedSnapshot:
+class ForkedSnapshot(Handler):
     """A snapshot that a forked child writes to a pipe.
 
     The pipe is read only while no pipeline is waiting to be popped, so a slow target blocks the child.
@@ -175,9 +175,6 @@ class ForkedSnapshot:
         elif self._pipelines:
             self._set_reading(False)
         self._on_progress()
-
-    def on_writable(self) -> None:
-        return None
 
     def on_fault(self) -> None:
         self.error = "internal error, see the log"

@@ -81,9 +81,6 @@ class ClientEviction:
     def flush(self) -> None:
         self.check_limit()
 
-    def on_fault(self) -> None:
-        """Do nothing. The cron hook still enforces the limit."""
-
     def check_limit(self) -> None:
         """Measure the clients if they may have exceeded the limit."""
         if self._allocated.latest() >= self._next_bytes or HOST.monotonic_ns() >= self._next_ns:

@@ -111,9 +111,6 @@ class Feed:
         if self._unacked_versions:
             self._connection.expire(SILENCE_TIMEOUT_MS)
 
-    def on_drained(self) -> None:
-        return None
-
     def on_fault(self) -> None:
         self._peers.drop_feed(self)
 

@@ -219,9 +219,6 @@ class Tracking:
         """On a replica, leave out gateways: the primary reports the same changes to them."""
         return [each for each in clients if each.client.backend is None or not self._context.state.is_replica]
 
-    def on_fault(self) -> None:
-        return None
-
     def invalidate_slots(self, slots: Sequence[int]) -> None:
         """Invalidate the tracked keys of slots that have moved to another node. O(slots + their tracked keys)."""
         held: dict[TrackingState, list[bytes]] = {}

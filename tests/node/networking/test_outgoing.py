@@ -40,9 +40,6 @@ class Recorder:
     def on_data(self, data: bytes) -> None:
         self.events.append(data)
 
-    def on_drained(self) -> None:
-        self.events.append("room")
-
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self.events.append((why, detail))
 
