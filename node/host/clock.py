@@ -5,11 +5,18 @@ They are refreshed before each request. The Unix time stands still during a comm
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from .system import HOST
 
 _NEVER_NS = (1 << 63) - 1
+
+
+def start_time_slice(duration_ns: int) -> Callable[[], bool]:
+    """Return a function that is true until `duration_ns` has passed. Long work calls it after each short step."""
+    ends_ns = HOST.monotonic_ns() + duration_ns
+    return lambda: HOST.monotonic_ns() < ends_ns
 
 
 class Instant(NamedTuple):

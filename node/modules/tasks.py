@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from ..host.clock import start_time_slice
 from ..host.internal_errors import report
-from ..host.system import HOST
 from ..networking.reactor import Reactor
 from ..storage.journal.journal import Journal
 
@@ -36,12 +36,12 @@ class Tasks:
         self._running = {task: each for task, each in self._running.items() if each[0] != owner}
 
     def on_time_slice(self) -> None:
-        ends_ns = HOST.monotonic_ns() + TIME_SLICE_NS
+        has_time = start_time_slice(TIME_SLICE_NS)
         while self._running and self._journal.held is None:  # A busy script lets the reactor run.
             for task in [*self._running]:
                 if task in self._running:
                     self._step(task)
-            if HOST.monotonic_ns() >= ends_ns:
+            if not has_time():
                 break
         if self._running:
             self._reactor.continue_later(self)

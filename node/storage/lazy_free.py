@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from ..host.system import HOST
+from ..host.clock import start_time_slice
 from .table import CompactDict
 
 FREED_AT_ONCE_MAX_ELEMENTS = 64
@@ -42,8 +42,7 @@ class LazyFree:
     def free_now(self, duration_ns: int = 4_000_000) -> bool:
         """Do some of the pending work just before memory use is measured, and return whether there was any."""
         if was_busy := self.is_busy:
-            ends_ns = HOST.monotonic_ns() + duration_ns
-            self.step(lambda: HOST.monotonic_ns() < ends_ns)
+            self.step(start_time_slice(duration_ns))
         return was_busy
 
     def step(self, has_time: Callable[[], bool]) -> bool:

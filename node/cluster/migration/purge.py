@@ -14,7 +14,7 @@ import trio
 
 from ...execution.blocking import Blocking
 from ...execution.context import NodeContext
-from ...host.system import HOST
+from ...host.clock import start_time_slice
 from ...networking.reactor import Reactor
 from ..cluster import Cluster
 
@@ -66,7 +66,7 @@ class SlotPurge:
         if self.blocking.pauses.is_offset_final:
             return False
         cluster, keyspace = self.cluster, self.context.keyspace
-        ends_ns = HOST.monotonic_ns() + TIME_SLICE_NS
+        has_time = start_time_slice(TIME_SLICE_NS)
         removed = False
         for slot in [*self._slots]:
             while database := next((each for each in keyspace.databases if len(each.keys_in_slot(slot))), None):
@@ -77,7 +77,7 @@ class SlotPurge:
                     database.drop(key, 1, b"")  # No keyspace event, because the key still exists elsewhere.
                 self.context.journal.append(database.index, [b"DEL", *keys])
                 removed = True
-                if HOST.monotonic_ns() > ends_ns:
+                if not has_time():
                     return True
             if database is None or cluster.is_ours(slot):
                 del self._slots[slot]

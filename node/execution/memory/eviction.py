@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from sys import getsizeof
 
 from ...host.allocated import Allocated, buffer_bytes
+from ...host.clock import start_time_slice
 from ...host.system import HOST
 from ...networking.reactor import Reactor
 from ...networking.traffic import Stats
@@ -294,26 +295,26 @@ class Eviction:
 
     def _free_memory(self, duration_ns: int) -> bool:
         """Free memory for up to `duration_ns`. Return whether enough was freed."""
-        ends_ns = HOST.monotonic_ns() + duration_ns
+        began_ns, has_time = HOST.monotonic_ns(), start_time_slice(duration_ns)
         lazy_free = self.lazy_free
         evicted = self.evicted_keys
         while self._excess_bytes > 0:
             if lazy_free.is_busy:
-                lazy_free.step(lambda: HOST.monotonic_ns() < ends_ns)
+                lazy_free.step(has_time)
                 self._measure()
-            elif not self._evict(ends_ns):
+            elif not self._evict(has_time):
                 self.on_exhausted()
                 break
-            if HOST.monotonic_ns() >= ends_ns:
+            if not has_time():
                 break
         if evicted != self.evicted_keys:
-            self.latency.add("eviction-cycle", HOST.monotonic_ns() - ends_ns + duration_ns)
+            self.latency.add("eviction-cycle", HOST.monotonic_ns() - began_ns)
             # During admission, a listener's writes would count as the command's. The dispatcher serves the keys then.
             if self._keyspace.ready and self.dispatcher.caller is None:
                 self.blocking.serve_ready()
         return self._excess_bytes <= 0
 
-    def _evict(self, ends_ns: int) -> bool:
+    def _evict(self, has_time: Callable[[], bool]) -> bool:
         """Evict until enough is freed, time is up or a value awaits lazy freeing. Return False if keys run out."""
         if self._candidates is None or self.context.expiry_rule.is_importing:
             return False
@@ -330,7 +331,7 @@ class Eviction:
             if journal.active:
                 journal.append(database.index, [name, key])
             self.evicted_keys += 1
-            if self._excess_bytes <= 0 or self.lazy_free.is_busy or HOST.monotonic_ns() >= ends_ns:
+            if self._excess_bytes <= 0 or self.lazy_free.is_busy or not has_time():
                 return True
         return False
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import trio
 
+from ...host.clock import start_time_slice
 from ...host.system import HOST
 from ...networking.reactor import Reactor
 from ...networking.traffic import Stats
@@ -71,7 +72,6 @@ class Reclaimer:
     defragmenter: Defragmenter
     eviction: Eviction
     heap: Heap
-    counter_ns: Callable[[], int] = lambda: HOST.monotonic_ns()
 
     def __post_init__(self) -> None:
         self._clock = self.context.clock
@@ -86,20 +86,15 @@ class Reclaimer:
 
     def slice(self) -> bool:
         """Work for about `SLICE_NS`. Return whether work remains."""
-        has_time = self._budget(SLICE_NS)
+        has_time = start_time_slice(SLICE_NS)
         reads = self.stats.reads_processed
         self._is_idle, self._reads = reads == self._reads, reads
         expiring = self._expires_keys() and self.reactor.batch(lambda: self._expire(has_time))
         evicting = self.reactor.batch(lambda: self.eviction.step(SLICE_NS))
-        freeing = self.lazy_free.step(has_time if self._is_idle else self._budget(LAZY_FREE_NS))
+        freeing = self.lazy_free.step(has_time if self._is_idle else start_time_slice(LAZY_FREE_NS))
         expire_idempotent_ids(self._clock.unix_ms, STREAMS_PER_SLICE)
-        returning = not freeing and self.heap.step(self._budget(LAZY_FREE_NS))
+        returning = not freeing and self.heap.step(start_time_slice(LAZY_FREE_NS))
         return self._pack(has_time) or evicting or freeing or expiring or returning
-
-    def _budget(self, duration_ns: int) -> Callable[[], bool]:
-        """Return a function that is true until `duration_ns` has passed."""
-        ends_ns = self.counter_ns() + duration_ns
-        return lambda: self.counter_ns() < ends_ns
 
     def _expires_keys(self) -> bool:
         return (
@@ -167,9 +162,9 @@ class Reclaimer:
     def _timed(self, event: str, work: Callable[[], bool]) -> int:
         """Run one slice. Return its duration if work remains, otherwise 0."""
         self._clock.update()
-        began_ns = self.counter_ns()
+        began_ns = HOST.monotonic_ns()
         more = work()
-        took_ns = self.counter_ns() - began_ns
+        took_ns = HOST.monotonic_ns() - began_ns
         self.latency.add(event, took_ns)
         return took_ns if more else 0
 

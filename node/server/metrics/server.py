@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from ...host.system import HOST
+from ...host.clock import start_time_slice
 from ...networking.fairness import serve_fairly
 from ...networking.listeners import listen
 from ..base import Server
@@ -88,12 +88,12 @@ class MetricsServer:
         from .collector import CONTENT_TYPE, text
 
         parts = []
-        slice_ends_ns = HOST.monotonic_ns() + TIME_SLICE_NS
+        has_time = start_time_slice(TIME_SLICE_NS)
         for part in text(self._server):
             parts.append(part)
-            if HOST.monotonic_ns() > slice_ends_ns:
+            if not has_time():
                 await trio.lowlevel.checkpoint()
-                slice_ends_ns = HOST.monotonic_ns() + TIME_SLICE_NS
+                has_time = start_time_slice(TIME_SLICE_NS)
         return CONTENT_TYPE, b"".join(parts)
 
 

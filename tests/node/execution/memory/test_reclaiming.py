@@ -3,28 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
+from itertools import count
 from typing import TYPE_CHECKING
 
 import pytest
 import trio.testing
-from pyredis_cluster.node.execution.memory.reclaiming import KEYS_PER_CHECK, SLICE_NS
+from pyredis_cluster.node.execution.memory.reclaiming import KEYS_PER_CHECK, SLICE_NS, Reclaimer
+from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.storage.keyspace.database import ExpiryPolicy
 
 if TYPE_CHECKING:
     from tests.support.node import Node
 
 
-def ticking(step_ns: int) -> Callable[[], int]:
-    """Return a clock that advances by `step_ns` on each call."""
-    now_ns = 0
+@pytest.fixture
+def ticking(node: Node, monkeypatch: pytest.MonkeyPatch) -> Callable[[int], Reclaimer]:
+    """Provide a function that makes each reading of the clock advance it by `step_ns`, and returns the reclaimer."""
 
-    def read_clock() -> int:
-        nonlocal now_ns
-        now_ns += step_ns
-        return now_ns
+    def start(step_ns: int) -> Reclaimer:
+        monkeypatch.setattr(HOST, "monotonic_ns", count(HOST.monotonic_ns(), step_ns).__next__)
+        return node.server.reclaimer
 
-    return read_clock
+    return start
 
 
 def expiring(node: Node, count: int, in_ms: int = 100) -> None:
@@ -46,14 +46,16 @@ def test_due_keys_are_deleted_propagated_and_counted(node: Node) -> None:
     assert node.server.keyspace.expired_keys == 3
 
 
-def test_due_fields_of_hashes_are_deleted_and_propagated_in_steps(node: Node) -> None:
+def test_due_fields_of_hashes_are_deleted_and_propagated_in_steps(
+    node: Node, ticking: Callable[[int], Reclaimer]
+) -> None:
     fields = [b"%d" % number for number in range(3 * KEYS_PER_CHECK)]
     node.ask("HSETEX", "h", "PX", 100, "FIELDS", len(fields), *[word for field in fields for word in (field, b"v")])
     node.ask("HSETEX", "h", "EX", 100, "FIELDS", 1, "later", "v")
     node.client.db.pack(b"h")
     node.propagated()
     node.advance(1000)
-    reclaimer = replace(node.server.reclaimer, counter_ns=ticking(SLICE_NS))
+    reclaimer = ticking(SLICE_NS)
     assert reclaimer.slice()
     assert node.ask("HLEN", "h") == 2 * KEYS_PER_CHECK + 1
     while reclaimer.slice():
@@ -65,8 +67,8 @@ def test_due_fields_of_hashes_are_deleted_and_propagated_in_steps(node: Node) ->
     assert node.server.keyspace.expired_subkeys == len(fields)
 
 
-def test_slice_ends_on_time_and_reports_remaining_work(node: Node) -> None:
-    reclaimer = replace(node.server.reclaimer, counter_ns=ticking(SLICE_NS // 10))
+def test_slice_ends_on_time_and_reports_remaining_work(node: Node, ticking: Callable[[int], Reclaimer]) -> None:
+    reclaimer = ticking(SLICE_NS // 10)
     expiring(node, 100 * KEYS_PER_CHECK)
     node.advance(1000)
     assert reclaimer.slice()
@@ -78,8 +80,8 @@ def test_slice_ends_on_time_and_reports_remaining_work(node: Node) -> None:
     assert len(node.client.db) == 0
 
 
-def test_databases_are_served_round_robin(node: Node) -> None:
-    reclaimer = replace(node.server.reclaimer, counter_ns=ticking(SLICE_NS))
+def test_databases_are_served_round_robin(node: Node, ticking: Callable[[int], Reclaimer]) -> None:
+    reclaimer = ticking(SLICE_NS)
     for database in node.server.keyspace.databases[:3]:
         database.set(b"k", b"v")
         database.set_expiry(b"k", 1)
@@ -113,8 +115,10 @@ def test_nothing_expires_while_it_is_switched_off_or_paused(node: Node) -> None:
     assert len(node.client.db) == 0
 
 
-async def test_slices_follow_immediately_while_work_remains(node: Node, autojump_clock: trio.testing.MockClock) -> None:
-    reclaimer = replace(node.server.reclaimer, counter_ns=ticking(SLICE_NS // 2))
+async def test_slices_follow_immediately_while_work_remains(
+    node: Node, ticking: Callable[[int], Reclaimer], autojump_clock: trio.testing.MockClock
+) -> None:
+    reclaimer = ticking(SLICE_NS // 2)
     expiring(node, 200 * KEYS_PER_CHECK, in_ms=-10_000)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reclaimer.run)
