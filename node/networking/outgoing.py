@@ -221,7 +221,7 @@ class Outgoing:
         if self._authenticate and config.masterauth:
             words = [config.masteruser, config.masterauth] if config.masteruser else [config.masterauth]
             self._auth_reply = bytearray()
-            self.send(encode_command([b"AUTH", *(word.encode("utf-8", "surrogateescape") for word in words)]))
+            self.output[:0] = encode_command([b"AUTH", *(word.encode("utf-8", "surrogateescape") for word in words)])
         self._owner.on_connected()
 
     @property
@@ -349,8 +349,7 @@ class Outgoing:
         self.flush()
         while not done():
             sock = self._sock
-            assert sock is not None, "`done` must be true once the connection has ended"
-            ready = _poll(sock, self._watching, timeout_ms)
+            ready = 0 if sock is None else _poll(sock, self._watching, timeout_ms)  # None after DEBUG CUT-OFF
             if not ready:
                 return False
             if ready & WRITABLE or not self.connected:  # On macOS, a socket that failed to connect is not writable.
@@ -371,9 +370,9 @@ class Outgoing:
         if self._sock is not None:
             self._reactor.remove(self._sock.fileno())
 
-    def disconnect(self) -> None:
+    def disconnect(self, detail: str = "") -> None:
         """Close the connection and report it to the owner as lost."""
-        self._close_and_notify(DisconnectReason.CLOSED, "")
+        self._close_and_notify(DisconnectReason.CLOSED, detail)
 
     def _close_and_notify(self, why: DisconnectReason, detail: str) -> None:
         self.close()

@@ -3,12 +3,15 @@
 Each handler does bounded work per event. Replies are sent after all ready sockets have been handled, with one send per
 client. Other Trio tasks run every `YIELD_INTERVAL_NS` if they are due, and every `YIELD_INTERVAL_MAX_NS` in any case.
 An exception from a handler is a bug, and ends only that handler. One from the commit barrier stops the node.
+
+An exchange with another node is a Trio task from `start_task`. It runs like a handler from one `wait` to the next.
 """
 
 from __future__ import annotations
 
+import math
 import select
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Protocol, TypeVar, runtime_checkable
 
@@ -133,12 +136,15 @@ class Reactor:
 
     __slots__ = (
         "_busy_tasks",
+        "_early_tasks",
         "_events_max",
         "_handlers",
+        "_nursery",
         "_pending",
         "_poller",
         "_poller_fd",
         "_resume_queue",
+        "_woken",
         "_working",
         "before_send",
         "busy_ns",
@@ -158,6 +164,11 @@ class Reactor:
         self._pending: dict[Flushable, None] = {}
         self._working = False
         self._resume_queue = _ResumeQueue(self)
+        self._nursery: trio.Nursery | None = None
+        self._early_tasks: list[tuple[Callable[[], Awaitable[None]], trio.CancelScope]] = []
+        """The tasks that were started before `run`."""
+        self._woken: set[object] = set()
+        """Has an entry for each task that is about to run. Until then, the reactor yields instead of lingering."""
         self._events_max = EVENTS_PER_POLL
         self.clock = clock
         self.update_clock: Callable[[], object] = clock.update
@@ -256,6 +267,70 @@ class Reactor:
             if not self._busy_tasks:
                 self.linger_ms = LINGER_MS
 
+    # Tasks
+
+    def start_task(self, task: Callable[[], Awaitable[None]]) -> trio.CancelScope:
+        """Start a task and return the scope that cancels it. An exception is a bug, and ends only that task.
+
+        The task never runs within a command or a busy script. It must suspend only in `wait`, as `sleep` and links do.
+        """
+        scope = trio.CancelScope()
+        self._woken.add(scope)
+        if self._nursery is None:
+            self._early_tasks.append((task, scope))
+        else:
+            self._nursery.start_soon(self._run_task, task, scope)
+        return scope
+
+    async def _run_task(self, task: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
+        self._woken.remove(scope)
+        try:
+            with scope:
+                await self._catch_up()
+                self._working = True
+                await task()
+        except Exception as error:
+            report("a task of the reactor", error)
+        finally:
+            self._end_step()
+
+    async def wait(self, event: trio.Event, timeout_ms: float = math.inf) -> None:
+        """Send the task's output and wait for `wake` or the timeout. A task that is cancelled never continues."""
+        was_working = self._working
+        self._end_step()
+        if event.is_set():
+            self._woken.add(event)
+        try:
+            with trio.move_on_after(timeout_ms / 1000):
+                await event.wait()
+            await self._catch_up()
+        finally:
+            self._woken.discard(event)
+            self._working = was_working
+            self.clock.update_if_stale()
+
+    def wake(self, event: trio.Event) -> None:
+        """Set an event, and let its task run right after the current iteration."""
+        if event.statistics().tasks_waiting:
+            self._woken.add(event)
+        event.set()
+
+    async def sleep(self, duration_ms: float) -> None:
+        await self.wait(trio.Event(), duration_ms)
+
+    async def _catch_up(self) -> None:
+        """Pass the fence, as an iteration does, and raise `trio.Cancelled` if that or a handler has ended the task."""
+        self.update_clock()
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    def _end_step(self) -> None:
+        if self._pending:
+            self.update_clock()  # The step may have stalled.
+            self._flush()
+        self._working = False
+
+    # Iterations
+
     def _before_send(self) -> None:
         for hook in self.before_send:  # `run_logging_errors` is inlined, because this runs for every request.
             try:
@@ -324,7 +399,7 @@ class Reactor:
 
     def _iterate(self) -> int:
         """Wait up to `linger_ms` for sockets and handle them. Return the nanoseconds of work, or 0 if idle."""
-        events = self._poller.poll(self.linger_ms / 1000, self._events_max)
+        events = self._poller.poll(0 if self._woken else self.linger_ms / 1000, self._events_max)
         if not events:
             return 0
         started_ns = HOST.monotonic_ns()
@@ -340,9 +415,9 @@ class Reactor:
 
     @overridden_in_c("reactor__iterate_until")
     def _iterate_until(self, until_ns: int) -> bool:
-        """Iterate until `until_ns` and return True, or return False after `linger_ms` without events."""
+        """Iterate until `until_ns` or a `wake` and return True, or return False after `linger_ms` without events."""
         while self._iterate():
-            if HOST.monotonic_ns() > until_ns:
+            if self._woken or HOST.monotonic_ns() > until_ns:
                 return True
         return False
 
@@ -350,28 +425,37 @@ class Reactor:
         """Serve until cancelled, then close the poller."""
         try:
             self._resume_queue.open()  # Later, no descriptor may be free.
-            slice_ends_ns = yielded_ns = HOST.monotonic_ns()
-            urgent_at_ns = 0
-            were_due = True  # some due tasks run after this one in the same pass of Trio's loop
-            while True:
-                if not self._iterate_until(min(urgent_at_ns, slice_ends_ns)):
-                    await trio.lowlevel.wait_readable(self._poller_fd)
-                    yielded_ns = HOST.monotonic_ns()
-                    slice_ends_ns = yielded_ns + YIELD_INTERVAL_NS
-                    were_due = True
-                    continue
-                now_ns = HOST.monotonic_ns()
-                if now_ns > urgent_at_ns:
-                    self.urgent()
-                    ended_ns = HOST.monotonic_ns()
-                    urgent_at_ns = ended_ns + max(URGENT_INTERVAL_NS, ended_ns - now_ns)
-                if now_ns > slice_ends_ns:
-                    are_due = _are_other_tasks_ready()
-                    if are_due or were_due or now_ns - yielded_ns > YIELD_INTERVAL_MAX_NS:
-                        await trio.lowlevel.checkpoint()
-                        yielded_ns = now_ns = HOST.monotonic_ns()
-                        were_due = are_due
-                    slice_ends_ns = now_ns + YIELD_INTERVAL_NS
+            async with trio.open_nursery() as self._nursery:
+                while self._early_tasks:
+                    self._nursery.start_soon(self._run_task, *self._early_tasks.pop())
+                await self._serve()
         finally:
+            self._nursery = None
             self._poller.close()
             self._resume_queue.close()
+
+    async def _serve(self) -> None:
+        slice_ends_ns = yielded_ns = HOST.monotonic_ns()
+        urgent_at_ns = 0
+        were_due = True  # some due tasks run after this one in the same pass of Trio's loop
+        while True:
+            if not self._iterate_until(min(urgent_at_ns, slice_ends_ns)):
+                await trio.lowlevel.wait_readable(self._poller_fd)
+                yielded_ns = HOST.monotonic_ns()
+                slice_ends_ns = yielded_ns + YIELD_INTERVAL_NS
+                were_due = True
+                continue
+            now_ns = HOST.monotonic_ns()
+            if now_ns > urgent_at_ns:
+                self.urgent()
+                ended_ns = HOST.monotonic_ns()
+                urgent_at_ns = ended_ns + max(URGENT_INTERVAL_NS, ended_ns - now_ns)
+            if now_ns > slice_ends_ns:
+                are_due = _are_other_tasks_ready()
+                if are_due or were_due or now_ns - yielded_ns > YIELD_INTERVAL_MAX_NS:
+                    await trio.lowlevel.checkpoint()
+                    yielded_ns = now_ns = HOST.monotonic_ns()
+                    were_due = are_due
+                slice_ends_ns = now_ns + YIELD_INTERVAL_NS
+            if self._woken:
+                await trio.lowlevel.checkpoint()

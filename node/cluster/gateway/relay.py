@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from typing import Any, Final
+from typing import Final
 
-import hiredis
 import trio
 from pyredis_cluster.client.core.slot_map import parse_slots
 from pyredis_cluster.client.protocol.errors import ProtocolViolationError
-from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ...config.config import ConfigFileError
@@ -22,6 +20,7 @@ from ...execution.acl.certificate_login import certificate_names
 from ...execution.client import CLIENT_FORWARDING, Client
 from ...execution.connection import Connection
 from ...host.platform import NO_EVENTS
+from ...networking.link import Link, LinkError
 from ...networking.outgoing import READ_BYTES, Address, Connector, DisconnectReason, Outgoing, Owner
 from ...networking.reactor import READABLE, WRITABLE
 from .identity import node_credentials
@@ -100,49 +99,19 @@ class Relay:
 
     async def _probe(self, address: Address) -> str | None:
         """Learn the cluster's nodes from one of them. Return "ok" or "fail" for its state, or None if it is silent."""
-        replies = await _Probe(self, address).run()
-        if replies is None:
+        login = [] if self.node_login is None else [[b"AUTH", *self.node_login]]
+        link = Link(self._connector, address, tls=self.config.tls_cluster, authenticate=False)
+        request = link.send(*login, [b"CLUSTER", b"SLOTS"], [b"CLUSTER", b"INFO"])
+        with contextlib.closing(link), contextlib.suppress(LinkError), trio.move_on_after(PROBE_TIMEOUT_SECONDS):
+            await link.receive(request)
+        if not request.replies:
             return None
-        slots, info = replies
+        slots, info = [None, *request.replies][-2:]  # A node at maxclients sends one error and hangs up. It is alive.
         with contextlib.suppress(ProtocolViolationError):  # Without a login, only the configured nodes are known.
             found = [node for _, _, shard in parse_slots(slots, address) for node in (shard.primary, *shard.replicas)]
             known = [self.nodes[0], *found, *self.config.gateway_nodes]
             self.nodes = [*dict.fromkeys([*(node for node in self.nodes if node in known), *known])]
         return "fail" if isinstance(info, bytes) and b"cluster_state:fail" in info else "ok"
-
-
-class _Probe:
-    """Asks one node for CLUSTER SLOTS and CLUSTER INFO."""
-
-    def __init__(self, relay: Relay, address: Address) -> None:
-        login = [] if relay.node_login is None else [[b"AUTH", *relay.node_login]]
-        self._commands = [*login, [b"CLUSTER", b"SLOTS"], [b"CLUSTER", b"INFO"]]
-        self._replies: list[Any] = []
-        self._reader = hiredis.Reader(notEnoughData=Ellipsis)
-        self._done = trio.Event()
-        self._socket = relay.open(self, address)
-
-    async def run(self) -> list[Any] | None:
-        self._socket.connect()
-        with contextlib.closing(self._socket), trio.move_on_after(PROBE_TIMEOUT_SECONDS):
-            await self._done.wait()
-        # A node at maxclients sends one error and hangs up. It is alive.
-        return [None, *self._replies][-2:] if self._replies else None
-
-    def on_connected(self) -> None:
-        self._socket.send(encode_commands(self._commands))
-
-    def on_data(self, data: bytes) -> None:
-        self._reader.feed(data)
-        self._replies += iter(self._reader.gets, Ellipsis)
-        if len(self._replies) >= len(self._commands):
-            self._done.set()
-
-    def on_lost(self, why: DisconnectReason, detail: str) -> None:
-        self._done.set()
-
-    def on_fault(self) -> None:
-        self._done.set()
 
 
 class _Tunnel:

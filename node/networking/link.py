@@ -1,0 +1,155 @@
+"""Commands to another node, and their decoded replies."""
+
+from __future__ import annotations
+
+import weakref
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import trio
+from pyredis_cluster.client.protocol.errors import ProtocolViolationError
+from pyredis_cluster.client.protocol.resp import INCOMPLETE, ReplyDecoder, encode_commands
+
+from .outgoing import Address, Connector, DisconnectReason
+
+REPLY_MAX_BYTES: Final = 4 << 20
+"""The default limit, for replies that carry no user data."""
+
+
+class LinkError(Exception):
+    """The link was lost before a reply. `detail` is the system's or the peer's message, if any."""
+
+    def __init__(self, why: DisconnectReason, detail: str) -> None:
+        super().__init__(f"{why.value}: {detail}" if detail else why.value)
+        self.why = why
+        self.detail = detail
+
+
+@dataclass(slots=True)
+class Request:
+    """Commands that were sent together. `ended` is set once all are answered, or the link is lost."""
+
+    commands: int
+    size_bytes: int
+    replies: list[Any] = field(default_factory=list)
+    ended: trio.Event = field(default_factory=trio.Event)
+
+
+class Link:
+    """A connection on which requests are pipelined. It starts connecting at once, and is not reopened once lost.
+
+    Error replies are returned as `ResponseError` values. Tasks may share a link, and cancelling one does not affect
+    the others. To handle replies as they arrive, without a task, override `on_replies` and `on_lost`.
+
+    Args:
+        options: Those of `Connector.create`.
+    """
+
+    def __init__(
+        self,
+        connector: Connector,
+        address: Address,
+        *,
+        reply_max_bytes: float = REPLY_MAX_BYTES,
+        decode_responses: bool = False,
+        **options: Any,
+    ) -> None:
+        self.has_connected = False
+        self.loss: tuple[DisconnectReason, str] | None = None
+        self.unanswered_bytes = 0
+        self._reactor = connector.reactor
+        self._unanswered: deque[Request] = deque()
+        self._decoder = ReplyDecoder(decode_responses=decode_responses)
+        self._undecoded_bytes = 0
+        self._reply_max_bytes = reply_max_bytes
+        self.connection = connector.create(weakref.proxy(self), address, **options)  # No reference cycle
+        self.connection.connect()
+
+    async def call(self, *args: bytes) -> Any:
+        """Send a command and return its reply, or raise `LinkError`."""
+        [reply] = await self.receive(self.send(args))
+        return reply
+
+    def send(self, *commands: Sequence[bytes]) -> Request:
+        """Queue commands, which leave once they have passed the commit barrier and the link is connected."""
+        return self.send_encoded(encode_commands(commands), len(commands))
+
+    def send_encoded(self, data: bytes, commands: int) -> Request:
+        request = Request(commands, len(data))
+        if self.loss is not None:
+            request.ended.set()
+            return request
+        if not self._unanswered:
+            self.connection.last_received_ms = self._reactor.clock.monotonic_ms  # No reply was due until now.
+        self._unanswered.append(request)
+        self.unanswered_bytes += len(data)
+        self.connection.send(data)
+        return request
+
+    async def receive(self, request: Request) -> list[Any]:
+        """Return all replies to a request, or raise `LinkError`."""
+        if not request.ended.is_set():
+            await self._reactor.wait(request.ended)
+        return self._require_replies(request)
+
+    def receive_blocking(self, request: Request, timeout_ms: int) -> list[Any]:
+        """Like `receive`, but the node does nothing else meanwhile. `timeout_ms` limits each silence."""
+        if not self.connection.wait_for(request.ended.is_set, timeout_ms):
+            self.close(DisconnectReason.TIMED_OUT)
+        return self._require_replies(request)
+
+    def _require_replies(self, request: Request) -> list[Any]:
+        if self.loss is not None and len(request.replies) < request.commands:
+            raise LinkError(*self.loss)
+        return request.replies
+
+    def expire(self, timeout_ms: int) -> None:
+        """Drop the link if a reply is due and nothing has arrived for `timeout_ms`."""
+        if self._unanswered:
+            self.connection.expire(timeout_ms)
+
+    def close(self, why: DisconnectReason = DisconnectReason.CLOSED, detail: str = "") -> None:
+        """Close the connection and fail the unanswered requests. This does not call `on_lost`."""
+        self.loss = self.loss or (why, detail)
+        self.connection.close()
+        while self._unanswered:
+            self._reactor.wake(self._unanswered.popleft().ended)
+
+    def on_replies(self, replies: list[Any]) -> None:
+        """Give replies to the oldest requests."""
+        while replies and self._unanswered:
+            request = self._unanswered[0]
+            missing = request.commands - len(request.replies)
+            request.replies += replies[:missing]
+            del replies[:missing]
+            if len(request.replies) == request.commands:
+                self.unanswered_bytes -= self._unanswered.popleft().size_bytes
+                self._reactor.wake(request.ended)
+        if replies:
+            self.connection.disconnect("unexpected reply")
+
+    # Callbacks of `Outgoing`
+
+    def on_connected(self) -> None:
+        self.has_connected = True
+
+    def on_data(self, data: bytes) -> None:
+        replies: list[Any] = []
+        try:
+            self._decoder.feed(data)
+            replies += iter(self._decoder.next_reply, INCOMPLETE)
+            self._undecoded_bytes = 0 if replies else self._undecoded_bytes + len(data)
+            is_valid = self._undecoded_bytes <= self._reply_max_bytes
+        except (ProtocolViolationError, MemoryError):  # hiredis allocates the elements that a header announces.
+            is_valid = False
+        self.on_replies(replies)
+        if not is_valid:
+            self.connection.disconnect("the reply is too long or not valid RESP")
+
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
+        self.close(why, detail)
+
+    def on_fault(self) -> None:
+        self.on_lost(DisconnectReason.CLOSED, "internal error, see the log")
