@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-import hiredis
+from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...execution.client import Client
 from ...execution.command import KeySpec
-from ...networking.migrate_links import LinkError, MigrateLink, MigrateLinks
+from ...networking.link import LinkError
+from ...networking.migrate_links import MigrateLink, MigrateLinks
 from ...networking.outgoing import Address, DisconnectReason
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.arguments.options import Options, as_given, everything, flag, option
@@ -184,17 +185,17 @@ def _transfer(
     """
     may_retry = True
     while True:
-        try:
-            link = migrate_links.get(request.target, request.timeout_ms)
-        except LinkError:
-            raise _TransferError("error or timeout connecting to the client", []) from None
+        link = migrate_links.get(request.target)
         handshake = _handshake(link, request)
+        sent = link.send_encoded(b"".join((*handshake, payload)), len(handshake) + len(names))
         try:
-            replies = link.exchange(b"".join((*handshake, payload)), len(handshake) + len(names), request.timeout_ms)
+            replies = link.receive_blocking(sent, request.timeout_ms)
         except LinkError as error:
             migrate_links.drop(request.target)
-            accepted, rejection = _check_replies(link.replies, len(handshake), names)
-            if may_retry and not link.replies and error.why is not DisconnectReason.TIMED_OUT:
+            if not link.has_connected:
+                raise _TransferError("error or timeout connecting to the client", []) from None
+            accepted, rejection = _check_replies(sent.replies, len(handshake), names)
+            if may_retry and not sent.replies and error.why is not DisconnectReason.TIMED_OUT:
                 may_retry = False
                 continue
             if rejection is not None:
@@ -221,10 +222,10 @@ def _check_replies(
     """Return the accepted keys and the first error. If AUTH or SELECT failed, no key counts as accepted."""
     rejection = None
     for reply in replies:
-        if isinstance(reply, hiredis.ReplyError):
+        if isinstance(reply, ResponseError):
             rejection = CommandError(f"Target instance replied with error: {reply}")
             break
-    if any(isinstance(reply, hiredis.ReplyError) for reply in replies[:handshake_count]):
+    if any(isinstance(reply, ResponseError) for reply in replies[:handshake_count]):
         return [], rejection
     answers = zip(names, replies[handshake_count:], strict=False)
-    return [name for name, reply in answers if not isinstance(reply, hiredis.ReplyError)], rejection
+    return [name for name, reply in answers if not isinstance(reply, ResponseError)], rejection

@@ -257,7 +257,7 @@ def test_migrate_deletes_keys_acknowledged_before_connection_loss(filled: Any) -
 def test_migrate_reconnects_when_cached_connection_is_dead(filled: Any) -> None:
     with target() as remote:
         filled.ask("MIGRATE", "127.0.0.1", remote.port, "list", 0, 5000)
-        link = filled.server.migrate_links.get(("127.0.0.1", remote.port), 1000)
+        link = filled.server.migrate_links.get(("127.0.0.1", remote.port))
         link.connection._sock.shutdown(socket.SHUT_RDWR)
         assert filled.ask("MIGRATE", "127.0.0.1", remote.port, "hash", 0, 5000) == b"OK"
         assert remote.connections == 2
