@@ -10,14 +10,14 @@ from random import Random
 from typing import Final
 
 import trio
-from pyredis_cluster.client.protocol.errors import ProtocolViolationError
-from pyredis_cluster.client.protocol.resp import INCOMPLETE, ReplyDecoder, encode_command, to_args, to_bytes
+from pyredis_cluster.client.protocol.resp import encode_command, to_args, to_bytes
 
 from ..config.config import Config, ConfigFileError
 from ..config.rewrite import rewrite
 from ..execution.pubsub.channels import PubSub
 from ..host.system import HOST
-from ..networking.outgoing import Connector, DisconnectReason, Outgoing
+from ..networking.link import Link
+from ..networking.outgoing import Address, Connector, DisconnectReason
 from ..networking.resolver import LOOKUPS_MAX
 from .core import conf
 from .core.context import NEVER, Context
@@ -29,7 +29,6 @@ from .status import Fields, summarize
 
 log = logging.getLogger("pyredis")
 
-REPLY_MAX_BYTES: Final = 4 << 20
 SAVE_RETRY_MS: Final = 1000
 CRASH_POINTS: Final = {"crash-after-election": "+elected-leader", "crash-after-promotion": "+promoted-slave"}
 """The event after which each mode of SENTINEL SIMULATE-FAILURE exits."""
@@ -60,7 +59,7 @@ class SentinelService:
         self._connector = connector
         self._pubsub = pubsub
         self._user_lines = user_lines
-        self._connections: dict[InstanceLink, Outgoing] = {}
+        self._links: dict[InstanceLink, Link] = {}
         self._lookups: deque[str] = deque(maxlen=HOSTS_MAX)
         self._save_failed_ms = NEVER
 
@@ -135,15 +134,12 @@ class SentinelService:
     def _apply(self, effect: Effect) -> None:
         match effect:
             case Send(link, args):
-                self._connections[link].send(encode_command(to_args(args)))
+                self._links[link].connection.send(encode_command(to_args(args)))
             case Connect(link, address):
-                receiver, tls = _Receiver(self, link), self._config.tls_replication
-                self._connections[link] = self._connector.create(receiver, address, tls=tls, authenticate=False)
-                self._connections[link].connect()
+                self._links[link] = _DrivenLink(self, link, self._connector, address)
             case Close(link):
-                connection = self._connections.pop(link)
-                connection.flush()
-                connection.close()
+                self._links[link].connection.flush()
+                self._links.pop(link).close()
             case Resolve(host) if host not in self._lookups:
                 self._lookups.append(host)
             case RunScript(argv):
@@ -154,9 +150,6 @@ class SentinelService:
                 if name in self.crash_events:
                     log.warning("Sentinel CRASH because of SENTINEL simulate-failure")
                     HOST.exit(CRASH_STATUS)
-
-    def on_connected(self, link: InstanceLink) -> None:
-        link.on_connected(self._connections[link].local_ip)
 
     def info_fields(self) -> Fields:
         """Return INFO sentinel."""
@@ -174,34 +167,23 @@ class SentinelService:
         }
 
 
-class _Receiver:
-    """The owner of a link's `Outgoing` connection, which decodes its replies."""
+class _DrivenLink(Link):
+    """Passes replies to the core's `InstanceLink`, which matches them to its commands."""
 
-    def __init__(self, service: SentinelService, link: InstanceLink) -> None:
+    def __init__(self, service: SentinelService, link: InstanceLink, connector: Connector, address: Address) -> None:
         self._service = service
         self._link = link
-        self._decoder = ReplyDecoder(decode_responses=True)
-        self._undecoded_bytes = 0
+        tls = connector.config.tls_replication
+        super().__init__(connector, address, tls=tls, authenticate=False, decode_responses=True)
 
     def on_connected(self) -> None:
-        self._service.on_connected(self._link)
+        self._link.on_connected(self.connection.local_ip)
 
-    def on_data(self, data: bytes) -> None:
+    def on_replies(self, replies: list[object]) -> None:
         self._service.advance()
-        self._decoder.feed(data)
-        self._undecoded_bytes += len(data)
-        try:
-            while (reply := self._decoder.next_reply()) is not INCOMPLETE:
-                self._undecoded_bytes = 0
-                self._link.on_reply(reply)
-        except ProtocolViolationError:
-            self._link.close()
-        if self._undecoded_bytes > REPLY_MAX_BYTES:
-            self._link.close()
+        for reply in replies:
+            self._link.on_reply(reply)
         self._service.apply_effects()
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
-        self._link.close()
-
-    def on_fault(self) -> None:
         self._link.close()

@@ -8,10 +8,10 @@ A subscriber waits until the other nodes acknowledge the subscription, for at mo
 from __future__ import annotations
 
 import logging
+import math
 from array import array
 from collections import Counter, deque
 
-import hiredis
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model import slot_set
@@ -19,6 +19,7 @@ from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import ClusterNode
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
+from ...networking.link import Link
 from ...networking.outgoing import Connector, DisconnectReason
 from ...protocol.errors import CommandError
 from ...protocol.reply import RESP2, bulk
@@ -45,8 +46,8 @@ HEARTBEAT_INTERVAL_MS = 1000
 SILENCE_TIMEOUT_MS = 5000
 
 
-class Feed:
-    """An outgoing connection that receives the messages of one other node.
+class Feed(Link):
+    """A link that receives the messages of one other node.
 
     The node acknowledges each request with an integer. Everything else that it sends is a message.
     """
@@ -58,17 +59,12 @@ class Feed:
         self.acked_version = -1
         """The last version of `Peers.wanted` that the node acknowledged."""
         self._peers = peers
-        self._reader = hiredis.Reader()
         self._unacked_versions: deque[int] = deque()
         """The versions that were sent but not yet acknowledged."""
         self._last_request_ms = 0
         tls = peers.connector.config.tls_cluster
         address = node.known_ip, node.record.client_port(tls)
-        self._connection = peers.connector.create(self, address, tls=tls)
-
-    def start(self) -> None:
-        """Connect. A failure is reported to `Peers.drop_feed`, possibly before this returns."""
-        self._connection.connect()
+        super().__init__(peers.connector, address, tls=tls, reply_max_bytes=math.inf)
 
     def on_connected(self) -> None:
         self.send_request()
@@ -78,52 +74,37 @@ class Feed:
         peers = self._peers
         now_ms = peers.clock.monotonic_ms
         is_current = peers.version == (self._unacked_versions[-1] if self._unacked_versions else self.acked_version)
-        if not self._connection.connected or (is_current and now_ms - self._last_request_ms < HEARTBEAT_INTERVAL_MS):
+        if not self.connection.connected or (is_current and now_ms - self._last_request_ms < HEARTBEAT_INTERVAL_MS):
             return
         self._unacked_versions.append(peers.version)
         self._last_request_ms = now_ms
         me = [peers.core.myself.id.encode(), peers.run_id.encode()]
         words = [*me, slot_set.encode(peers.wanted), b"%d" % peers.received[self.node_id]]
-        self._connection.send(encode_command([b"CLUSTER", b"SYNCCHANNELS", *words]))
+        self.connection.send(encode_command([b"CLUSTER", b"SYNCCHANNELS", *words]))
 
-    def on_data(self, data: bytes) -> None:
-        try:
-            self._reader.feed(data)
-            while self._connection.connected and (reply := self._reader.gets()) is not False:
-                self._handle_reply(reply)
-        except hiredis.ProtocolError:
-            self._drop("invalid RESP in reply")
-
-    def _handle_reply(self, reply: object) -> None:
-        if isinstance(reply, list) and len(reply) == 3:
-            self._peers.received[self.node_id] += 1
-            self._peers.deliver(*reply)
-        elif isinstance(reply, int) and self._unacked_versions:
-            self.acked_version = self._unacked_versions.popleft()
-            self.is_late = False
-            self._peers.blocking.check_conditions()
-        else:
-            self._drop(f"request rejected: {reply!r}")
+    def on_replies(self, replies: list[object]) -> None:
+        peers = self._peers
+        for reply in replies:
+            if isinstance(reply, list) and len(reply) == 3:
+                peers.received[self.node_id] += 1
+                peers.deliver(*reply)
+            elif isinstance(reply, int) and self._unacked_versions:
+                self.acked_version = self._unacked_versions.popleft()
+                self.is_late = False
+                peers.blocking.check_conditions()
+            else:
+                self.connection.disconnect(f"request rejected: {reply!r}")
+                return
 
     def cron(self) -> None:
         """Send a heartbeat and time out a silent connection."""
         self.send_request()
         if self._unacked_versions:
-            self._connection.expire(SILENCE_TIMEOUT_MS)
-
-    def on_fault(self) -> None:
-        self._peers.drop_feed(self)
+            self.connection.expire(SILENCE_TIMEOUT_MS)
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         log.debug("Lost the pub/sub link to node %s: %s %s", self.node_id, why.value, detail)
         self._peers.drop_feed(self)
-
-    def _drop(self, reason: str) -> None:
-        self.close()
-        self.on_lost(DisconnectReason.CLOSED, reason)
-
-    def close(self) -> None:
-        self._connection.close()
 
 
 class Listener:
@@ -234,12 +215,12 @@ class Peers:
         for node in core.nodes.values():
             if node.id in self._feeds or node is core.myself or node.failed:
                 continue
-            if not only_shard or self._in_my_shard(node.id):
-                feed = self._feeds[node.id] = Feed(self, node)
-                feed.start()
+            if (not only_shard or self._in_my_shard(node.id)) and (feed := Feed(self, node)).loss is None:
+                self._feeds[node.id] = feed
 
     def drop_feed(self, feed: Feed) -> None:
-        """Drop a feed whose connection has ended. `cron` reconnects."""
+        """Close and forget a feed. `cron` reconnects."""
+        feed.close()
         if self._feeds.get(feed.node_id) is feed:
             del self._feeds[feed.node_id]
             self.blocking.check_conditions()
@@ -259,7 +240,6 @@ class Peers:
         for feed in [*self._feeds.values()]:
             node = nodes.get(feed.node_id)
             if node is None or node.failed or now_ms - self._idle_since_ms > FEED_IDLE_MS:
-                feed.close()
                 self.drop_feed(feed)
             else:
                 feed.cron()
