@@ -12,7 +12,7 @@ import trio
 from pyredis_cluster.client.protocol.errors import ProtocolViolationError
 from pyredis_cluster.client.protocol.resp import INCOMPLETE, ReplyDecoder, encode_commands
 
-from .outgoing import Address, Connector, DisconnectReason
+from .outgoing import Address, Connector, DisconnectReason, Owner
 
 REPLY_MAX_BYTES: Final = 4 << 20
 """The default limit, for replies that carry no user data."""
@@ -60,12 +60,18 @@ class Link:
         self.loss: tuple[DisconnectReason, str] | None = None
         self.unanswered_bytes = 0
         self._reactor = connector.reactor
+        self._attempt_ended = trio.Event()
         self._unanswered: deque[Request] = deque()
         self._decoder = ReplyDecoder(decode_responses=decode_responses)
         self._undecoded_bytes = 0
         self._reply_max_bytes = reply_max_bytes
         self.connection = connector.create(weakref.proxy(self), address, **options)  # No reference cycle
         self.connection.connect()
+
+    async def wait_until_connected(self) -> None:
+        """Wait for the connection, or raise `LinkError`. Sending does not need this."""
+        await self._reactor.wait(self._attempt_ended)
+        self._require_open()
 
     async def call(self, *args: bytes) -> Any:
         """Send a command and return its reply, or raise `LinkError`."""
@@ -101,9 +107,19 @@ class Link:
         return self._require_replies(request)
 
     def _require_replies(self, request: Request) -> list[Any]:
-        if self.loss is not None and len(request.replies) < request.commands:
-            raise LinkError(*self.loss)
+        if len(request.replies) < request.commands:
+            self._require_open()
         return request.replies
+
+    def _require_open(self) -> None:
+        if self.loss is not None:
+            raise LinkError(*self.loss)
+
+    def hand_over(self, owner: Owner) -> None:
+        """Give the connection to the owner of a stream that does not consist of replies, or raise `LinkError`."""
+        self._require_open()
+        assert not self._unanswered
+        self.connection.owner = owner
 
     def expire(self, timeout_ms: int) -> None:
         """Drop the link if a reply is due and nothing has arrived for `timeout_ms`."""
@@ -114,6 +130,7 @@ class Link:
         """Close the connection and fail the unanswered requests. This does not call `on_lost`."""
         self.loss = self.loss or (why, detail)
         self.connection.close()
+        self._reactor.wake(self._attempt_ended)
         while self._unanswered:
             self._reactor.wake(self._unanswered.popleft().ended)
 
@@ -134,6 +151,7 @@ class Link:
 
     def on_connected(self) -> None:
         self.has_connected = True
+        self._reactor.wake(self._attempt_ended)
 
     def on_data(self, data: bytes) -> None:
         replies: list[Any] = []

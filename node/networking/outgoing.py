@@ -62,6 +62,7 @@ class Owner(Faultable, Protocol):
 
     def on_connected(self) -> None:
         """Handle the establishment of the connection. AUTH, if needed, has already been queued."""
+        return
 
     def on_data(self, data: bytes) -> None:
         """Handle received bytes."""
@@ -85,7 +86,6 @@ class Outgoing:
         "_connector",
         "_lookup",
         "_output_max_bytes",
-        "_owner",
         "_reactor",
         "_sock",
         "_watching",
@@ -96,6 +96,7 @@ class Outgoing:
         "last_received_ms",
         "on_drained",
         "output",
+        "owner",
         "reading",
     )
 
@@ -118,7 +119,7 @@ class Outgoing:
         self.last_received_ms = connector.clock.monotonic_ms
         self._connector = connector
         self._reactor = connector.reactor
-        self._owner = owner
+        self.owner = owner
         self.carries_data = carries_data
         self._authenticate = authenticate
         self._output_max_bytes = output_max_bytes
@@ -222,7 +223,7 @@ class Outgoing:
             words = [config.masteruser, config.masterauth] if config.masteruser else [config.masterauth]
             self._auth_reply = bytearray()
             self.output[:0] = encode_command([b"AUTH", *(word.encode("utf-8", "surrogateescape") for word in words)])
-        self._owner.on_connected()
+        self.owner.on_connected()
 
     @property
     def local_ip(self) -> str:
@@ -253,7 +254,7 @@ class Outgoing:
         if self._auth_reply is not None:
             data = self._consume_auth_reply(self._auth_reply, data)
         if data:
-            self._owner.on_data(data)
+            self.owner.on_data(data)
 
     def _consume_auth_reply(self, received: bytearray, data: bytes) -> bytes:
         """Consume the reply to AUTH and return the data after it."""
@@ -362,7 +363,7 @@ class Outgoing:
 
     def on_fault(self) -> None:
         self.close()
-        self._owner.on_fault()
+        self.owner.on_fault()
 
     def drop_all_traffic(self) -> None:
         """Simulate a network that drops all packets, until `disconnect` or `close`."""
@@ -376,7 +377,7 @@ class Outgoing:
 
     def _close_and_notify(self, why: DisconnectReason, detail: str) -> None:
         self.close()
-        self._owner.on_lost(why, detail)
+        self.owner.on_lost(why, detail)
 
     def close(self) -> None:
         """Close the connection without notifying the owner. This may be called repeatedly."""

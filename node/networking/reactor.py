@@ -13,6 +13,7 @@ import math
 import select
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Protocol, TypeVar, runtime_checkable
 
 import trio
@@ -23,6 +24,7 @@ from ..host.system import HOST
 from ..native.binding import overridden_in_c
 
 T = TypeVar("T")
+Task = Callable[[], Awaitable[None]]
 
 _BARRIER_FAILURE = "after an internal error in the commit barrier, it is unknown which writes are durable"
 
@@ -165,7 +167,7 @@ class Reactor:
         self._working = False
         self._resume_queue = _ResumeQueue(self)
         self._nursery: trio.Nursery | None = None
-        self._early_tasks: list[tuple[Callable[[], Awaitable[None]], trio.CancelScope]] = []
+        self._early_tasks: list[Task] = []
         """The tasks that were started before `run`."""
         self._woken: set[object] = set()
         """Has an entry for each task that is about to run. Until then, the reactor yields instead of lingering."""
@@ -269,20 +271,20 @@ class Reactor:
 
     # Tasks
 
-    def start_task(self, task: Callable[[], Awaitable[None]]) -> trio.CancelScope:
-        """Start a task and return the scope that cancels it. An exception is a bug, and ends only that task.
+    def start_task(self, owner: object, task: Task) -> trio.CancelScope:
+        """Start a task and return the scope that cancels it. An exception ends it, as a `fault` of its owner.
 
         The task never runs within a command or a busy script. It must suspend only in `wait`, as `sleep` and links do.
         """
         scope = trio.CancelScope()
         self._woken.add(scope)
         if self._nursery is None:
-            self._early_tasks.append((task, scope))
+            self._early_tasks.append(partial(self._run_task, owner, task, scope))
         else:
-            self._nursery.start_soon(self._run_task, task, scope)
+            self._nursery.start_soon(self._run_task, owner, task, scope)
         return scope
 
-    async def _run_task(self, task: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
+    async def _run_task(self, owner: object, task: Task, scope: trio.CancelScope) -> None:
         self._woken.remove(scope)
         try:
             with scope:
@@ -290,7 +292,7 @@ class Reactor:
                 self._working = True
                 await task()
         except Exception as error:
-            report("a task of the reactor", error)
+            self.fault(owner, error)
         finally:
             self._end_step()
 
@@ -427,7 +429,7 @@ class Reactor:
             self._resume_queue.open()  # Later, no descriptor may be free.
             async with trio.open_nursery() as self._nursery:
                 while self._early_tasks:
-                    self._nursery.start_soon(self._run_task, *self._early_tasks.pop())
+                    self._nursery.start_soon(self._early_tasks.pop())
                 await self._serve()
         finally:
             self._nursery = None

@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import enum
 import logging
-from collections.abc import Callable
+from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
+import trio
+from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ..execution.dispatch.replay import PartialTransactionError, Replayer, ReplayError
 from ..execution.pausing import PausePurpose
 from ..host.logging import user_data
 from ..host.system import HOST
-from ..networking.outgoing import DisconnectReason, Outgoing
+from ..networking.link import Link, LinkError
+from ..networking.outgoing import DisconnectReason, Outgoing, Owner
 from ..protocol.errors import CommandError, is_internal_error, is_missing_dependency
 from ..protocol.parser import RequestParser
 from .identity import ID_LENGTH
@@ -74,7 +77,7 @@ class LinkState(enum.Enum):
     CONNECTED = "connected"
 
 
-_NOT_ALLOWED = (b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted")
+_NOT_ALLOWED = ("NOAUTH", "NOPERM", "ERR operation not permitted")
 """Authentication and permission errors, which do not end the handshake if PING gets them."""
 _DISCONNECT_MESSAGES = {
     DisconnectReason.UNREACHABLE: "Unable to connect to MASTER",
@@ -89,7 +92,7 @@ _TIMEOUT_MESSAGES = {
 }
 
 
-class PrimaryLink:
+class PrimaryLink(Owner):
     """The state machine of the link. `cron` connects, reconnects and sends acknowledgements."""
 
     def __init__(self, replication: Replication, host: str, port: int, node_id: str = "") -> None:
@@ -112,8 +115,8 @@ class PrimaryLink:
         self._stream = Replayer(self.client, partial(_report_divergence, replication))
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
         self._connection: Outgoing | None = None
-        self._line_buffer = bytearray()
-        self._reply_handlers: list[Callable[[bytes], bool]] = []
+        self._partial_line = b""
+        self._handshake = trio.CancelScope()
         self._next_try_ms = 0
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self._last_ack_ms = 0
@@ -135,14 +138,62 @@ class PrimaryLink:
         self.close()
         self._next_try_ms = self._clock.monotonic_ms + RETRY_INTERVAL_MS
         self.state = LinkState.CONNECTING
-        tls = self._config.tls_replication
-        address = self.host, self.port
-        self._connection = self._replication.connector.create(self, address, tls=tls, output_max_bytes=OUTPUT_MAX_BYTES)
-        self._connection.connect()
+        tls, connector = self._config.tls_replication, self._replication.connector
+        link = Link(connector, (self.host, self.port), tls=tls, output_max_bytes=OUTPUT_MAX_BYTES)
+        self._connection = link.connection
+        self._handshake = connector.reactor.start_task(self, partial(self._shake_hands, link))
 
-    def on_connected(self) -> None:
-        log.info("MASTER <-> REPLICA sync started: %s:%d", self.host, self.port)
-        self._handshake()
+    async def _shake_hands(self, link: Link) -> None:
+        """Introduce this replica and send PSYNC. Its reply is the start of the stream, which `on_data` reads."""
+        try:
+            await link.wait_until_connected()
+            log.info("MASTER <-> REPLICA sync started: %s:%d", self.host, self.port)
+            self.state = LinkState.HANDSHAKE
+            # Redis rejects a PSYNC that arrives while earlier replies are still in its output buffer.
+            for command, request in [(each, link.send(each)) for each in self._list_introductions()]:
+                [reply] = await link.receive(request)
+                if isinstance(reply, ResponseError) and (reason := self._explain_rejection(command, reply.message)):
+                    self.disconnect(reason)
+                    return
+            link.hand_over(self)
+        except LinkError as error:
+            self._report_loss(error.why, error.detail)
+            return
+        replid, offset = self._replication.position()
+        failover_option = [b"FAILOVER"] if self._replication.failover.is_in_progress else []
+        self._send([b"PSYNC", replid.encode(), b"%d" % offset, *failover_option])
+
+    def _list_introductions(self) -> Iterator[list[bytes]]:
+        config = self._config
+        yield [b"PING"]
+        if self.node_id:
+            yield [b"REPLCONF", b"cluster-node-id", self.node_id.encode()]
+        if self._shard:
+            yield [b"REPLCONF", b"cluster-replica", self._shard.replica_identity()]
+        own_port = config.tls_port if config.tls_replication and config.tls_port else config.port
+        yield [b"REPLCONF", b"listening-port", b"%d" % (config.replica_announce_port or own_port)]
+        if config.replica_announce_ip:
+            yield [b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()]
+        yield [b"REPLCONF", b"version", VALKEY_VERSION]
+        if self.claim and config.replica_priority and self._replication.restart_guard.is_monitored:
+            yield [b"REPLCONF", b"capa", self.claim]
+        for module in self._replication.hooks.find_unusable_modules():
+            yield [b"REPLCONF", b"capa", LACKS + module.encode()]
+        yield [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]
+
+    def _explain_rejection(self, command: list[bytes], error: str) -> str:
+        """Return why an error reply ends the handshake, or "" if it does not."""
+        match command:
+            case [b"PING"] if not error.startswith(_NOT_ALLOWED):  # A user who may not PING may still PSYNC.
+                return f"Error reply to PING from master: '-{error}'"
+            case [b"REPLCONF", b"cluster-node-id", _]:
+                # Another node, possibly an empty one, may have taken this address. It must not overwrite the data.
+                return f"The node at {self.host}:{self.port} is not our master: -{error}"
+            case [b"REPLCONF", b"cluster-replica", _]:
+                return f"MASTER cannot be replicated now: -{error}"
+            case [b"REPLCONF", option, *_] if option != b"version":  # Redis rejects that one.
+                log.info("(Non critical) Master does not understand REPLCONF: -%s", error)
+        return ""
 
     def on_data(self, data: bytes) -> None:
         self.client.last_interaction_ms = self._clock.monotonic_ms
@@ -150,10 +201,13 @@ class PrimaryLink:
         self._on_received(data)
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
-        if why is DisconnectReason.CLOSED and self._reply_handlers == [self._on_psync_reply]:
+        if why is DisconnectReason.CLOSED and self.state is LinkState.HANDSHAKE:
             log.warning("Master did not reply to PSYNC, will try later")
             if not self._replication.failover.on_psync_reply(accepted=False):
                 return
+        self._report_loss(why, detail)
+
+    def _report_loss(self, why: DisconnectReason, detail: str) -> None:
         if why is DisconnectReason.TIMED_OUT:
             self.disconnect(_TIMEOUT_MESSAGES.get(self.state, "Timeout connecting to the MASTER..."))
         else:
@@ -180,50 +234,16 @@ class PrimaryLink:
         elif self.transfer is not None:
             self._on_snapshot_data(data)
         else:
-            self._line_buffer += data
-            self._read_lines()
+            self._read_psync_reply(data)
 
-    def _read_lines(self) -> None:
-        """Handle handshake replies, and pass on the snapshot or stream data that follows them."""
-        while not self.streaming and self.transfer is None:
-            line, newline, rest = bytes(self._line_buffer).partition(b"\n")
-            if not newline:
-                if len(line) > LINE_MAX_BYTES:
-                    self.disconnect("the primary's reply is too long")
-                return
-            self._line_buffer = bytearray(rest)
-            if line.strip() and not self._on_reply_line(line.rstrip(b"\r")):
-                return
-        rest, self._line_buffer = bytes(self._line_buffer), bytearray()
-        if rest:
+    def _read_psync_reply(self, data: bytes) -> None:
+        """Skip the newlines that keep the link alive, handle the reply, and pass on the data that follows it."""
+        line, newline, rest = (self._partial_line + data).lstrip().partition(b"\n")
+        self._partial_line = b"" if newline else line
+        if len(self._partial_line) > LINE_MAX_BYTES:
+            self.disconnect("the primary's reply is too long")
+        elif newline and self._on_psync_reply(line.rstrip(b"\r")) and rest:
             self._on_received(rest)
-
-    # Handshake. `_reply_handlers` holds a handler for each outstanding reply.
-
-    def _handshake(self) -> None:
-        config = self._config
-        self.state = LinkState.HANDSHAKE
-        self._request([b"PING"], self._on_pong)
-        if self.node_id:
-            self._request([b"REPLCONF", b"cluster-node-id", self.node_id.encode()], self._on_node_id_reply)
-        if self._shard:
-            identity = self._shard.replica_identity()
-            self._request([b"REPLCONF", b"cluster-replica", identity], self._on_cluster_replica_reply)
-        own_port = config.tls_port if config.tls_replication and config.tls_port else config.port
-        port = config.replica_announce_port or own_port
-        self._request([b"REPLCONF", b"listening-port", b"%d" % port], self._on_optional_reply)
-        if config.replica_announce_ip:
-            self._request([b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()], self._on_optional_reply)
-        self._request([b"REPLCONF", b"version", VALKEY_VERSION], lambda line: True)  # Redis rejects this.
-        if self.claim and config.replica_priority and self._replication.restart_guard.is_monitored:
-            self._request([b"REPLCONF", b"capa", self.claim], self._on_optional_reply)
-        for module in self._replication.hooks.find_unusable_modules():
-            self._request([b"REPLCONF", b"capa", LACKS + module.encode()], self._on_optional_reply)
-        self._request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"], self._on_capa_reply)
-
-    def _request(self, args: list[bytes], on_reply: Callable[[bytes], bool]) -> None:
-        self._reply_handlers.append(on_reply)
-        self._send(args)
 
     def _send(self, args: list[bytes]) -> None:
         if self._connection is not None:
@@ -231,46 +251,6 @@ class PrimaryLink:
             self._replication.stats.net_repl_output_bytes += len(data)
             self.client.net_output_bytes += len(data)
             self._connection.send(data)
-
-    def _on_reply_line(self, line: bytes) -> bool:
-        if not self._reply_handlers:
-            return self._on_psync_reply(line)
-        return self._reply_handlers.pop(0)(line)
-
-    def _on_pong(self, line: bytes) -> bool:
-        # A user who may not PING may still be allowed to PSYNC.
-        is_rejected = line.startswith(b"-") and not line.startswith(_NOT_ALLOWED)
-        if is_rejected:
-            self.disconnect(f"Error reply to PING from master: '{line.decode(errors='replace')}'")
-        return not is_rejected
-
-    def _on_node_id_reply(self, line: bytes) -> bool:
-        # Another node, possibly an empty one, may have taken this address. It must not overwrite the data.
-        if line.startswith(b"-"):
-            self.disconnect(f"The node at {self.host}:{self.port} is not our master: {line.decode(errors='replace')}")
-            return False
-        return True
-
-    def _on_cluster_replica_reply(self, line: bytes) -> bool:
-        if line.startswith(b"-"):
-            self.disconnect(f"MASTER cannot be replicated now: {line.decode(errors='replace')}")
-            return False
-        return True
-
-    @staticmethod
-    def _on_optional_reply(line: bytes) -> bool:
-        if line.startswith(b"-"):
-            log.info("(Non critical) Master does not understand REPLCONF: %s", line.decode(errors="replace"))
-        return True
-
-    def _on_capa_reply(self, line: bytes) -> bool:
-        # Redis rejects a PSYNC that arrives while earlier replies are still in its output buffer.
-        self._on_optional_reply(line)
-        replication = self._replication
-        replid, offset = replication.position()
-        failover_option = [b"FAILOVER"] if replication.failover.is_in_progress else []
-        self._request([b"PSYNC", replid.encode(), b"%d" % offset, *failover_option], self._on_psync_reply)
-        return True
 
     def _on_psync_reply(self, line: bytes) -> bool:
         words = [word.decode(errors="replace") for word in line.split()]
@@ -292,7 +272,7 @@ class PrimaryLink:
             if self._clock.monotonic_ms - self.down_since_ms < FAST_RETRY_MS:
                 self._next_try_ms = 0
             return False
-        if line.startswith(b"-") and not self._reply_handlers:
+        if line.startswith(b"-"):
             log.info("PSYNC was refused: %s", line.decode("utf-8", "replace"))
             self.disconnect("PSYNC was refused")
             return False
@@ -472,8 +452,8 @@ class PrimaryLink:
         self._resume_ms = 0
         self._replication.clients.pop(self.client.id, None)
         self.state = LinkState.DOWN
-        self._line_buffer.clear()
-        self._reply_handlers.clear()
+        self._partial_line = b""
+        self._handshake.cancel()
         self._unapplied.clear()
         self._postponed.clear()
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)

@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 from unittest.mock import Mock
 
 import hiredis
+import trio.testing
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.host.clock import Clock
@@ -97,10 +98,21 @@ class Node:
         self.server.clock.unix_ms += milliseconds
         self.server.clock.monotonic_ms += milliseconds
 
+    def serve(self, nursery: trio.Nursery) -> None:
+        """Run the reactor and its tasks, but not cron. The clocks still move only when the test advances them."""
+        self.server.reactor.update_clock = lambda: None
+        self.server.reactor.linger_ms = 0
+        nursery.start_soon(self.server.reactor.run)
+
     def propagated(self) -> list[list[bytes]]:
         """Return the commands journalled since the last call, except SELECT, MULTI and EXEC."""
         commands, self.recorder.commands = self.recorder.commands, []
         return [args for args in commands if args not in ([b"MULTI"], [b"EXEC"])]
+
+
+async def settle() -> None:
+    """Wait until the serving nodes have handled all that was sent to them."""
+    await trio.testing.wait_all_tasks_blocked()
 
 
 def create_keyspace(databases: int, clock: Clock | None = None) -> Keyspace:

@@ -7,7 +7,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pytest
+import trio
 from pyredis_cluster.client.protocol.resp import encode_command
+
+from tests.support.node import settle
 
 Node = Any
 
@@ -58,21 +61,20 @@ class Target(Caller):
         """Acknowledge all writes so far."""
         self.tell(b"REPLCONF", b"ACK", b"%d" % self.server.replication.offset)
 
-    def until_asked(self) -> list[bytes]:
+    async def until_asked(self) -> list[bytes]:
         """Answer the node's handshake, and return its PSYNC."""
-        connection = self.server.replication.link._connection
-        assert connection.wait_for(lambda: connection.connected, WAIT_MS)
+        await settle()
         self.link, _ = self.listener.accept()
         self.link.settimeout(WAIT_MS / 1000)
         while b"PSYNC" not in (asked := self.link.recv(4096)):
             self.link.sendall(b"+OK\r\n" * asked.count(b"*"))
-            connection.on_readable()
+            await settle()
         return asked.split(b"\r\n")[2::2]
 
-    def answer(self, line: bytes) -> None:
+    async def answer(self, line: bytes) -> None:
         assert self.link is not None
         self.link.sendall(line + b"\r\n")
-        self.server.replication.link._connection.on_readable()
+        await settle()
 
     def close(self) -> None:
         super().close()
@@ -105,7 +107,10 @@ def state(node: Node) -> str:
     return next(line.split(":")[1] for line in lines if line.startswith("master_failover_state:"))
 
 
-def test_the_replica_takes_over_when_it_has_every_write(node: Node, target_replica: Target, caller: Caller) -> None:
+async def test_the_replica_takes_over_when_it_has_every_write(
+    node: Node, nursery: trio.Nursery, target_replica: Target, caller: Caller
+) -> None:
+    node.serve(nursery)
     replid = node.server.replication.identity.replid
     assert node.ask("FAILOVER") == b"OK"
     caller.tell(b"SET", b"k", b"after")
@@ -118,45 +123,52 @@ def test_the_replica_takes_over_when_it_has_every_write(node: Node, target_repli
         [b"slave", b"127.0.0.1", target_replica.port],
     )
     offset = node.server.replication.offset
-    assert target_replica.until_asked() == [b"PSYNC", replid.encode(), b"%d" % (offset + 1), b"FAILOVER"]
+    assert await target_replica.until_asked() == [b"PSYNC", replid.encode(), b"%d" % (offset + 1), b"FAILOVER"]
     assert caller.reply() == b""
-    target_replica.answer(b"+CONTINUE " + NEW_ID.encode())
+    await target_replica.answer(b"+CONTINUE " + NEW_ID.encode())
     assert state(node) == "no-failover"
     assert caller.reply().startswith(b"-READONLY")
     assert node.server.replication.identity.replid == NEW_ID
 
 
 @pytest.mark.parametrize("answer", [b"-ERR PSYNC FAILOVER replid must match my replid.", b"-LOADING", b"-NOPERM", None])
-def test_node_stays_primary_if_the_replica_rejects_the_psync(
-    node: Node, target_replica: Target, caller: Caller, answer: bytes | None
+async def test_node_stays_primary_if_the_replica_rejects_the_psync(
+    node: Node, nursery: trio.Nursery, target_replica: Target, caller: Caller, answer: bytes | None
 ) -> None:
+    node.serve(nursery)
     node.ask("FAILOVER", "TO", "127.0.0.1", target_replica.port)
     caller.tell(b"SET", b"k", b"after")
     target_replica.acknowledge()
-    target_replica.until_asked()
+    await target_replica.until_asked()
     if answer is not None:
-        target_replica.answer(answer)
+        await target_replica.answer(answer)
     else:
         assert target_replica.link is not None
         target_replica.link.close()
-        node.server.replication.link._connection.on_readable()
+        await settle()
     assert (state(node), node.ask("ROLE")[0]) == ("no-failover", b"master")
     assert caller.reply() == b"+OK\r\n"
 
 
-def test_unreachable_replica_is_retried_until_abort(node: Node, target_replica: Target, caller: Caller) -> None:
+async def test_unreachable_replica_is_retried_until_abort(
+    node: Node, nursery: trio.Nursery, target_replica: Target, caller: Caller
+) -> None:
+    node.serve(nursery)
     target_replica.listener.close()
     node.ask("FAILOVER")
     caller.tell(b"SET", b"k", b"after")
     target_replica.acknowledge()
-    link = node.server.replication.link
-    assert link._connection.wait_for(lambda: link._connection is None, WAIT_MS)
+    await settle()
+    assert node.ask("ROLE")[3] == b"connect"
     assert (state(node), caller.reply()) == ("failover-in-progress", b"")
     assert node.ask("FAILOVER", "ABORT") == b"OK"
     assert (state(node), node.ask("ROLE")[0], caller.reply()) == ("no-failover", b"master", b"+OK\r\n")
 
 
-def test_lagging_replica_is_awaited_until_the_timeout(node: Node, target_replica: Target, caller: Caller) -> None:
+async def test_lagging_replica_is_awaited_until_the_timeout(
+    node: Node, nursery: trio.Nursery, target_replica: Target, caller: Caller
+) -> None:
+    node.serve(nursery)
     node.ask("FAILOVER", "TO", "127.0.0.1", target_replica.port, "TIMEOUT", 500)
     caller.tell(b"SET", b"k", b"after")
     node.advance(499)
@@ -168,12 +180,15 @@ def test_lagging_replica_is_awaited_until_the_timeout(node: Node, target_replica
     assert len(node.server.replication.primary.links) == 1, "it stays a replica"
 
 
-def test_force_promotes_a_lagging_replica_after_the_timeout(node: Node, target_replica: Target) -> None:
+async def test_force_promotes_a_lagging_replica_after_the_timeout(
+    node: Node, nursery: trio.Nursery, target_replica: Target
+) -> None:
+    node.serve(nursery)
     node.ask("FAILOVER", "TO", "127.0.0.1", target_replica.port, "FORCE", "TIMEOUT", 500)
     node.advance(500)
     node.server.replication.cron()
     assert (state(node), node.ask("ROLE")[2]) == ("failover-in-progress", target_replica.port)
-    assert target_replica.until_asked()[-1] == b"FAILOVER"
+    assert (await target_replica.until_asked())[-1] == b"FAILOVER"
 
 
 def test_only_the_named_replica_takes_over(node: Node, target_replica: Target) -> None:

@@ -6,10 +6,12 @@ import socket
 from typing import Any
 
 import pytest
+import trio
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.replication.primary_link import LinkState
 from pyredis_cluster.node.storage.keyspace.database import ExpiryPolicy
 
+from tests.support.node import settle
 from tests.support.processes import Processes, wait_until
 
 REPLID = "a" * 40
@@ -116,20 +118,20 @@ def test_the_role_is_written_to_the_configuration(node: Any) -> None:
     assert node.ask("CONFIG", "GET", "replicaof") == [b"replicaof", b""]
 
 
-def test_link_to_the_wrong_node_is_closed_before_any_data_arrives(node: Any) -> None:
+async def test_link_to_the_wrong_node_is_closed_before_any_data_arrives(node: Any, nursery: trio.Nursery) -> None:
+    node.serve(nursery)
     with socket.create_server(("127.0.0.1", 0)) as server:
         replication = node.server.replication
         replication.follow("127.0.0.1", server.getsockname()[1], "b" * 40, connect=False)
         link = replication.link
         link.connect()
-        connection = link._connection
-        connection.on_writable()
+        await settle()
         peer, _ = server.accept()
         with peer:
             asked = peer.recv(4096)
             assert b"cluster-node-id" in asked and b"PSYNC" not in asked
             peer.sendall(b"+PONG\r\n-ERR Node ID mismatch: this node is '" + b"c" * 40 + b"'\r\n")
-            connection.on_readable()
+            await settle()
             assert link.state is LinkState.DOWN
             assert peer.recv(4096) == b""
 
