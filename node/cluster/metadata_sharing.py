@@ -86,24 +86,32 @@ class MetadataSharing:
         for node_id, peer in self._peers.items():
             if now_ms >= peer.due_ms and not peer.is_comparing:
                 peer.due_ms, peer.is_comparing = now_ms + INTERVAL_MS, True
-                self._links.send(node_id, [b"METADATA", b"VERSIONS"], partial(self._on_reply, node_id, peer, 0))
+                self._reactor.start_task(self, partial(self._compare, node_id, peer))
 
-    def _on_reply(self, node_id: str, peer: _Peer, first: int, reply: object) -> None:
-        """Offer the next database from `first` that the other node needs. The reply lists its versions again."""
-        if isinstance(reply, list):
-            peer.versions, peer.answered_ms = reply, self._context.clock.monotonic_ms
-            for database, version in zip(self._context.keyspace.databases[first:], reply[first:], strict=False):
-                is_home = self._home_of(database) is self._core.myself
-                if database.metadata.version not in (0, version) and (is_home or not version):
-                    on_reply = partial(self._on_reply, node_id, peer, database.index + 1)
-                    self._links.send(node_id, offer_command(database, is_home=is_home), on_reply)
+    async def _compare(self, node_id: str, peer: _Peer) -> None:
+        """Offer the databases that the other node needs."""
+        try:
+            if not await self._ask(node_id, peer, [b"METADATA", b"VERSIONS"]):
+                return
+            for database in self._context.keyspace.databases[: len(peer.versions)]:
+                version, is_home = peer.versions[database.index], self._home_of(database) is self._core.myself
+                is_needed = database.metadata.version not in (0, version) and (is_home or not version)
+                if is_needed and not await self._ask(node_id, peer, offer_command(database, is_home=is_home)):
                     return
             peer.failure = ""
             if not peer.due_ms:  # Something has changed meanwhile.
                 self._reactor.continue_later(self)
+        finally:
+            peer.is_comparing = False
+
+    async def _ask(self, node_id: str, peer: _Peer, command: list[bytes]) -> bool:
+        """Send a command whose reply lists the other node's versions, and return whether it succeeded."""
+        reply = await self._links.call(node_id, command) if node_id in self._core.nodes else None
+        if isinstance(reply, list):
+            peer.versions, peer.answered_ms = reply, self._context.clock.monotonic_ms
         elif not isinstance(reply, CommandError) or reply.code in RETRIED_CODES:
             peer.due_ms, peer.versions = 0, []
         elif peer.failure != reply.message:
             peer.failure = reply.message
             log.warning("Cannot share the metadata of modules. %s", reply.message)
-        peer.is_comparing = False
+        return isinstance(reply, list)

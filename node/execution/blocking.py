@@ -150,13 +150,13 @@ class Blocking:
         client: Client,
         args: list[bytes],
         timeout_ms: int,
-        resume: Callable[[], None],
+        cancel: Callable[[], None],
         on_timeout: Callable[[Client], bytes],
     ) -> None:
-        """Block the client while its command is running elsewhere. Only `complete` or the timeout ends that."""
+        """Block the client while a task runs its command. Only `complete` or the timeout ends that."""
         self.block(client, args, [], timeout_ms, on_timeout, kind="deferred")
         assert client.blocked is not None
-        client.blocked.resume = resume
+        client.blocked.cancel = cancel
         client.flags |= CLIENT_FORWARDING  # The command goes on even if the client has closed its socket.
 
     def check_conditions(self) -> None:
@@ -188,6 +188,12 @@ class Blocking:
             if self._timers[0] is blocked.timer:
                 self._timer_moved.set()
 
+    def extend_timeout(self, client: Client, timeout_ms: int) -> None:
+        """Let a client that is blocked wait for `timeout_ms` from now."""
+        if (blocked := client.blocked) is not None:
+            blocked.deadline_ms = self._clock.monotonic_ms + timeout_ms
+            self._set_timer(client, blocked, blocked.deadline_ms)
+
     def run_again_at(self, client: Client, when_ms: int) -> None:
         """Run a blocked client's command again at `when_ms`, unless it is due to retry or time out sooner."""
         blocked = client.blocked
@@ -202,6 +208,8 @@ class Blocking:
         if blocked is None:
             return
         self._set_timer(client, blocked, None)
+        if blocked.cancel is not None:
+            blocked.cancel()
         client.blocked = None
         client.flags &= ~(CLIENT_BLOCKED | CLIENT_FORWARDING)
         self.clients.pop(client, None)
@@ -297,9 +305,6 @@ class Blocking:
                 self._rerun(client, blocked)
 
     def _rerun(self, client: Client, blocked: BlockedState) -> None:
-        if blocked.resume is not None:
-            blocked.resume()
-            return
         if self.pauses.active and self.is_paused(client, blocked.command):
             self._postponed_keys.update({(blocked.database.index, key): None for key in blocked.keys})
             return

@@ -113,8 +113,8 @@ class BlockedState:
     wakes_on_delete: bool = False
     timer: tuple[int, int, Client] | None = None
     """The entry in `Blocking`'s timers, for the deadline or an earlier retry."""
-    resume: Callable[[], None] | None = None
-    """Continues a deferred command, instead of running it again."""
+    cancel: Callable[[], None] | None = None
+    """Ends the task of a deferred command."""
 
 
 class TrackingState:

@@ -7,9 +7,10 @@ coordinator's metadata. If a shard has another, the command starts again.
 
 from __future__ import annotations
 
-import types
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
@@ -27,7 +28,7 @@ from . import shard_functions
 from .context import Context
 from .execution import reply_to_exception
 from .replies import encode_reply
-from .services import Services
+from .services import PendingReply, Services
 from .shard_functions import (
     AWAIT_METADATA,
     COMPARE_METADATA,
@@ -70,16 +71,14 @@ def unpack(data: bytes) -> Any:
     return msgpack.unpackb(data, strict_map_key=False, unicode_errors="surrogatepass")
 
 
-class _Wait(NamedTuple):
-    """What a coordinator yields: requests by node ID, whose replies it receives, or else a delay."""
+@dataclass(slots=True)
+class _Wait:
+    """Suspends a command until its task has the results of these functions."""
 
-    requests: Mapping[str, list[bytes]]
-    delay_ms: int = 0
+    pending: list[PendingReply]
 
-
-@types.coroutine
-def _wait(wait: _Wait) -> Generator[_Wait, list[object], list[object]]:
-    return (yield wait)
+    def __await__(self) -> Generator[_Wait, list[object], list[object]]:
+        return (yield self)
 
 
 class _Restart(BaseException):
@@ -192,11 +191,9 @@ class Coordinator(Context):
         await self.apply_changes({self._command.module: dict(changes)})
 
     async def pause(self) -> None:
-        client = self._caller
-        if client.blocked is not None:
-            client.blocked.deadline_ms = client.clock.monotonic_ms + client.config.fan_out_timeout_ms
+        self._caller.blocking.extend_timeout(self._caller, self._caller.config.fan_out_timeout_ms)
         if self.can_wait:
-            await _wait(_Wait({}, 1))
+            await _Wait([partial(self._services.reactor.sleep, 1)])
 
     async def apply_changes(self, changes: Changes) -> None:
         """Change the metadata of any modules, and wait until every shard has it."""
@@ -255,8 +252,8 @@ class Coordinator(Context):
             )
         if shards is not None and slots != local and (by_owner := shards.split(slots & ~local)):
             head = [b"CLUSTER", b"FANOUT", self._encode_request(function.name, argument)]
-            replies = await _wait(_Wait({node: [*head, slot_set.encode(each)] for node, each in by_owner.items()}))
-            answers += map(_decode_answer, replies)
+            pending = [shards.send(node, [*head, slot_set.encode(each)]) for node, each in by_owner.items()]
+            answers += map(_decode_answer, await _Wait(pending))
         if _LOST not in answers and all(answer.outcome in (Outcome.RETRY, Outcome.STALE) for answer in answers):
             self._has_effects, self._may_restart = before
         elif function.is_write and isinstance(self._entries, _RecordedEntries):
@@ -276,7 +273,7 @@ class Coordinator(Context):
 
     async def _back_off(self) -> None:
         self._delay_ms = min(2 * self._delay_ms, RETRY_DELAY_MAX_MS)
-        await _wait(_Wait({}, self._delay_ms))
+        await _Wait([partial(self._services.reactor.sleep, self._delay_ms)])
 
     def _check_nesting(self, command: Command) -> CommandError | None:
         return CommandError("A cluster-wide command can call other commands only in its shard functions")
@@ -304,89 +301,64 @@ def run_cluster_wide(
         raise CommandError("This node is a witness, which has no data. Send the command to another node.")
     if not (client.may_block or serves_database(client)):
         raise CommandError(SPANS_SHARDS.message)
-    reply = _Driver(client, args, coordinator, coordinator.run(start)).advance(None)
+    execution = _Execution(client, coordinator, coordinator.run(start))
+    outcome = execution.advance(None)
     if client.db.keyspace.dirty != dirty:
         client.propagate_as()
-    return reply
+    if not isinstance(outcome, _Wait):
+        return outcome
+    task = services.reactor.start_task(execution, partial(execution.finish, outcome))
+    client.blocking.defer(client, args, client.config.fan_out_timeout_ms, task.cancel, execution.give_up)
+    return NO_REPLY
 
 
-class _Driver:
-    """Carries out a coordinator's waits. The blocked client and the pending requests keep it alive."""
+class _Execution:
+    """A running command. Trio cannot own its coroutine, because that must start at once, even in a transaction."""
 
-    def __init__(
-        self, client: Client, args: list[bytes], coordinator: Coordinator, steps: Coroutine[Any, Any, Any]
-    ) -> None:
+    def __init__(self, client: Client, coordinator: Coordinator, steps: Coroutine[Any, Any, Any]) -> None:
         self._client = client
-        self._args = args
         self._coordinator = coordinator
         self._steps = steps
         self._command = coordinator._command
-        self._replies: list[object] = []
-        self._expected = self._spent_ns = 0
+        self._spent_ns = 0
 
-    def advance(self, replies: list[object] | None) -> bytes:
-        """Run the coroutine until it ends or must wait. Return the reply or NO_REPLY."""
+    def advance(self, results: list[object] | None) -> bytes | _Wait:
+        """Run the coroutine until it has a reply or must wait."""
         client, began_ns = self._client, HOST.monotonic_ns()
         try:
-            while True:
-                try:
-                    wait = self._steps.send(replies)
-                except StopIteration as stop:
-                    if isinstance(stop.value, CommandError):
-                        return reply_to_exception(client, stop.value)
-                    return encode_reply(stop.value, client.resp)
-                if (replies := self._begin(wait)) is None:
-                    return NO_REPLY
+            try:
+                wait = self._steps.send(results)
+            except StopIteration as stop:
+                if isinstance(stop.value, CommandError):
+                    return reply_to_exception(client, stop.value)
+                return encode_reply(stop.value, client.resp)
+            if not isinstance(wait, _Wait):
+                raise TypeError("A command can await only the methods of its Context")
+            return wait if client.may_block else self.give_up(client)
         except _GiveUp:
-            return self._give_up(client)
+            return self.give_up(client)
         except BaseException as error:
             return reply_to_exception(client, error)
         finally:
             self._spent_ns += HOST.monotonic_ns() - began_ns
 
-    def _begin(self, wait: object) -> list[object] | None:
-        """Block the client, or return the replies if all requests have failed at once."""
-        client, shards = self._client, self._coordinator._services.shards
-        if not isinstance(wait, _Wait):
-            raise TypeError("A command can await only the methods of its Context")
-        if not client.may_block:
-            raise _GiveUp
-        self._replies, self._expected = [], 0
-        for node_id, request in wait.requests.items():
-            assert shards is not None
-            shards.send(node_id, request, self._on_reply)
-        self._expected = len(wait.requests)
-        if 0 < self._expected == len(self._replies):
-            return self._replies
-        client.blocking.defer(client, self._args, client.config.fan_out_timeout_ms, self._resume, self._give_up)
-        if wait.delay_ms:
-            client.blocking.run_again_at(client, client.clock.monotonic_ms + wait.delay_ms)
-        return None
-
-    def _on_reply(self, reply: object) -> None:
-        self._replies.append(reply)
-        blocked = self._client.blocked
-        if len(self._replies) == self._expected and blocked is not None and blocked.resume == self._resume:
-            self._resume()
-
-    def _resume(self) -> None:
-        client, dispatcher = self._client, self._client.dispatcher
-        if dispatcher.caller is not None:  # Another client's command has closed a link.
-            client.blocking.run_again_at(client, client.clock.monotonic_ms)
-            return
-        offset = client.context.journal.offset
-        dispatcher.caller, client.command, client.running = client, self._command, True
-        try:
-            reply = self.advance(self._replies)
-        finally:
-            dispatcher.caller, client.running = None, False
-        if client.context.journal.offset != offset:
-            client.waiting_offset = client.context.journal.offset
-        if reply and client.blocked is not None:
-            dispatcher.count_unblocked(client, client.blocked, self._spent_ns, len(reply))
-            client.blocking.complete(client, reply)
-        if client.context.keyspace.ready:
+    async def finish(self, outcome: bytes | _Wait) -> None:
+        """Carry out the waits of a blocked client's command, and reply."""
+        client, dispatcher, journal = self._client, self._client.dispatcher, self._client.context.journal
+        while isinstance(outcome, _Wait) and client.blocked is not None:
+            results = [await each() for each in outcome.pending]
+            offset = journal.offset
+            dispatcher.caller, client.command, client.running = client, self._command, True
+            try:
+                outcome = self.advance(results)
+            finally:
+                dispatcher.caller, client.running = None, False
+            if journal.offset != offset:
+                client.waiting_offset = journal.offset
+            if not isinstance(outcome, _Wait) and client.blocked is not None:
+                dispatcher.count_unblocked(client, client.blocked, self._spent_ns, len(outcome))
+                client.blocking.complete(client, outcome)
             client.blocking.serve_ready()
 
-    def _give_up(self, client: Client) -> bytes:
+    def give_up(self, client: Client) -> bytes:
         return client.dispatcher.fail(self._command, self._coordinator.explain_failure())

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from ..execution.acl.users import Users
 from ..execution.client import Client
+from ..networking.reactor import Reactor
 from .observers import Observers
 from .tasks import Tasks
 
-OnReply = Callable[[object], None]
-"""Receives a decoded reply, a `CommandError` if the request has not run, or None if that is unknown."""
+PendingReply = Callable[[], Awaitable[object]]
 
 
 class Shards(Protocol):
@@ -20,8 +20,12 @@ class Shards(Protocol):
     def split(self, slots: int) -> dict[str, int]:
         """Group slots by the IDs of their owners. Those of this node and of failed nodes are left out."""
 
-    def send(self, node_id: str, args: list[bytes], on_reply: OnReply) -> None:
-        """Send a command as this node. `on_reply` is called once, possibly before this returns."""
+    async def call(self, node_id: str, args: list[bytes]) -> object:
+        """Run a command as this node. Return its reply, a `CommandError` if it has not run, or None if unknown."""
+        return await self.send(node_id, args)()
+
+    def send(self, node_id: str, args: list[bytes]) -> PendingReply:
+        """Begin a `call` at once, and return a function that waits for its result."""
 
 
 class Services(Protocol):
@@ -29,6 +33,7 @@ class Services(Protocol):
 
     module_tasks: Tasks
     observers: Observers
+    reactor: Reactor
     users: Users
 
     @property

@@ -74,7 +74,7 @@ class Migrations:
         self._outgoing: dict[str, OutgoingMigration] = {}
         self._waiting: deque[OutgoingMigration] = deque()
         self._incoming: dict[Client, IncomingMigration] = {}
-        self._requests = MigrationRequests(self.context, self.cluster, self.shards)
+        self._requests = MigrationRequests(self.context, self.reactor, self.cluster, self.shards)
         self._ended: deque[Job] = deque(maxlen=JOBS_KEPT_MAX)
         self._cleaning: list[Job] = []
         self._pausing: dict[Job, int] = {}
@@ -87,7 +87,9 @@ class Migrations:
         """For each running `save_shard`, this node's own checkpoint and the offset of the request to the replicas."""
         self._tracked: dict[tuple[int, bytes], Checkpoint | None] = {}
         """The slots and tokens of the moves whose source keeps copies until this shard has saved the keys."""
-        self.moved_keys = MovedKeys(self.context.config, self.cluster, self.shards, lambda: self.is_shard_persistent)
+        self.moved_keys = MovedKeys(
+            self.context.config, self.reactor, self.cluster, self.shards, lambda: self.is_shard_persistent
+        )
         self._keyspace.on_flush.append(lambda: self._abort_incoming("the database was flushed"))
 
     # Admin commands
@@ -466,7 +468,6 @@ class Migrations:
         self.checkpoints.start_waiting()
         self.release_replies()
         self._requests.cron()
-        self.moved_keys.cron()
         self._tracked = {move: save for move, save in self._tracked.items() if self.cluster.is_ours(move[0])}
         if self._promotion_check is not None and self._promotion_check.is_reached():
             self._promotion_check = None

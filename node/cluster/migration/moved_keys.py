@@ -21,11 +21,13 @@ from ...config.config import Config
 from ...host.files import sync_path, write_all
 from ...host.system import HOST
 from ...modules.services import Shards
+from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError
 from ..cluster import Cluster
 
 log = logging.getLogger("pyredis")
 
+POLL_INTERVAL_MS = 100
 KEPT_FILES_MAX = 100
 """No further move starts while this many files wait for the operator. Each may have the only copies of its keys."""
 
@@ -37,7 +39,6 @@ class _Move:
     token: str
     path: PurePath
     size_bytes: int = 0
-    is_awaiting_reply: bool = False
 
     def request(self, verb: bytes) -> list[bytes]:
         return [b"CLUSTER", b"SYNCSLOTS", verb, b"%d" % self.slot, self.token.encode()]
@@ -46,7 +47,10 @@ class _Move:
 class MovedKeys:
     """A file of RESTORE commands for each slot whose keys are leaving a shard that `is_persistent`."""
 
-    def __init__(self, config: Config, cluster: Cluster, shards: Shards, is_persistent: Callable[[], bool]) -> None:
+    def __init__(
+        self, config: Config, reactor: Reactor, cluster: Cluster, shards: Shards, is_persistent: Callable[[], bool]
+    ) -> None:
+        self._reactor = reactor
         self._cluster = cluster
         self._shards = shards
         self._is_persistent = is_persistent
@@ -73,7 +77,8 @@ class MovedKeys:
             token = HOST.random_hex(8)
             path = HOST.absolute(f"moved-keys-{slot}-{token}{self._suffix}")
             move = self._moves[slot, target_id] = _Move(slot, target_id, token, path)
-            self._shards.send(target_id, move.request(b"TRACK"), lambda _: None)
+            self._shards.send(target_id, move.request(b"TRACK"))
+            self._reactor.start_task(self, partial(self._confirm, move))
         return partial(self._append, move)
 
     @staticmethod
@@ -89,22 +94,18 @@ class MovedKeys:
             sync_path(move.path.parent)
         move.size_bytes += len(commands)
 
-    def cron(self) -> None:
-        """Ask for confirmation of the completed moves, and end the abandoned ones."""
-        for move in [each for each in self._moves.values() if not each.is_awaiting_reply]:
-            if self._cluster.owner_id(move.slot) == move.target_id:
-                move.is_awaiting_reply = True
-                self._shards.send(move.target_id, move.request(b"CONFIRM"), partial(self._on_reply, move))
-            elif self._cluster.migration_target_id(move.slot) != move.target_id:
-                self._end(move, is_saved=False)
-
-    def _on_reply(self, move: _Move, reply: object) -> None:
-        move.is_awaiting_reply = False
-        if reply == 1 or isinstance(reply, CommandError):
-            # If the slot has come back meanwhile, the file may have further keys.
-            self._end(move, is_saved=reply == 1 and not self._cluster.migration_target_id(move.slot))
-
-    def _end(self, move: _Move, *, is_saved: bool) -> None:
+    async def _confirm(self, move: _Move) -> None:
+        """Wait until the move is complete and the target has saved, or either will not happen."""
+        cluster = self._cluster
+        reply: object = None
+        while reply != 1 and not isinstance(reply, CommandError):
+            await self._reactor.sleep(POLL_INTERVAL_MS)
+            if cluster.owner_id(move.slot) == move.target_id:
+                reply = await self._shards.call(move.target_id, move.request(b"CONFIRM"))
+            elif cluster.migration_target_id(move.slot) != move.target_id:
+                break
+        # If the slot has come back meanwhile, the file may have further keys.
+        is_saved = reply == 1 and not cluster.migration_target_id(move.slot)
         del self._moves[move.slot, move.target_id]
         if is_saved or not move.size_bytes:
             with suppress(OSError):

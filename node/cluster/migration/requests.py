@@ -10,11 +10,13 @@ from collections import deque
 from collections.abc import Sequence
 from functools import partial
 
+import trio
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
 from ...execution.context import NodeContext
 from ...host.system import HOST
 from ...modules.services import Shards
+from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError
 from ..cluster import Cluster
 from .job import JOBS_KEPT_MAX, Job, JobState
@@ -30,17 +32,17 @@ RETRY_DELAY_MAX_MS = 30_000
 class MigrationRequests:
     """The active task, of which there is at most one, and the recently ended ones."""
 
-    def __init__(self, context: NodeContext, cluster: Cluster, shards: Shards) -> None:
+    def __init__(self, context: NodeContext, reactor: Reactor, cluster: Cluster, shards: Shards) -> None:
         self._clock = context.clock
         self._state = context.state
+        self._reactor = reactor
         self._cluster = cluster
         self._shards = shards
         self.active: Job | None = None
         self.ended: deque[Job] = deque(maxlen=JOBS_KEPT_MAX)
         self._attempt: Job | None = None
         """The incoming job of the active task, once the source has connected."""
-        self._due_ms: int | None = None
-        """When to send the next request, or None while waiting for the source."""
+        self._asking = trio.CancelScope()
 
     def start(self, slots: Sequence[int], running: Sequence[Job]) -> Job:
         """Start a task unless a job is `running`, or raise Redis's error. It replaces one that waits for a retry."""
@@ -62,7 +64,7 @@ class MigrationRequests:
         unix_ms = self._clock.unix_ms
         self.active = task = Job(HOST.random_hex(20), False, ordered, source_id, cluster.my_id, unix_ms, unix_ms)
         task.transition(JobState.CONNECTING, unix_ms)
-        self._request(task)
+        self._asking = self._reactor.start_task(self, partial(self._ask_source, task))
         return task
 
     def _find_source(self, slots: Sequence[int]) -> str:
@@ -75,38 +77,37 @@ class MigrationRequests:
             raise CommandError("this node is already the owner of the slot range")
         return owners[0]
 
-    def _request(self, task: Job) -> None:
-        try:
-            task.source_id = self._find_source(task.slots)
-        except CommandError as error:
-            self.cancel(f"a change of ownership: {error.message}")
-            return
+    async def _ask_source(self, task: Job) -> None:
+        """Request one attempt until it fails, or until `accept` cancels this."""
         if task.state is JobState.RETRYING:
+            await self._reactor.sleep(min((task.retries + 1) * RETRY_STEP_MS, RETRY_DELAY_MAX_MS))
             task.retries += 1
             task.transition(JobState.CONNECTING, self._clock.unix_ms)
-        self._due_ms = None
         words = f"CLUSTER SYNCSLOTS REQUEST {task.target_id} {task.name} {task.retries}".encode().split()
-        self._shards.send(task.source_id, [*words, *task.slot_bounds], partial(self._on_reply, task, task.retries))
-
-    def _on_reply(self, task: Job, retries: int, reply: object) -> None:
-        if task.state is not JobState.CONNECTING or task.retries != retries:
-            return
-        if reply == b"OK":
-            self._due_ms = self._clock.monotonic_ms + POLL_INTERVAL_MS
-        else:
-            self._retry_later(task, reply.message if isinstance(reply, CommandError) else "the source did not answer")
+        while True:
+            try:
+                task.source_id = self._find_source(task.slots)
+            except CommandError as error:
+                self.cancel(f"a change of ownership: {error.message}")
+                return
+            reply = await self._shards.call(task.source_id, [*words, *task.slot_bounds])
+            if reply != b"OK":
+                break
+            await self._reactor.sleep(POLL_INTERVAL_MS)
+        self._retry_later(task, reply.message if isinstance(reply, CommandError) else "the source did not answer")
 
     def _retry_later(self, task: Job, reason: str) -> None:
         task.transition(JobState.RETRYING, self._clock.unix_ms, reason)
         self._attempt = None
-        self._due_ms = self._clock.monotonic_ms + min((task.retries + 1) * RETRY_STEP_MS, RETRY_DELAY_MAX_MS)
+        self._asking = self._reactor.start_task(self, partial(self._ask_source, task))
 
     def accept(self, attempt: Job) -> None:
         """Make an incoming job the attempt of the active task, or raise CommandError if that did not request it."""
         task = self.active
         if task is None or (task.name, task.slots) != (attempt.name, attempt.slots):
             raise CommandError("The import task has ended")
-        self._attempt, self._due_ms = attempt, None
+        self._attempt = attempt
+        self._asking.cancel()
         task.transition(JobState.SNAPSHOT, self._clock.unix_ms)
 
     def update(self) -> None:
@@ -133,12 +134,11 @@ class MigrationRequests:
         task.transition(state, self._clock.unix_ms)
         task.message = message
         self.ended.appendleft(task)
-        self.active = self._attempt = self._due_ms = None
+        self.active = self._attempt = None
+        self._asking.cancel()
 
     def cron(self) -> None:
-        """Send a request that is due."""
+        """Follow the attempt and this node's role."""
         self.update()
         if self._state.is_replica:
             self.cancel("switching to replica")
-        elif self.active is not None and self._due_ms is not None and self._clock.monotonic_ms >= self._due_ms:
-            self._request(self.active)

@@ -57,7 +57,8 @@ def _list_problems(node: Node, shard: list[Node]) -> Iterator[str]:
             "does not lead": core.leadership.is_recovering or core.leadership.halt_reason,
             "has an incomplete in-sync set": core.durability.is_sync and in_sync != len(shard),
             "is not intact": core.durability.is_sync and not core.durability.is_intact(),
-            "is migrating": any(not job.state.is_final for job in data.migrations.tasks()),
+            "is migrating": any(not job.state.is_final for job in data.migrations.jobs()),
+            "is importing": data.migrations._requests.active,  # `tasks` would change the node's state.
             "is purging": not data.state.is_replica and data.migrations.hidden_slots(),
         }
     return (text for text, is_present in problems.items() if is_present)

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 import hiredis
+import trio
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slot_set import mask_of
 from pyredis_cluster.node.cluster.bus import STALE_EPOCH
 from pyredis_cluster.node.cluster.event_log import EventLog
 from pyredis_cluster.node.cluster.migration.job import Job
 from pyredis_cluster.node.cluster.migration.outgoing import OutgoingMigration
-from pyredis_cluster.node.modules.services import OnReply
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.protocol.parser import RequestParser
 from pyredis_cluster.node.server.data_node import DataNode
@@ -49,7 +49,8 @@ class FakeCluster:
 
     my_id = ME
 
-    def __init__(self) -> None:
+    def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
         self.owners: dict[int, str] = {}
         self.unconfirmed: set[int] = set()
         """The slots whose new owner has not announced its claim yet."""
@@ -70,11 +71,13 @@ class FakeCluster:
         """The highest epoch that is too old for a claim."""
         self.done: list[str] = []
         self.bus = FakeBus()
-        self.requests: list[tuple[str, list[bytes], OnReply]] = []
+        self.requests: list[tuple[trio.Event, list[object]]] = []
 
-    def send(self, node_id: str, args: list[bytes], on_reply: OnReply) -> None:
+    async def call(self, node_id: str, args: list[bytes]) -> object:
         """Act as the `Shards`."""
-        self.requests.append((node_id, args, on_reply))
+        self.requests.append((answered := trio.Event(), reply := []))
+        await self._reactor.wait(answered)
+        return reply[0]
 
     def owner_id(self, slot: int) -> str:
         return self.owners.get(slot, "")
@@ -157,7 +160,7 @@ class FakeCluster:
 def with_cluster(node: Any) -> FakeCluster:
     """Attach a fake cluster to an in-process node, turn its snapshots off, and return the cluster."""
     node.server.config.save = ()
-    cluster = FakeCluster()
+    cluster = FakeCluster(node.server.reactor)
     node.server._cluster = cluster
     node.server._create_migrations(cluster)
     return cluster

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from contextlib import closing
 from typing import Any
 
 import pytest
 import redis
+import trio
 from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.cluster.migration.requests import POLL_INTERVAL_MS, RETRY_STEP_MS
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.testing import LocalCluster
 
-from tests.support.node import Node
+from tests.support.node import Node, settle
 from tests.support.processes import wait_until
 
 from .fakes import ME, OTHER, THIRD, ScriptedSource, with_cluster
@@ -47,12 +48,16 @@ class Target:
         [task] = map(parse_task, self.ask(f"STATUS ID {self.name}"))
         return [task[field] for field in fields]
 
-    def wait(self, duration_ms: int) -> None:
-        self.node.advance(duration_ms)
+    async def wait(self, duration_ms: int) -> None:
         self.node.server.migrations.cron()
+        await trio.sleep(duration_ms / 1000)
+        await settle()
 
-    def answer(self, reply: Any) -> None:
-        self.cluster.requests.pop()[-1](reply)
+    async def answer(self, reply: Any) -> None:
+        answered, replies = self.cluster.requests.pop()
+        replies.append(reply)
+        answered.set()
+        await settle()
 
     def send(self, words: str) -> Any:
         return self.source.send(f"CLUSTER SYNCSLOTS {words}".encode().split())[0]
@@ -62,13 +67,15 @@ class Target:
 
 
 @pytest.fixture
-def target(node: Node) -> Iterator[Target]:
+async def target(node: Node, nursery: trio.Nursery) -> AsyncIterator[Target]:
+    node.serve(nursery)
     made = Target(node)
+    await settle()
     with closing(made.source):
         yield made
 
 
-def test_invalid_requests_get_the_errors_of_redis(target: Target) -> None:
+async def test_invalid_requests_get_the_errors_of_redis(target: Target) -> None:
     errors = {
         **dict.fromkeys(("STATUS", "STATUS ID", "CANCEL ALL x", "CANCEL ID x y", "IMPORT 1", "IMPORT 1 2 3"), ARITY),
         **dict.fromkeys(("STATUS x", "CANCEL x y", "x ALL"), "unknown argument"),
@@ -88,10 +95,10 @@ def test_invalid_requests_get_the_errors_of_redis(target: Target) -> None:
 
 
 @pytest.mark.parametrize(("owner", "state"), [(ME, "completed"), (OTHER, "failed")])
-def test_claim_counts_only_once_the_source_has_released_the_slots(target: Target, owner: str, state: str) -> None:
+async def test_claim_counts_only_once_the_source_has_released_the_slots(target: Target, owner: str, state: str) -> None:
     target.cluster.claim_awaits_release = True
     assert target.deliver() == b"OK"
-    target.answer(None)
+    await target.answer(None)
     assert target.status("state") == ["accumulate-buffer"]
     target.send(f"FINISH {target.name} 11")
     assert (target.ask("CANCEL ALL"), target.status("state")) == (0, ["takeover"])
@@ -100,17 +107,17 @@ def test_claim_counts_only_once_the_source_has_released_the_slots(target: Target
     assert target.status("state") == [state]
 
 
-def test_cancelled_task_refuses_a_late_source(target: Target) -> None:
+async def test_cancelled_task_refuses_a_late_source(target: Target) -> None:
     assert target.ask(f"CANCEL ID {target.name}") == 1
-    target.answer(b"OK")
+    await target.answer(b"OK")
     assert "has ended" in str(target.deliver())
     assert (target.ask("CANCEL ALL"), target.status("state")) == (0, ["canceled"])
 
 
 @pytest.mark.parametrize("reason", ["user request", "OOM"])
-def test_task_that_ends_in_the_transfer_leaves_no_keys(target: Target, reason: str) -> None:
+async def test_task_that_ends_in_the_transfer_leaves_no_keys(target: Target, autojump_clock: Any, reason: str) -> None:
     migrations = target.node.server.migrations
-    target.answer(b"OK")
+    await target.answer(b"OK")
     target.deliver()
     assert target.source.send([b"SET", b"a", b"1"]) == [b"OK"]
     if reason == "OOM":
@@ -119,30 +126,30 @@ def test_task_that_ends_in_the_transfer_leaves_no_keys(target: Target, reason: s
         assert target.ask("CANCEL ALL") == 1
     while migrations.purge.run_slice():
         pass
-    target.wait(RETRY_STEP_MS)
+    await target.wait(RETRY_STEP_MS)
     assert target.status("last_error")[0].startswith(f"Cancelled due to {reason}")
     assert (target.node.ask("GET", "a"), target.cluster.requests) == (None, [])
 
 
-def test_failed_task_asks_the_current_owner_until_it_is_replaced(target: Target) -> None:
-    target.answer(b"OK")
-    target.wait(POLL_INTERVAL_MS)
-    target.answer(CommandError("no fork"))
+async def test_failed_task_asks_the_current_owner_until_it_is_replaced(target: Target, autojump_clock: Any) -> None:
+    await target.answer(b"OK")
+    await target.wait(POLL_INTERVAL_MS)
+    await target.answer(CommandError("no fork"))
     assert target.status("state", "last_error", "retries", "end_time") == ["failed", "no fork", 0, -1]
     target.cluster.give([SLOT], THIRD)
-    target.wait(RETRY_STEP_MS)
+    await target.wait(RETRY_STEP_MS)
     assert target.status("state", "source", "retries") == ["connecting", THIRD, 1]
-    target.answer(None)
-    target.wait(RETRY_STEP_MS)
+    await target.answer(None)
+    await target.wait(RETRY_STEP_MS)
     assert not target.cluster.requests
     assert len(target.ask("IMPORT 1 1")) == 40
     assert target.status("last_error") == ["Cancelled due to new import requested"]
 
 
-def test_task_ends_when_its_slots_have_no_other_owner(target: Target) -> None:
-    target.answer(None)
+async def test_task_ends_when_its_slots_have_no_other_owner(target: Target, autojump_clock: Any) -> None:
+    await target.answer(None)
     target.cluster.give([SLOT], ME)
-    target.wait(RETRY_STEP_MS)
+    await target.wait(RETRY_STEP_MS)
     assert target.status("state") == ["canceled"]
 
 
