@@ -11,14 +11,12 @@ from unittest.mock import Mock
 
 import pytest
 from pyredis_cluster.gossip.model.effects import PauseWrites
-from pyredis_cluster.node.cluster.migration.outgoing import SILENCE_TIMEOUT_MS
 from pyredis_cluster.node.execution.acl.auth import login_delay_ms
 from pyredis_cluster.node.execution.acl.failed_logins import FREE_FAILURES, RECORD_TTL_MS
 from pyredis_cluster.node.host.system import HOST
 
 from tests.support.node import START_MS, Node, wait
 
-from .cluster.migration.fakes import ME, ScriptedTarget, with_cluster
 from .cluster.test_routing import ClusterNode
 from .replication.test_primary import Wire, follow
 
@@ -115,14 +113,6 @@ def save_point(node: Any) -> Timeout:
     yield 2000, lambda: bgsave.called
 
 
-def silent_migration_target(node: Any) -> Timeout:
-    with_cluster(node).give([0], ME)
-    with closing(ScriptedTarget(node.server, [0])) as target:
-        target.received()
-        node.server.cron.append(target.export.cron)
-        yield SILENCE_TIMEOUT_MS, lambda: target.ended
-
-
 @STEPS
 @pytest.mark.parametrize(
     "timeout",
@@ -136,7 +126,6 @@ def silent_migration_target(node: Any) -> Timeout:
         min_replicas_lag,
         shutdown,
         save_point,
-        silent_migration_target,
     ],
 )
 def test_timeout_fires_on_time(host: Host, timeout: Callable[[Node], Timeout], step_ms: int) -> None:

@@ -265,10 +265,9 @@ class Migrations:
         self.purge.add(slots)
 
     def advance_outgoing(self) -> None:
-        """Advance the outgoing jobs that were waiting for the voters to reserve or confirm an epoch."""
+        """Wake the outgoing jobs that were waiting for the voters to reserve or confirm an epoch."""
         for outgoing in [*self._outgoing.values()]:
-            outgoing.proceed()
-            outgoing.continue_take_back()
+            outgoing.wake()
 
     def fail_overridden_handoffs(self) -> None:
         """Fail all handoffs in progress, because this node has taken an epoch above their reserved ones."""

@@ -11,19 +11,23 @@ key. 2. The target claims it. 3. Both crash. The target returns without the key,
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import Callable
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, NoReturn
 
-import hiredis
+import trio
+from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
 
 from ...execution.pausing import PausePurpose
 from ...host.allocated import buffer_bytes
 from ...host.logging import user_data
 from ...host.system import HOST
-from ...networking.outgoing import Address, DisconnectReason
+from ...networking.link import Link, LinkError
+from ...networking.outgoing import Address, Connector, DisconnectReason
 from ...persistence.checkpoints import CHECKPOINT_TIMEOUT_MS
 from ...protocol.errors import CommandError
 from ...storage.keyspace.metadata import offer_command
@@ -69,22 +73,49 @@ PAUSED_SAVE_WAIT_MS = 1_000
 
 HANDOFF_ATTEMPTS_MAX = 3
 
-_INCOMPLETE = object()
-
 
 @dataclass
 class _SaveRequest:
     """A SAVE for the target, with the size of the tail and the number of this shard's snapshots at that time."""
 
-    sent_ms: int
     tail_bytes: int
     shard_saves: int
     token: bytes = field(default_factory=lambda: HOST.random_hex(16).encode())
     is_done: bool = False
 
 
+class _JobError(Exception):
+    """The job cannot continue."""
+
+
+@contextmanager
+def _fail_after(timeout_ms: int, reason: str) -> Iterator[None]:
+    with trio.move_on_after(timeout_ms / 1000) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise _JobError(reason)
+
+
+class _TargetLink(Link):
+    """Shows replies to the job as they arrive, whatever its task is waiting for."""
+
+    def __init__(self, migration: OutgoingMigration, connector: Connector, address: Address) -> None:
+        self._migration: OutgoingMigration = weakref.proxy(migration)
+        super().__init__(connector, address, tls=connector.config.tls_cluster, output_max_bytes=TAIL_MAX_BYTES)
+
+    def on_replies(self, replies: list[object]) -> None:
+        self._migration.check_replies(replies)
+        if self.loss is None:
+            super().on_replies(replies)
+            self._migration.on_answered()
+
+    def on_lost(self, why: DisconnectReason, detail: str) -> None:
+        super().on_lost(why, detail)
+        self._migration.fail(f"the target: {LinkError(why, detail)}")
+
+
 class OutgoingMigration:
-    """An outgoing job, which owns a connection and subscribes to the journal. `on_end` is called once."""
+    """An outgoing job, which owns a task and a link, and subscribes to the journal. `on_end` is called once."""
 
     def __init__(
         self, migrations: Migrations, job: Job, address: Address, on_end: Callable[[OutgoingMigration], None]
@@ -96,15 +127,11 @@ class OutgoingMigration:
         self._migrations = migrations
         self._cluster = migrations.cluster
         self._on_end = on_end
-        tls = self._context.config.tls_cluster
-        self.connection = self._migrations.connector.create(self, address, tls=tls, output_max_bytes=TAIL_MAX_BYTES)
-        self._reader = hiredis.Reader(notEnoughData=_INCOMPLETE)
-        self._unanswered: deque[tuple[int, int]] = deque()
-        """The commands and bytes of each pipeline that the target has not answered completely, oldest first."""
-        self._unanswered_bytes = 0
-        self._replies = 0
-        """How many commands of the oldest pipeline the target has answered."""
-        self._last_sent_ms = 0
+        self._reactor = migrations.reactor
+        self._address = address
+        self._link: Link | None = None
+        self._task = trio.CancelScope()
+        self._changed = trio.Event()
         self._snapshot: ForkedSnapshot | None = None
         self._tail = JournalTail(
             self._context.keyspace.databases,
@@ -117,13 +144,9 @@ class OutgoingMigration:
         self._throttle = WriteThrottle()
         self._save: _SaveRequest | None = None
         self._paused_since_ms = 0
-        self._postponements = 0
         self._epoch = 0
-        """The epoch reserved for the target's claim, or 0 if there is none or the target has rejected it as stale."""
-        self._ready_since_ms = 0
-        """Since when the job has been waiting only for the epoch, or 0."""
-        self._take_back_reason = ""
-        """Why the source is taking the slots back without knowing whether the target has claimed them."""
+        """The epoch reserved for the target's claim."""
+        self._is_taking_back = False
 
     @property
     def is_forked(self) -> bool:
@@ -133,7 +156,11 @@ class OutgoingMigration:
     @property
     def buffered_bytes(self) -> int:
         """The memory taken by data that has not been sent yet."""
-        return self._tail.size_bytes + buffer_bytes(self.connection.output)
+        return self._tail.size_bytes + (buffer_bytes(self._link.connection.output) if self._link else 0)
+
+    @property
+    def _unanswered_bytes(self) -> int:
+        return self._link.unanswered_bytes if self._link else 0
 
     @property
     def _behind_bytes(self) -> int:
@@ -148,131 +175,188 @@ class OutgoingMigration:
         replication = self._migrations.replication
         return replication.persistence.saves + replication.primary.replica_saves
 
-    # Connection
-
     def start(self) -> None:
-        """Connect to the target."""
         self.job.transition(JobState.CONNECTING, self._clock.unix_ms)
-        self.connection.connect()
+        self._task = self._reactor.start_task(self, self._run)
 
-    def on_connected(self) -> None:
+    async def _run(self) -> None:
+        """Go through the phases. `check_replies` ends the last one, and with it this task."""
+        try:
+            await self._establish()
+            await self._send_snapshot()
+            for _ in range(HANDOFF_ATTEMPTS_MAX):
+                await self._catch_up()
+                with _fail_after(HANDOFF_TIMEOUT_MS, "the target did not answer in time"):
+                    self._pause_writes()
+                    if await self._drain():
+                        await self._hand_off()
+                # Resume writes until the target has saved. That suffices unless more reach a disk here meanwhile.
+                self.job.transition(JobState.STREAMING, self._clock.unix_ms)
+                self._resume_writes()
+            self.fail("the target's snapshots cannot keep up with the saved writes; set `appendonly yes` on the target")
+        except _JobError as error:
+            self.fail(str(error))
+
+    async def _until(self, condition: Callable[[], object]) -> None:
+        """Check a condition after each `wake`. If the check itself cancels the task, this does not return."""
+        task = self._task
+        while True:
+            self._changed = trio.Event()
+            if condition() and not task.cancel_called:
+                return
+            await self._reactor.wait(self._changed)
+
+    def wake(self) -> None:
+        """Let the task check what it is waiting for."""
+        self._reactor.wake(self._changed)
+
+    def cron(self) -> None:
+        """Check the slots' owner and the link, and wake the task."""
+        if not self._cluster.owns_all(self.job.slots):
+            self.fail("this node does not own the slots any more")
+        elif self._link is not None:
+            self._link.expire(SILENCE_TIMEOUT_MS)
+        self.wake()
+
+    # Phases
+
+    async def _establish(self) -> None:
+        self._link = _TargetLink(self, self._migrations.connector, self._address)
         verb = b"DELIVER" if self.job.is_requested else b"ESTABLISH"
         source, name = self.job.source_id.encode(), self.job.name.encode()
-        self._send_command(b"CLUSTER", b"SYNCSLOTS", verb, source, name, b"SLOTSRANGE", *self.job.slot_bounds)
+        await self._call(verb, source, name, b"SLOTSRANGE", *self.job.slot_bounds)
+
+    async def _send_snapshot(self) -> None:
+        job, migrations, databases = self.job, self._migrations, self._context.keyspace.databases
+        if (small := take_small_snapshot(databases, job.slots)) is None:
+            await self._until(lambda: not migrations.has_snapshot_child)  # Each child can copy much of the memory.
+            persistence = migrations.replication.persistence
+            try:
+                self._snapshot = ForkedSnapshot(self._reactor, persistence, databases, job.slots, self.wake)
+            except OSError as error:
+                raise _JobError(f"cannot fork for the snapshot: {error.strerror}") from None
+        elif small.commands:
+            self._send_keys(small)
+        self._context.journal.subscribe(self._tail)
+        job.transition(JobState.SNAPSHOT, self._clock.unix_ms)
+        for code in migrations.scripting.functions.codes:
+            self._send_command(b"FUNCTION", b"LOAD", code)
+        if self._snapshot is not None:
+            await self._forward(self._snapshot)
+            self._snapshot = None
+        job.transition(JobState.STREAMING, self._clock.unix_ms)
+        self._send_tail()
+
+    async def _forward(self, snapshot: ForkedSnapshot) -> None:
+        def may_send() -> bool:
+            return self._unanswered_bytes < WINDOW_BYTES and not self._is_rate_limited
+
+        while not snapshot.is_finished:
+            await self._until(lambda: snapshot.error or may_send())
+            with _fail_after(SNAPSHOT_TIMEOUT_MS, "the snapshot's child process makes no progress"):
+                await self._until(lambda: snapshot.error or snapshot.pipelines or snapshot.is_finished)
+            if snapshot.error is not None:
+                raise _JobError(f"the snapshot failed: {snapshot.error}")
+            if pipeline := snapshot.pop():
+                self._send_keys(pipeline)
+
+    async def _catch_up(self) -> None:
+        """Wait until the target has nearly all writes and has saved the snapshot, and an epoch is reserved."""
+
+        def is_near() -> bool:
+            return self._behind_bytes < HANDOFF_BACKLOG_BYTES and not self._is_rate_limited
+
+        self._epoch = 0
+        while not self._epoch:
+            await self._until(is_near)
+            if self._needs_first_save():
+                self._request_save()
+            if self._save is not None:
+                await self._wait_for_save(self._save)
+            reason = "no majority of the cluster approved the handoff; check that most nodes are reachable"
+            with _fail_after(VOTES_TIMEOUT_MS, reason):
+                await self._until(lambda: not is_near() or self._needs_first_save() or self._reserve_epoch())
+
+    async def _drain(self) -> bool:
+        """Wait until the target has every write, as durably as this shard. Return False if it saves too slowly."""
+        save_deadline = trio.current_time() + PAUSED_SAVE_WAIT_MS / 1000
+        while True:
+            # Losing slots under an epoch that is not confirmed yet would disconnect the clients with held replies.
+            await self._until(lambda: not self._behind_bytes and self._cluster.is_claim_confirmed())
+            if not (self._needs_first_save() or self._needs_another_save()):
+                return True
+            self._request_save()
+            await self._until(lambda: not self._behind_bytes)
+            with trio.move_on_at(save_deadline):
+                await self._until(self._is_saved)
+            if not self._is_saved():
+                return False
+
+    async def _hand_off(self) -> NoReturn:
+        job = self.job
+        if not self._cluster.owns_all(job.slots):
+            raise _JobError("this node does not own the slots any more")
+        if self._cluster.has_open_slots(job.slots):
+            raise _JobError("the slots are being moved with CLUSTER SETSLOT")
+        job.transition(JobState.HANDOFF, self._clock.unix_ms)
+        # The bus may report the claim before the answer arrives. The purge's DELs must not reach the target.
+        self._context.journal.unsubscribe(self._tail)
+        while True:
+            await self._call(b"FINISH", job.name.encode(), b"%d" % self._epoch)
+            await self._until(self._reserve_epoch)  # The epoch was stale, because any other reply ends this task.
+
+    async def _take_back(self, reason: str) -> None:
+        """Override a claim that the target may have made, unless it becomes known first."""
+        await self._until(lambda: self._is_claimed() or self._cluster.take_back_slots())
+        if self._is_claimed():
+            self._complete_handoff()
+        else:
+            self._end(JobState.FAILED, reason)
+            self._migrations.fail_overridden_handoffs()
+
+    # Requests and replies
+
+    async def _call(self, *args: bytes) -> None:
+        self._send_command(b"CLUSTER", b"SYNCSLOTS", *args)
+        await self._until(lambda: not self._unanswered_bytes)
 
     def _send_command(self, *args: bytes) -> None:
         self._send(Pipeline(bytearray(encode_command(args)), commands=1))
 
-    def _send(self, pipeline: Pipeline) -> None:
-        self._last_sent_ms = self._clock.monotonic_ms
-        if not self._unanswered:
-            self.connection.last_received_ms = self._last_sent_ms  # No reply was due until now.
-        self._unanswered.append((pipeline.commands, len(pipeline.data)))
-        self._unanswered_bytes += len(pipeline.data)
+    def _send_keys(self, pipeline: Pipeline) -> None:
+        self._rate_limit.record(len(pipeline.data), self._clock.monotonic_ms)
         self.job.keys_moved += pipeline.keys
-        self.connection.send(bytes(pipeline.data))
+        self._send(pipeline)
 
-    def on_data(self, data: bytes) -> None:
-        connection = self.connection
-        try:
-            self._reader.feed(data)
-            replies = [*iter(self._reader.gets, _INCOMPLETE)]
-        except hiredis.ProtocolError:
-            connection.close()
-            self.on_lost(DisconnectReason.CLOSED, "its reply is not valid RESP")
-            return
+    def _send(self, pipeline: Pipeline) -> None:
+        assert self._link is not None
+        self._link.send_encoded(pipeline.data, pipeline.commands)
+
+    def check_replies(self, replies: list[object]) -> None:
+        """Act on an error or a claim, and remove the token of a finished SAVE, which answers no command."""
         if self._save is not None and self._save.token in replies:
             replies.remove(self._save.token)
             self._save.is_done = True
-        if self.job.state is JobState.HANDOFF or hiredis.ReplyError in {*map(type, replies)}:
-            for reply in replies:
-                if connection.connected:
-                    self._handle_reply(reply)
-        elif not self._count_replies(len(replies)):
-            self.fail("the target sent an unexpected reply")
-        if connection.connected:
-            self.proceed()
-            self._throttle_writes()  # Only here, so that a target that has stopped answering slows no client.
+        is_handoff = self.job.state is JobState.HANDOFF
+        for reply in replies:
+            if isinstance(reply, ResponseError):
+                may_retry = is_handoff and reply.code == STALE_EPOCH and not self._is_taking_back
+                if not (may_retry or reply.message.endswith(LIBRARY_EXISTS_SUFFIX)):
+                    # After an error reply, the target has not claimed the slots and never will.
+                    self._end(JobState.FAILED, f"the target refused: {reply}")
+                    return
+            elif is_handoff:
+                if isinstance(reply, bytes) and self._cluster.apply_claim(reply, self.job.slots, self.job.target_id):
+                    self._complete_handoff()
+                else:
+                    self.fail("the target replied to FINISH without a valid claim")
 
-    def _count_replies(self, count: int) -> bool:
-        """Mark the oldest commands as answered, and return whether that many were waiting."""
-        self._replies += count
-        while self._unanswered and self._replies >= self._unanswered[0][0]:
-            commands, size_bytes = self._unanswered.popleft()
-            self._replies -= commands
-            self._unanswered_bytes -= size_bytes
-        return bool(self._unanswered) or not self._replies
-
-    def _handle_reply(self, reply: object) -> None:
-        is_expected = self._count_replies(1)
-        if isinstance(reply, hiredis.ReplyError) and not str(reply).endswith(LIBRARY_EXISTS_SUFFIX):
-            if self.job.state is JobState.HANDOFF and not self._take_back_reason and str(reply).startswith(STALE_EPOCH):
-                self._epoch = 0
-            else:
-                # After an error reply, the target has not claimed the slots and never will.
-                self._end(JobState.FAILED, f"the target refused: {reply}")
-        elif not is_expected:
-            self.fail("the target sent an unexpected reply")
-        elif self.job.state is JobState.HANDOFF:
-            claim = reply if isinstance(reply, bytes) else b""
-            if self._cluster.apply_claim(claim, self.job.slots, self.job.target_id):
-                self._complete_handoff()
-            else:
-                self.fail("the target replied to FINISH without a valid claim")
-
-    def on_fault(self) -> None:
-        self.fail("internal error, see the log")
-
-    # Snapshot and tail
-
-    def proceed(self) -> None:
-        """Take the job as far as it can go now."""
-        job = self.job
-        if self._migrations.scripting.running is not None or self._context.journal.held is not None:
-            return  # A busy script's writes are not in the journal yet. Cron calls this again.
-        if job.state is JobState.CONNECTING and self.connection.connected and not self._unanswered:
-            self._start_snapshot()
-        if self._snapshot is not None:
-            self._send_snapshot(self._snapshot)
+    def on_answered(self) -> None:
         self._send_tail()
-        self._advance_handoff()
+        self._throttle_writes()  # Only here, so that a target that has stopped answering slows no client.
+        self.wake()
 
-    def _start_snapshot(self) -> None:
-        job = self.job
-        databases = self._context.keyspace.databases
-        small = take_small_snapshot(databases, job.slots)
-        if small is None:
-            if self._migrations.has_snapshot_child:
-                return  # Each child can copy much of the memory, so jobs take turns.
-            try:
-                self._snapshot = ForkedSnapshot(
-                    self._migrations.reactor,
-                    self._migrations.replication.persistence,
-                    databases,
-                    job.slots,
-                    self.proceed,
-                )
-            except OSError as error:
-                self.fail(f"cannot fork for the snapshot: {error.strerror}")
-                return
-        self._context.journal.subscribe(self._tail)
-        job.transition(JobState.SNAPSHOT if small is None else JobState.STREAMING, self._clock.unix_ms)
-        self._last_sent_ms = self._clock.monotonic_ms
-        if small is not None and small.commands:
-            self._rate_limit.record(len(small.data), self._clock.monotonic_ms)
-            self._send(small)  # First, because sending can trigger an eviction, whose DEL must follow the snapshot.
-        for code in self._migrations.scripting.functions.codes:
-            self._send_command(b"FUNCTION", b"LOAD", code)
-
-    def _send_snapshot(self, snapshot: ForkedSnapshot) -> None:
-        while self._unanswered_bytes < WINDOW_BYTES and not self._is_rate_limited and (pipeline := snapshot.pop()):
-            self._rate_limit.record(len(pipeline.data), self._clock.monotonic_ms)
-            self._send(pipeline)
-        if snapshot.error is not None:
-            self.fail(f"the snapshot failed: {snapshot.error}")
-        elif snapshot.is_finished and self.job.state is JobState.SNAPSHOT:
-            self._snapshot = None
-            self.job.transition(JobState.STREAMING, self._clock.unix_ms)
+    # The tail
 
     def _send_tail(self) -> None:
         if self.job.state in (JobState.STREAMING, JobState.PAUSED):
@@ -290,77 +374,45 @@ class OutgoingMigration:
             blocking.pause(PausePurpose.MIGRATION_THROTTLE, now_ms + pause_ms, writes_only=True)
 
     def _on_tail_data(self) -> None:
-        if not self._unanswered or self._tail.size_bytes >= PIPELINE_BYTES:  # Otherwise the next reply sends it.
+        if not self._unanswered_bytes or self._tail.size_bytes >= PIPELINE_BYTES:  # Otherwise the next reply sends it.
             self._send_tail()
         if self._tail.size_bytes > TAIL_MAX_BYTES:
             self.fail(f"the target is more than {TAIL_MAX_BYTES} bytes of writes behind; retry under a lighter load")
 
-    # Handoff
+    # Saving on the target
 
-    def _advance_handoff(self) -> None:
-        job, now_ms = self.job, self._clock.monotonic_ms
-        is_streaming = job.state is JobState.STREAMING and not self._is_rate_limited
-        is_near = is_streaming and self._behind_bytes < HANDOFF_BACKLOG_BYTES and self._save_on_target()
-        self._ready_since_ms = (self._ready_since_ms or now_ms) if is_near else 0
-        if is_near and self._reserve_epoch():
-            job.transition(JobState.PAUSED, self._clock.unix_ms)
-            self._paused_since_ms = now_ms
-            self._migrations.pause_writes(job)
-            for database in self._context.keyspace.databases:
-                if database.metadata.version:
-                    is_home = self._cluster.owns_all([database.home_slot])
-                    self._send_command(*offer_command(database, is_home=is_home))
-        # Losing slots under an epoch that is not confirmed yet would disconnect the clients with held replies.
-        is_drained = job.state is JobState.PAUSED and not self._behind_bytes and self._save_tail_on_target()
-        if is_drained and self._cluster.is_claim_confirmed():
-            if not self._cluster.owns_all(job.slots):
-                self.fail("this node does not own the slots any more")
-            elif self._cluster.has_open_slots(job.slots):
-                self.fail("the slots are being moved with CLUSTER SETSLOT")
-            else:
-                job.transition(JobState.HANDOFF, self._clock.unix_ms)
-                # The bus may report the claim before the answer arrives. The purge's DELs must not reach the target.
-                self._context.journal.unsubscribe(self._tail)
-                self._request_claim()
-        elif job.state is JobState.HANDOFF and not self._epoch and not self._take_back_reason and self._reserve_epoch():
-            self._request_claim()
+    def _needs_first_save(self) -> bool:
+        """Return whether the keys may be on this shard's disks, and the target has not been asked to save them."""
+        has_keys = self.job.keys_moved > 0 or self._tail.written_bytes > 0
+        return self._save is None and has_keys and self._migrations.is_shard_persistent
 
-    def _save_on_target(self) -> bool:
-        """Ask the target to save the keys if they may be on this shard's disks. Return whether the job may go on."""
-        has_keys = self.job.keys_moved or self._tail.written_bytes
-        if self._save is None and has_keys and self._migrations.is_shard_persistent:
-            self._request_save()
+    def _needs_another_save(self) -> bool:
+        """Return whether writes since the last SAVE may have reached one of this shard's disks."""
+        replication, save = self._migrations.replication, self._save
+        if save is None or self._tail.written_bytes == save.tail_bytes:
+            return False
+        has_aof = replication.append_only.is_on or replication.primary.count_synced(1) > 0
+        return has_aof or self._shard_saves != save.shard_saves
+
+    def _is_saved(self) -> bool:
         return self._save is None or self._save.is_done
 
-    def _save_tail_on_target(self) -> bool:
-        """Like `_save_on_target`, for the writes that have reached a disk since that request."""
-        replication, save = self._migrations.replication, self._save
-        if save is None:
-            return self._save_on_target()
-        has_aof = replication.append_only.is_on or replication.primary.count_synced(1)
-        has_saved = has_aof or self._shard_saves != save.shard_saves
-        if save.is_done and has_saved and self._tail.written_bytes > save.tail_bytes:
-            self._request_save()
-            return False
-        if not save.is_done and self._clock.monotonic_ms - self._paused_since_ms >= PAUSED_SAVE_WAIT_MS:
-            self._postpone_handoff()
-        return save.is_done
-
-    def _postpone_handoff(self) -> None:
-        """Resume writes until the target has saved. That suffices unless more of them reach a disk here meanwhile."""
-        self._postponements += 1
-        if self._postponements == HANDOFF_ATTEMPTS_MAX:
-            self.fail("the target's snapshots cannot keep up with the saved writes; set `appendonly yes` on the target")
-        else:
-            self.job.transition(JobState.STREAMING, self._clock.unix_ms)
-            self._resume_writes()
-
     def _request_save(self) -> None:
-        self._save = _SaveRequest(self._clock.monotonic_ms, self._tail.written_bytes, self._shard_saves)
+        self._save = _SaveRequest(self._tail.written_bytes, self._shard_saves)
         self._send_save(self._save)
 
     def _send_save(self, save: _SaveRequest) -> None:
         self._send_command(b"CLUSTER", b"SYNCSLOTS", b"SAVE", self.job.name.encode(), save.token)
+
+    async def _wait_for_save(self, save: _SaveRequest) -> None:
+        with _fail_after(CHECKPOINT_TIMEOUT_MS, "the target did not save the keys in time"):
+            while not save.is_done:
+                with trio.move_on_after(SAVE_REPEAT_MS / 1000):
+                    await self._until(self._is_saved)
+                if not (save.is_done or self._unanswered_bytes):
+                    self._send_save(save)
+
+    # Handoff
 
     def _reserve_epoch(self) -> bool:
         """Ask for an epoch for the target's claim, and return whether one is reserved."""
@@ -368,65 +420,42 @@ class OutgoingMigration:
             self._epoch = self._cluster.reserve_epoch(self.job.target_id)
         except CommandError as error:
             self._end(JobState.FAILED, str(error))
-            return False
         return self._epoch != 0
 
-    def _request_claim(self) -> None:
-        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"FINISH", self.job.name.encode(), b"%d" % self._epoch)
-
-    def _complete_handoff(self) -> None:
-        if self.job.state is not JobState.HANDOFF:
-            return  # This node lost its last slot and became a replica, which has already ended the job.
-        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"CEDED", self._cluster.my_record())
-        self.connection.flush()
-        self._resume_writes()
-        self._close()
-        self.job.transition(JobState.CLEANUP, self._clock.unix_ms)
-        self._on_end(self)
+    def _pause_writes(self) -> None:
+        self.job.transition(JobState.PAUSED, self._clock.unix_ms)
+        self._paused_since_ms = self._clock.monotonic_ms
+        self._migrations.pause_writes(self.job)
+        for database in self._context.keyspace.databases:
+            if database.metadata.version:
+                self._send_command(*offer_command(database, is_home=self._cluster.owns_all([database.home_slot])))
 
     def _resume_writes(self) -> None:
         if self._paused_since_ms:
-            self.job.paused_ms += self._clock.update() - self._paused_since_ms
+            self._clock.update_if_stale()
+            self.job.paused_ms += self._clock.monotonic_ms - self._paused_since_ms
             self._paused_since_ms = 0
             self._migrations.resume_writes(self.job)
 
-    def cron(self) -> None:
-        """Check the timeouts and advance the job."""
-        job = self.job
-        now_ms = self._clock.monotonic_ms
-        idle_ms = now_ms - max(self._last_sent_ms, self._rate_limit.due_ms)
-        save = self._save if job.state is JobState.STREAMING and self._save and not self._save.is_done else None
-        if job.state is JobState.HANDOFF and self._cluster.is_owned_by(job.slots, job.target_id):
-            self._complete_handoff()
-        elif self._take_back_reason:
-            self._take_back()
-        elif self._paused_since_ms and now_ms - self._paused_since_ms >= HANDOFF_TIMEOUT_MS:
-            self.fail("the target did not answer in time")
-        elif not self._cluster.owns_all(job.slots):
-            self.fail("this node does not own the slots any more")
-        elif self._ready_since_ms and now_ms - self._ready_since_ms >= VOTES_TIMEOUT_MS:
-            self.fail("no majority of the cluster approved the handoff; check that most nodes are reachable")
-        elif self.is_forked and not self._unanswered and idle_ms >= SNAPSHOT_TIMEOUT_MS:
-            self.fail("the snapshot's child process makes no progress")
-        elif save and now_ms - save.sent_ms >= CHECKPOINT_TIMEOUT_MS:
-            self.fail("the target did not save the keys in time")
-        elif save and not self._unanswered and idle_ms >= SAVE_REPEAT_MS:
-            self._send_save(save)
-        else:
-            if self._unanswered or not self.connection.connected:
-                self.connection.expire(SILENCE_TIMEOUT_MS)
-            self.proceed()
+    def _is_claimed(self) -> bool:
+        return self._cluster.is_owned_by(self.job.slots, self.job.target_id)
 
-    # Ending the job
+    def _complete_handoff(self) -> None:
+        if self._has_ended:
+            return  # This node lost its last slot and became a replica, which has already ended the job.
+        assert self._link is not None
+        self._send_command(b"CLUSTER", b"SYNCSLOTS", b"CEDED", self._cluster.my_record())
+        self._link.connection.flush()
+        self._end(JobState.CLEANUP)
 
-    def on_lost(self, why: DisconnectReason, detail: str) -> None:
-        reason = f"the target: {why.value}" + f": {detail}" * bool(detail)
-        if self.job.state is JobState.HANDOFF:
-            # Take the slots back at once. If the target has crashed, its failover is waiting for that.
-            log.warning("Slot migration %s: connection lost during the handoff: %s", self.job.name, reason)
-            self._close()
-        self.fail(reason)
-        self.continue_take_back()
+    # Ending the job. This takes effect at once, and cancels the task.
+
+    @property
+    def _has_ended(self) -> bool:
+        return self.job.state.is_final or self.job.state is JobState.CLEANUP
+
+    def on_fault(self) -> None:
+        self.fail("internal error, see the log")
 
     def cancel(self) -> None:
         """Cancel the job, unless the handoff has begun."""
@@ -437,41 +466,35 @@ class OutgoingMigration:
         """Fail the job. During the handoff, this only starts the vote to take the slots back."""
         if self.job.state is not JobState.HANDOFF:
             self._end(JobState.FAILED, reason)
-        elif self._cluster.is_owned_by(self.job.slots, self.job.target_id):
+        elif self._is_claimed():
             self._complete_handoff()
         elif self._context.state.is_replica:
             self._end(JobState.FAILED, reason)
-        else:
-            self._take_back_reason = self._take_back_reason or reason
-
-    def continue_take_back(self) -> None:
-        """Continue taking the slots back, if that has begun, without waiting for the next `cron`."""
-        if self._take_back_reason and self.job.state is JobState.HANDOFF:
-            self.cron()
-
-    def _take_back(self) -> None:
-        if self._cluster.take_back_slots():
-            self._end(JobState.FAILED, self._take_back_reason)
-            self._migrations.fail_overridden_handoffs()
+        elif not self._is_taking_back:
+            log.warning("Slot migration %s: taking the slots back: %s", self.job.name, user_data(reason))
+            self._is_taking_back = True
+            self._task.cancel()
+            self._task = self._reactor.start_task(self, partial(self._take_back, reason))
 
     def fail_overridden_handoffs(self) -> None:
         """Fail the handoff, because this node's new epoch overrides the target's claim."""
         if self.job.state is JobState.HANDOFF:
             self._end(JobState.FAILED, "another migration failed during its handoff, which cancels this one too")
 
-    def _end(self, state: JobState, reason: str) -> None:
-        if self.job.state.is_final or self.job.state is JobState.CLEANUP:
+    def _end(self, state: JobState, reason: str = "") -> None:
+        if self._has_ended:
             return
-        self.job.transition(state, self._clock.unix_ms, reason)
-        self._close()
-        self._resume_writes()
-        log.warning("Slot migration %s to %s %s: %s", self.job.name, self.job.target_id, state.value, user_data(reason))
-        self._on_end(self)
-
-    def _close(self) -> None:
+        job = self.job
+        job.transition(state, self._clock.unix_ms, reason)
+        self._task.cancel()
         self._context.journal.unsubscribe(self._tail)
-        self.connection.close()
-        self._tail.clear()
+        self._tail.close()
+        if self._link is not None:
+            self._link.close()
         if self._snapshot is not None:
             self._snapshot.close()
             self._snapshot = None
+        self._resume_writes()
+        if reason:
+            log.warning("Slot migration %s to %s %s: %s", job.name, job.target_id, state.value, user_data(reason))
+        self._on_end(self)

@@ -119,7 +119,7 @@ class ForkedSnapshot(Handler):
         self._reactor = reactor
         self._on_progress = on_progress
         self._buffer = bytearray()
-        self._pipelines: deque[Pipeline] = deque()
+        self.pipelines: deque[Pipeline] = deque()
         self._is_reading = False
         self._fd, write_fd = HOST.pipe()
         try:
@@ -141,12 +141,12 @@ class ForkedSnapshot(Handler):
     @property
     def is_finished(self) -> bool:
         """Whether the child succeeded and every pipeline has been popped."""
-        return self._child is None and self._fd < 0 and not self._pipelines and self.error is None
+        return self._child is None and self._fd < 0 and not self.pipelines and self.error is None
 
     def pop(self) -> Pipeline | None:
         """Return the next pipeline, or None if there is none at the moment."""
-        pipeline = self._pipelines.popleft() if self._pipelines else None
-        self._set_reading(self._fd >= 0 and not self._pipelines)
+        pipeline = self.pipelines.popleft() if self.pipelines else None
+        self._set_reading(self._fd >= 0 and not self.pipelines)
         return pipeline
 
     def close(self) -> None:
@@ -168,11 +168,11 @@ class ForkedSnapshot(Handler):
             end = _FRAME_HEADER.size + size
             if len(buffer) < end:
                 break
-            self._pipelines.append(Pipeline(buffer[_FRAME_HEADER.size : end], commands, keys))
+            self.pipelines.append(Pipeline(buffer[_FRAME_HEADER.size : end], commands, keys))
             del buffer[:end]
         if not data:
             self._close_pipe()
-        elif self._pipelines:
+        elif self.pipelines:
             self._set_reading(False)
         self._on_progress()
 

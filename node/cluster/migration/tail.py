@@ -98,7 +98,8 @@ class JournalTail:
         self._popped_bytes += len(pipeline.data)
         return pipeline
 
-    def clear(self) -> None:
+    def close(self) -> None:
+        self._on_data = self._on_flush = lambda: None  # Break the reference cycle.
         self._pipelines.clear()
         self._newest.clear()
         self._popped_bytes = self.written_bytes

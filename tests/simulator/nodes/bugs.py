@@ -138,7 +138,7 @@ BUGS = {
     ),
     # Slot migration
     "reshard-loses-saved-keys": Bug(
-        "cluster.migration.outgoing:OutgoingMigration._save_on_target",
+        "cluster.migration.outgoing:OutgoingMigration._needs_first_save",
         "self._migrations.is_shard_persistent",
         "False",
         lambda settings: _has_shards(settings) and settings.persistence == "rdb" and not settings.replicas,

@@ -18,6 +18,8 @@ from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.protocol.parser import RequestParser
 from pyredis_cluster.node.server.data_node import DataNode
 
+from tests.support.node import settle
+
 ME, OTHER, THIRD = "a" * 40, "b" * 40, "c" * 40
 CLAIM = b"$40\r\n" + OTHER.encode()
 """The target's reply to FINISH. In these tests a record is just the node's ID."""
@@ -176,14 +178,17 @@ class ScriptedTarget:
         self.job = Job("j" * 40, True, tuple(slots), ME, OTHER, now_ms, now_ms)
         self.ended: list[OutgoingMigration] = []
         self.export = OutgoingMigration(server.migrations, self.job, self.listener.getsockname(), self.ended.append)
+
+    async def start(self) -> None:
         self.export.start()
+        await settle()
         self.sock, _ = self.listener.accept()
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._parser = RequestParser(1 << 30)
 
-    def received(self) -> list[list[bytes]]:
+    async def received(self) -> list[list[bytes]]:
         """Return the commands received since the last call."""
-        self.export.connection.on_writable()
+        await settle()
         self.sock.setblocking(False)
         found: list[list[bytes]] = []
         try:
@@ -194,34 +199,35 @@ class ScriptedTarget:
         self.sock.setblocking(True)
         return found
 
-    def answer(self, *replies: bytes) -> None:
+    async def answer(self, *replies: bytes) -> None:
         """Send replies, and let the export read them."""
         self.sock.sendall(b"".join(reply + b"\r\n" for reply in replies))
-        self.export.connection.on_readable()
+        await settle()
 
-    def answer_all(self) -> list[list[bytes]]:
+    async def answer_all(self) -> list[list[bytes]]:
         """Reply OK to all received commands, and return them."""
-        commands = self.received()
+        commands = await self.received()
         if commands:
-            self.answer(*[b"+OK"] * len(commands))
+            await self.answer(*[b"+OK"] * len(commands))
         return commands
 
-    def until_finish(self) -> list[bytes]:
+    async def until_finish(self) -> list[bytes]:
         """Reply to everything before FINISH, and return that command."""
         while True:
-            commands = self.received()
+            commands = await self.received()
             if commands and commands[-1][:3] == [b"CLUSTER", b"SYNCSLOTS", b"FINISH"]:
                 assert len(commands) == 1
                 return commands[0]
             assert commands, "the export does not go on"
-            self.answer(*[b"+OK"] * len(commands))
+            await self.answer(*[b"+OK"] * len(commands))
+
+    async def cron(self) -> None:
+        self.export.cron()
+        await settle()
 
     def close(self) -> None:
         self.export.cancel()
-        if not self.ended:
-            self._server.cluster.agreed = True
-            self.export.fail("the test ends")
-            self.export.cron()
+        self.export.fail_overridden_handoffs()
         self.sock.close()
         self.listener.close()
 

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from contextlib import closing
 from random import Random
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import trio
 from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.cluster.migration import outgoing as export
 from pyredis_cluster.node.cluster.migration import snapshot
@@ -27,8 +28,7 @@ from pyredis_cluster.node.storage.types.hash.value import Hash
 from pyredis_cluster.node.storage.types.packed import unpacked
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
-from tests.support.node import Node
-from tests.support.processes import wait_until
+from tests.support.node import Node, settle
 
 from .fakes import ME, OTHER, with_cluster
 
@@ -117,15 +117,9 @@ def make_node(renames: dict[str, str], skew_ms: int = 0, limits: dict[str, int] 
     return node
 
 
-def poll(node: Node) -> None:
-    reactor = node.server.reactor
-    clock, now = reactor.clock, reactor.clock.instant()
-    reactor.update_clock = lambda: None
-    reactor._drain(reactor._poller.poll(0))
-    clock.unix_ms, clock.monotonic_ms = now  # The end of a handoff reads the real time.
-
-
-def migrate(source: Node, target: Node, extra_rounds: int, max_bytes_per_s: int = 0) -> Iterator[None]:
+async def migrate(
+    nursery: trio.Nursery, source: Node, target: Node, extra_rounds: int, max_bytes_per_s: int = 0
+) -> AsyncIterator[None]:
     """Run a migration, yielding whenever the source accepts writes. The handoff waits for `extra_rounds` yields."""
     source_cluster, target_cluster = with_cluster(source), with_cluster(target)
     source_cluster.give(SLOTS, ME)
@@ -134,6 +128,9 @@ def migrate(source: Node, target: Node, extra_rounds: int, max_bytes_per_s: int 
     with closing(socket.create_server(("127.0.0.1", 0))) as listener:
         source_cluster.primary_address = lambda _: listener.getsockname()
         job = source.server.migrations.start(SLOTS, OTHER, max_bytes_per_s)
+        source.serve(nursery)
+        target.serve(nursery)
+        await settle()
         sock, _ = listener.accept()
     sock.setblocking(False)
     connection = target.server.build_connection(sock)
@@ -144,8 +141,7 @@ def migrate(source: Node, target: Node, extra_rounds: int, max_bytes_per_s: int 
         assert time.monotonic() < deadline, job.state
         extra_rounds -= job.state is JobState.STREAMING
         source_cluster.votes = extra_rounds < 0
-        poll(source)
-        poll(target)
+        await trio.lowlevel.checkpoint()
         source.server.migrations.cron()
         if job.state in (JobState.SNAPSHOT, JobState.STREAMING):
             yield
@@ -153,7 +149,9 @@ def migrate(source: Node, target: Node, extra_rounds: int, max_bytes_per_s: int 
 
 
 @pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 100))])
-def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_target_and_replica_equal_the_source(
+    nursery: trio.Nursery, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rng = Random(seed)
     is_forked = seed % 4 != 0
     monkeypatch.setattr(snapshot, "INLINE_MAX_ARGUMENTS", 0 if is_forked else 1 << 30)
@@ -171,7 +169,9 @@ def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.Monk
         write_randomly(source, rng)
         source.advance(rng.random() < 0.05)
 
-    for round_number, _ in enumerate(migrate(source, target, extra_rounds=rng.choice([0, 60]))):
+    round_number = -1
+    async for _ in migrate(nursery, source, target, extra_rounds=rng.choice([0, 60])):
+        round_number += 1
         for _ in range(5 if round_number < 100 else 0):
             write_randomly(source, rng)
         if round_number < 100:
@@ -192,7 +192,9 @@ def test_target_and_replica_equal_the_source(seed: int, monkeypatch: pytest.Monk
         assert sum(map(len, node.server.keyspace.databases)) == len(expected)
 
 
-def test_a_large_stream_keeps_its_consumers_times_and_its_counters(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_large_stream_keeps_its_consumers_times_and_its_counters(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(rewrite, "ELEMENTS_MAX", 2)
     source, target = make_node({}), make_node({}, skew_ms=5000)
     ids = [source.ask("XADD", "{a}", "IDMP", "p", number // 2, "*", "f", "v") for number in range(12)]
@@ -202,12 +204,12 @@ def test_a_large_stream_keeps_its_consumers_times_and_its_counters(monkeypatch: 
         source.advance(100)
     source.ask("XTRIM", "{a}", "MAXLEN", 5)
     source.ask("XDEL", "{a}", ids[4])
-    for _ in migrate(source, target, extra_rounds=0):
+    async for _ in migrate(nursery, source, target, extra_rounds=0):
         pass
     assert target.ask("XINFO", "STREAM", "{a}", "FULL") == source.ask("XINFO", "STREAM", "{a}", "FULL")
 
 
-def test_no_command_carries_more_than_a_megabyte_of_a_large_value() -> None:
+async def test_no_command_carries_more_than_a_megabyte_of_a_large_value(nursery: trio.Nursery) -> None:
     source, target, element = make_node({}), make_node({}), b"x" * 100_000
     source.ask("SET", "{a}string", element * 30, "PX", 100_000)
     for number in range(30):
@@ -215,34 +217,38 @@ def test_no_command_carries_more_than_a_megabyte_of_a_large_value() -> None:
         source.ask("HSETEX", "{a}hash", "PX", 100_000, "FIELDS", 1, number, element)
         source.ask("XADD", "{a}stream", "*", number, Random(number).randbytes(len(element)))
     assert target.ask("CONFIG", "SET", "proto-max-bulk-len", "1mb") == b"OK"
-    for _ in migrate(source, target, extra_rounds=0):
+    async for _ in migrate(nursery, source, target, extra_rounds=0):
         pass
     assert contents(target, SLOTS) == contents(source, SLOTS)
     assert max(sum(map(len, args)) for args in target.propagated()) < rewrite.COMMAND_MAX_BYTES + 100
 
 
-def test_corrupt_batch_fails_the_job_and_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_corrupt_batch_fails_the_job_and_loses_nothing(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
     source, target, intact = make_node({}), make_node({}), batch.batch_command
     monkeypatch.setattr(batch, "FULL_BYTES", 10)
     monkeypatch.setattr(batch, "batch_command", lambda body: [arg.replace(b"bad", b"bed") for arg in intact(body)])
     source.ask("MSET", "{a}k", "good", "{b}k", "bad")
     with pytest.raises(AssertionError, match="the target refused: ERR The batch is corrupt: wrong checksum"):
-        list(migrate(source, target, extra_rounds=0))
-    wait_until(lambda: poll(target) or not target.server.keyspace.importing_slots, "the import has ended")
+        async for _ in migrate(nursery, source, target, extra_rounds=0):
+            pass
+    await settle()
+    assert not target.server.keyspace.importing_slots
     assert source.ask("MGET", "{a}k", "{b}k") == [b"good", b"bad"]
     assert source.server.cluster.done == target.server.cluster.done == []
     assert target.server.migrations.purge.has_pending(SLOTS)
 
 
 @pytest.mark.parametrize("keys", [50, 500], ids=["in place", "forked"])
-def test_snapshot_keeps_to_the_rate_limit(keys: int) -> None:
+async def test_snapshot_keeps_to_the_rate_limit(nursery: trio.Nursery, keys: int) -> None:
     source, target, elapsed_s = make_node({}), make_node({}, limits={"timeout": 1}), 0
     for number in range(keys):
         source.ask("SET", f"{{a}}{number}", b"x" * 1000)
-    for _ in migrate(source, target, extra_rounds=0, max_bytes_per_s=1000):
+    async for _ in migrate(nursery, source, target, extra_rounds=0, max_bytes_per_s=1000):
         (job,) = source.server.migrations._outgoing.values()
         assert len(target.client.db) < elapsed_s + 100
-        if job._is_rate_limited and not job._unanswered:
+        if job._is_rate_limited and not job._unanswered_bytes:
             source.advance(1000)
             elapsed_s += 1
             target.advance(400)
