@@ -71,6 +71,7 @@ class Blocking:
         self._delayed: set[Client] = set()
         """The clients whose next command has already waited for the injected delay."""
         self._conditions: dict[Client, Condition] = {}
+        self._wake_at_ms: int | None = None
         self._timer_moved = trio.Event()
         """Set when the next deadline may have moved closer."""
         self.on_key_ready: Callable[[Database, bytes], None] | None = None
@@ -185,7 +186,8 @@ class Blocking:
         blocked.timer = None if when_ms is None else (when_ms, next(self._sequence), client)
         if blocked.timer is not None:
             self._timers.add(blocked.timer)
-            if self._timers[0] is blocked.timer:
+            if self._wake_at_ms is None or blocked.timer[0] < self._wake_at_ms:
+                self._wake_at_ms = when_ms
                 self._timer_moved.set()
 
     def extend_timeout(self, client: Client, timeout_ms: int) -> None:
@@ -329,7 +331,7 @@ class Blocking:
         """Call `expire` at each deadline, until cancelled."""
         while True:
             self._timer_moved = trio.Event()
-            deadline_ms = self.next_deadline_ms()
+            deadline_ms = self._wake_at_ms = self.next_deadline_ms()
             wait_seconds = max(0.0, (deadline_ms - self._clock.update()) / 1000) if deadline_ms else float("inf")
             with trio.move_on_after(wait_seconds):
                 await self._timer_moved.wait()

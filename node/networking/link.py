@@ -8,9 +8,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+import hiredis
 import trio
-from pyredis_cluster.client.protocol.errors import ProtocolViolationError
-from pyredis_cluster.client.protocol.resp import INCOMPLETE, ReplyDecoder, encode_commands
+from pyredis_cluster.client.protocol.errors import reply_error
+from pyredis_cluster.client.protocol.resp import encode_commands
 
 from .outgoing import Address, Connector, DisconnectReason, Owner
 
@@ -44,6 +45,7 @@ class Link:
     the others. To handle replies as they arrive, without a task, override `on_replies` and `on_lost`.
 
     Args:
+        encoding: If set, strings are decoded to `str`.
         options: Those of `Connector.create`.
     """
 
@@ -53,7 +55,7 @@ class Link:
         address: Address,
         *,
         reply_max_bytes: float = REPLY_MAX_BYTES,
-        decode_responses: bool = False,
+        encoding: str | None = None,
         **options: Any,
     ) -> None:
         self.has_connected = False
@@ -62,7 +64,9 @@ class Link:
         self._reactor = connector.reactor
         self._attempt_ended = trio.Event()
         self._unanswered: deque[Request] = deque()
-        self._decoder = ReplyDecoder(decode_responses=decode_responses)
+        self._decoder = hiredis.Reader(
+            replyError=reply_error, encoding=encoding, errors="surrogateescape", notEnoughData=...
+        )
         self._undecoded_bytes = 0
         self._reply_max_bytes = reply_max_bytes
         self.connection = connector.create(weakref.proxy(self), address, **options)  # No reference cycle
@@ -157,10 +161,10 @@ class Link:
         replies: list[Any] = []
         try:
             self._decoder.feed(data)
-            replies += iter(self._decoder.next_reply, INCOMPLETE)
+            replies += iter(self._decoder.gets, ...)
             self._undecoded_bytes = 0 if replies else self._undecoded_bytes + len(data)
             is_valid = self._undecoded_bytes <= self._reply_max_bytes
-        except (ProtocolViolationError, MemoryError):  # hiredis allocates the elements that a header announces.
+        except (hiredis.ProtocolError, MemoryError, TypeError):  # A huge array, or an array as a map's key
             is_valid = False
         self.on_replies(replies)
         if not is_valid:

@@ -9,10 +9,9 @@ An exchange with another node is a Trio task from `start_task`. It runs like a h
 
 from __future__ import annotations
 
-import math
 import select
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Protocol, TypeVar, runtime_checkable
 
@@ -296,14 +295,14 @@ class Reactor:
         finally:
             self._end_step()
 
-    async def wait(self, event: trio.Event, timeout_ms: float = math.inf) -> None:
+    async def wait(self, event: trio.Event, timeout_ms: float | None = None) -> None:
         """Send the task's output and wait for `wake` or the timeout. A task that is cancelled never continues."""
         was_working = self._working
         self._end_step()
         if event.is_set():
             self._woken.add(event)
         try:
-            with trio.move_on_after(timeout_ms / 1000):
+            with nullcontext() if timeout_ms is None else trio.move_on_after(timeout_ms / 1000):
                 await event.wait()
             await self._catch_up()
         finally:
@@ -459,5 +458,6 @@ class Reactor:
                     yielded_ns = now_ns = HOST.monotonic_ns()
                     were_due = are_due
                 slice_ends_ns = now_ns + YIELD_INTERVAL_NS
-            if self._woken:
-                await trio.lowlevel.checkpoint()
+            for _ in range(2):  # In Trio's first pass, this task may come before the woken one.
+                if self._woken:
+                    await trio.lowlevel.checkpoint()

@@ -174,7 +174,7 @@ class _DrivenLink(Link):
         self._service = service
         self._link = link
         tls = connector.config.tls_replication
-        super().__init__(connector, address, tls=tls, authenticate=False, decode_responses=True)
+        super().__init__(connector, address, tls=tls, authenticate=False, encoding="utf-8")
 
     def on_connected(self) -> None:
         self._link.on_connected(self.connection.local_ip)
