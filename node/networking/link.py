@@ -11,7 +11,7 @@ from typing import Any, Final
 import hiredis
 import trio
 from pyredis_cluster.client.protocol.errors import reply_error
-from pyredis_cluster.client.protocol.resp import encode_commands
+from pyredis_cluster.client.protocol.resp import encode_command, encode_commands, to_args
 
 from .outgoing import Address, Connector, DisconnectReason, Owner
 
@@ -45,6 +45,7 @@ class Link:
     the others. To handle replies as they arrive, without a task, override `on_replies` and `on_lost`.
 
     Args:
+        authenticate: Send AUTH with masteruser and masterauth first, if they are set.
         encoding: If set, strings are decoded to `str`.
         options: Those of `Connector.create`.
     """
@@ -54,6 +55,7 @@ class Link:
         connector: Connector,
         address: Address,
         *,
+        authenticate: bool = True,
         reply_max_bytes: float = REPLY_MAX_BYTES,
         encoding: str | None = None,
         **options: Any,
@@ -71,6 +73,10 @@ class Link:
         self._reply_max_bytes = reply_max_bytes
         self.connection = connector.create(weakref.proxy(self), address, **options)  # No reference cycle
         self.connection.connect()
+        user, password = connector.config.masteruser, connector.config.masterauth
+        self._is_logging_in = authenticate and bool(password)
+        if self._is_logging_in:
+            self.connection.output += encode_command(to_args(["AUTH", user, password] if user else ["AUTH", password]))
 
     async def wait_until_connected(self) -> None:
         """Wait for the connection, or raise `LinkError`. Sending does not need this."""
@@ -149,7 +155,7 @@ class Link:
                 self.unanswered_bytes -= self._unanswered.popleft().size_bytes
                 self._reactor.wake(request.ended)
         if replies:
-            self.connection.disconnect("unexpected reply")
+            self.connection.disconnect(detail="unexpected reply")
 
     # Callbacks of `Outgoing`
 
@@ -166,9 +172,14 @@ class Link:
             is_valid = self._undecoded_bytes <= self._reply_max_bytes
         except (hiredis.ProtocolError, MemoryError, TypeError):  # A huge array, or an array as a map's key
             is_valid = False
+        if self._is_logging_in and replies:
+            self._is_logging_in = False
+            if (reply := replies.pop(0)) != b"OK":
+                self.connection.disconnect(DisconnectReason.AUTH_FAILED, f"-{reply}")
+                return
         self.on_replies(replies)
         if not is_valid:
-            self.connection.disconnect("the reply is too long or not valid RESP")
+            self.connection.disconnect(detail="the reply is too long or not valid RESP")
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self.close(why, detail)

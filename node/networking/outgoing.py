@@ -15,7 +15,6 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ..config.config import Config
@@ -28,8 +27,6 @@ Address = tuple[str, int]
 
 PORT_MAX: Final = 65535
 READ_BYTES: Final = 64 * 1024
-AUTH_REPLY_MAX_BYTES: Final = 4096
-"""The size limit of the reply to AUTH."""
 
 OUTPUT_MAX_BYTES: Final = 1 << 20
 """The default limit of the send buffer. Sending more when it is exceeded ends the connection."""
@@ -61,7 +58,7 @@ class Owner(Faultable, Protocol):
     """The owner of a connection. These methods are called by the reactor or from `wait_for`."""
 
     def on_connected(self) -> None:
-        """Handle the establishment of the connection. AUTH, if needed, has already been queued."""
+        """Handle the establishment of the connection."""
         return
 
     def on_data(self, data: bytes) -> None:
@@ -75,13 +72,10 @@ class Outgoing:
     """One outgoing connection, as a reactor handler. `Connector.create` returns one.
 
     Args:
-        authenticate: Send AUTH with masteruser and masterauth first, if they are set.
         carries_data: The connection reads or changes this node's data, so it is not served during a busy script.
     """
 
     __slots__ = (
-        "_auth_reply",
-        "_authenticate",
         "_candidates",
         "_connector",
         "_lookup",
@@ -106,7 +100,6 @@ class Outgoing:
         owner: Owner,
         address: Address,
         *,
-        authenticate: bool = True,
         carries_data: bool = True,
         output_max_bytes: int = OUTPUT_MAX_BYTES,
     ) -> None:
@@ -121,11 +114,8 @@ class Outgoing:
         self._reactor = connector.reactor
         self.owner = owner
         self.carries_data = carries_data
-        self._authenticate = authenticate
         self._output_max_bytes = output_max_bytes
         self.output = bytearray()
-        self._auth_reply: bytearray | None = None
-        """The partial reply to AUTH, or None if none is expected."""
         self._lookup: Lookup | None = None
         self._candidates: list[Any] = []
         """The results of getaddrinfo that have not been tried yet."""
@@ -142,14 +132,14 @@ class Outgoing:
         if self._connector.silence_if_unreachable(self):
             return
         if not 0 < self.address[1] <= PORT_MAX:  # getaddrinfo accepts invalid ports
-            self._close_and_notify(DisconnectReason.UNREACHABLE, "invalid port")
+            self.disconnect(DisconnectReason.UNREACHABLE, "invalid port")
             return
         try:
             self._candidates = HOST.getaddrinfo(*self.address, type=socket.SOCK_STREAM, flags=_NUMERIC)
         except socket.gaierror:
             self._look_up()
         except (OSError, ValueError) as error:
-            self._close_and_notify(DisconnectReason.UNREACHABLE, str(error))
+            self.disconnect(DisconnectReason.UNREACHABLE, str(error))
         else:
             self._try_next("")
 
@@ -157,7 +147,7 @@ class Outgoing:
         try:
             self._lookup = self._connector.resolver.start(*self.address)
         except OSError as error:
-            self._close_and_notify(DisconnectReason.UNREACHABLE, str(error.strerror))
+            self.disconnect(DisconnectReason.UNREACHABLE, str(error.strerror))
         else:
             self._register_socket(self._lookup.sock, READABLE)
 
@@ -183,7 +173,7 @@ class Outgoing:
                 return
             sock.close()
             failure = os.strerror(code)
-        self._close_and_notify(DisconnectReason.UNREACHABLE, failure)
+        self.disconnect(DisconnectReason.UNREACHABLE, failure)
 
     def _configure_socket(self, sock: socket.socket) -> socket.socket:
         config = self._connector.config
@@ -218,11 +208,6 @@ class Outgoing:
         self.connected = True
         self.fd = sock.fileno()
         self.last_received_ms = self._reactor.clock.monotonic_ms
-        config = self._connector.config
-        if self._authenticate and config.masterauth:
-            words = [config.masteruser, config.masterauth] if config.masteruser else [config.masterauth]
-            self._auth_reply = bytearray()
-            self.output[:0] = encode_command([b"AUTH", *(word.encode("utf-8", "surrogateescape") for word in words)])
         self.owner.on_connected()
 
     @property
@@ -245,28 +230,13 @@ class Outgoing:
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
-            self._close_and_notify(DisconnectReason.CLOSED, error.strerror or str(error))
+            self.disconnect(DisconnectReason.CLOSED, error.strerror or str(error))
             return
         if not data:
-            self._close_and_notify(DisconnectReason.CLOSED, "")
+            self.disconnect(DisconnectReason.CLOSED)
             return
         self.last_received_ms = self._reactor.clock.monotonic_ms
-        if self._auth_reply is not None:
-            data = self._consume_auth_reply(self._auth_reply, data)
-        if data:
-            self.owner.on_data(data)
-
-    def _consume_auth_reply(self, received: bytearray, data: bytes) -> bytes:
-        """Consume the reply to AUTH and return the data after it."""
-        received += data
-        line, newline, rest = bytes(received).partition(b"\r\n")
-        if not newline and len(line) <= AUTH_REPLY_MAX_BYTES:
-            return b""
-        if not line.startswith(b"+"):
-            self._close_and_notify(DisconnectReason.AUTH_FAILED, line[:AUTH_REPLY_MAX_BYTES].decode(errors="replace"))
-            return b""
-        self._auth_reply = None
-        return rest
+        self.owner.on_data(data)
 
     def expire(self, timeout_ms: int) -> None:
         """Drop the connection if nothing has arrived for `timeout_ms`. Call this periodically while awaiting data."""
@@ -275,7 +245,7 @@ class Outgoing:
             return
         # If it was this node that stalled, the data is waiting in the socket.
         if not self.reading or not _poll(sock, READABLE, 0):
-            self._close_and_notify(DisconnectReason.TIMED_OUT, "")
+            self.disconnect(DisconnectReason.TIMED_OUT)
 
     # Writing
 
@@ -300,7 +270,7 @@ class Outgoing:
         if sock is None or not self.connected:
             return
         if self._output_max_bytes < 0:
-            self._close_and_notify(DisconnectReason.CONGESTED, "")
+            self.disconnect(DisconnectReason.CONGESTED)
             return
         out = self.output
         try:
@@ -311,7 +281,7 @@ class Outgoing:
         except OSError as error:
             # The peer's last data may still be unread. `on_readable` delivers it, and then finds the socket closed.
             if not (self.reading and isinstance(error, ConnectionError)):
-                self._close_and_notify(DisconnectReason.CLOSED, error.strerror or str(error))
+                self.disconnect(DisconnectReason.CLOSED, error.strerror or str(error))
                 return
         self.watch()
 
@@ -371,11 +341,8 @@ class Outgoing:
         if self._sock is not None:
             self._reactor.remove(self._sock.fileno())
 
-    def disconnect(self, detail: str = "") -> None:
+    def disconnect(self, why: DisconnectReason = DisconnectReason.CLOSED, detail: str = "") -> None:
         """Close the connection and report it to the owner as lost."""
-        self._close_and_notify(DisconnectReason.CLOSED, detail)
-
-    def _close_and_notify(self, why: DisconnectReason, detail: str) -> None:
         self.close()
         self.owner.on_lost(why, detail)
 

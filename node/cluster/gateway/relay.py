@@ -21,7 +21,7 @@ from ...execution.client import CLIENT_FORWARDING, Client
 from ...execution.connection import Connection
 from ...host.platform import NO_EVENTS
 from ...networking.link import Link, LinkError
-from ...networking.outgoing import READ_BYTES, Address, Connector, DisconnectReason, Outgoing, Owner
+from ...networking.outgoing import READ_BYTES, Address, Connector, DisconnectReason, Outgoing
 from ...networking.reactor import READABLE, WRITABLE
 from .identity import node_credentials
 from .protocol import Handshake
@@ -44,7 +44,7 @@ class Relay:
         self.config = config = connector.config
         if config.requirepass or config.aclfile or config.users:
             raise ConfigFileError("With gateway-nodes, clients log in to the cluster: configure users on its nodes")
-        self._connector = connector
+        self.connector = connector
         self.nodes: list[Address] = [*config.gateway_nodes]
         """The known nodes. The first is the one in use."""
         self._tunnels: dict[Client, _Tunnel] = {}
@@ -53,10 +53,6 @@ class Relay:
     def node_login(self) -> tuple[bytes, bytes] | None:
         """The relay's own user name and password, if it has any."""
         return node_credentials(self.config) if self.config.masterauth else None
-
-    def open(self, owner: Owner, address: Address) -> Outgoing:
-        """Create a connection to a node's data port."""
-        return self._connector.create(owner, address, tls=self.config.tls_cluster, authenticate=False)
 
     def attach(self, connection: Connection) -> None:
         """Start relaying a connection."""
@@ -100,7 +96,7 @@ class Relay:
     async def _probe(self, address: Address) -> str | None:
         """Learn the cluster's nodes from one of them. Return "ok" or "fail" for its state, or None if it is silent."""
         login = [] if self.node_login is None else [[b"AUTH", *self.node_login]]
-        link = Link(self._connector, address, tls=self.config.tls_cluster, authenticate=False)
+        link = Link(self.connector, address, tls=self.config.tls_cluster, authenticate=False)
         request = link.send(*login, [b"CLUSTER", b"SLOTS"], [b"CLUSTER", b"INFO"])
         with contextlib.closing(link), contextlib.suppress(LinkError), trio.move_on_after(PROBE_TIMEOUT_SECONDS):
             await link.receive(request)
@@ -141,7 +137,7 @@ class _Tunnel:
         names = certificate_names(field, sock.session) if isinstance(sock, TlsSocket) else []
         command = [b"CLUSTER", b"GATEWAY", b"RELAY", self._connection.client.peer, *names]
         self._handshake = Handshake(relay.node_login, command)
-        self._node = relay.open(self, relay.nodes[0])
+        self._node = relay.connector.create(self, relay.nodes[0], tls=relay.config.tls_cluster)
         self._node.connect()
 
     def abandon_node(self, address: Address) -> None:

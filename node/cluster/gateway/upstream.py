@@ -62,7 +62,6 @@ class Upstream:
             self,
             address,
             tls=connector.config.tls_cluster,
-            authenticate=False,
             carries_data=False,
             output_max_bytes=UNSENT_MAX_BYTES,
         )

@@ -93,7 +93,7 @@ class Feed(Link):
                 self.is_late = False
                 peers.blocking.check_conditions()
             else:
-                self.connection.disconnect(f"request rejected: {reply!r}")
+                self.connection.disconnect(detail=f"request rejected: {reply!r}")
                 return
 
     def cron(self) -> None:

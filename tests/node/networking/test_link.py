@@ -16,6 +16,7 @@ import pytest
 import trio
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.node.networking.link import Link, LinkError
+from pyredis_cluster.node.networking.outgoing import DisconnectReason
 
 from tests.support.node import Node, settle
 
@@ -142,12 +143,24 @@ async def test_only_silence_while_a_reply_is_due_counts(node: Node, peer: Peer) 
 
 async def test_login_precedes_what_was_queued_while_connecting(node: Node, nursery: trio.Nursery) -> None:
     node.serve(nursery)
-    node.ask("CONFIG", "SET", "masterauth", "secret")
+    node.ask("CONFIG", "SET", "masteruser", "repl", "masterauth", "secret")
     with closing(Peer(node)) as peer:
         request = peer.link.send([b"PING"])
         await peer.answer(b"+OK\r\n+PONG\r\n")
-        assert peer.sock.recv(100) == encode_commands([[b"AUTH", b"secret"], [b"PING"]])
+        assert peer.sock.recv(100) == encode_commands([[b"AUTH", b"repl", b"secret"], [b"PING"]])
         assert request.replies == [b"PONG"]
+
+
+async def test_rejected_password_ends_the_link(node: Node, nursery: trio.Nursery) -> None:
+    node.serve(nursery)
+    node.ask("CONFIG", "SET", "masterauth", "wrong")
+    with closing(Peer(node)) as peer:
+        await peer.call(b"a")
+        await peer.answer(b"-WRONGPASS invalid")
+        assert peer.link.loss is None
+        await peer.answer(b" password\r\n+reply\r\n")
+        assert peer.link.loss == (DisconnectReason.AUTH_FAILED, "-WRONGPASS invalid password")
+        assert peer.results == {b"a": "AUTH_FAILED"}
 
 
 @pytest.mark.allow_internal_errors

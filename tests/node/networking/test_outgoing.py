@@ -138,32 +138,6 @@ def test_input_is_delivered_after_a_write_has_failed(attempt: Any, listener: soc
     assert made.events[-1][0] is DisconnectReason.CLOSED
 
 
-def test_rejected_password_ends_the_connection(node: Node, attempt: Any, listener: socket.socket) -> None:
-    node.ask("CONFIG", "SET", "masterauth", "wrong")
-    made = attempt(listener.getsockname())
-    assert made.wait_for_events(1) == ["connected"]
-    peer, _ = listener.accept()
-    with peer:
-        peer.sendall(b"-WRONGPASS invalid")
-        made.connection.on_readable()
-        assert made.events == ["connected"], "the line isn't whole yet"
-        peer.sendall(b" username-password pair\r\n")
-        assert made.wait_for_events(2)[1] == (DisconnectReason.AUTH_FAILED, "-WRONGPASS invalid username-password pair")
-
-
-def test_owner_receives_only_data_after_auth_reply(node: Node, attempt: Any, listener: socket.socket) -> None:
-    node.ask("CONFIG", "SET", "masteruser", "repl")
-    node.ask("CONFIG", "SET", "masterauth", "secret")
-    made = attempt(listener.getsockname())
-    made.wait_for_events(1)
-    made.connection.send(b"PING\r\n")
-    peer, _ = listener.accept()
-    with peer:
-        assert peer.recv(100) == b"*3\r\n$4\r\nAUTH\r\n$4\r\nrepl\r\n$6\r\nsecret\r\nPING\r\n"
-        peer.sendall(b"+OK\r\n+PONG\r\n")
-        assert made.wait_for_events(2) == ["connected", b"+PONG\r\n"]
-
-
 # Timeouts
 
 
