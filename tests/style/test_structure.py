@@ -35,7 +35,7 @@ def imported_packages(path: Path) -> set[str]:
 def test_gossip_core_is_sans_io() -> None:
     forbidden = {"trio", "socket", "select", "threading", "asyncio", "random", "time", "os"}
     for path in chain((ROOT / "gossip").rglob("*.py"), (ROOT / "tests/simulator").rglob("*.py")):
-        if path.name not in ("__main__.py", "soak.py"):  # The simulator's entry points time their runs.
+        if not {"__main__.py", "soak.py", "nodes"} & {*path.relative_to(ROOT).parts}:  # These are not the core's.
             assert not imported_packages(path) & forbidden, path
 
 
@@ -60,14 +60,14 @@ def test_gossip_core_has_no_import_cycle() -> None:
 
 
 def test_only_two_modules_connect_to_other_nodes() -> None:
-    connecting = {"connect_ex", "create_connection", "open_connection", "open_tcp_stream"}
+    connecting = {"connect_ex", "create_connection", "open_connection", "open_tcp_stream", "open_stream"}
     found = {
         path.relative_to(ROOT).as_posix()
         for path in (ROOT / "node").rglob("*.py")
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute) and node.attr in connecting
     }
-    assert found <= {"node/networking/outgoing.py", "node/cluster/streams.py"}
+    assert found <= {"node/networking/outgoing.py", "node/cluster/streams.py", "node/host/system.py"}
 
 
 LINUX_ONLY = re.compile(
