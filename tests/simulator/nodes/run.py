@@ -22,7 +22,7 @@ from pyredis_cluster.resharding.fix import fix_slots
 from . import checks
 from .bugs import BUGS
 from .faults import FAULTS, Injection
-from .invariants import ElectionAudit
+from .invariants import ElectionAudit, SentinelAudit
 from .load import BURST_S, CREATE_INDEX, Load
 from .losses import Losses
 from .machine.disk import Directory
@@ -66,6 +66,10 @@ def create_world(seed: int, settings: Settings) -> World:
     seed_trio(seed)
     simulate_stdlib(world.scheduler, world.create_rng("stdlib"))
     world.network.on_datagram.append(ElectionAudit(world).on_datagram)
+    if world.sentinels:
+        audit = SentinelAudit(world)
+        world.network.on_send.append(audit.on_send)
+        world.timeline.watchers[audit] = None
     return world
 
 

@@ -8,7 +8,7 @@ from itertools import product
 
 from . import checks
 from .run import create_world
-from .settings import SHORT_TIMES, Persistence, Settings, Topology
+from .settings import SHORT_TIMES, Persistence, SentinelSettings, Settings, Topology
 from .world import Node, World
 
 
@@ -24,6 +24,7 @@ def build_world(
     password: str | None = None,
     directives: Mapping[str, object] = {},
     limits: Mapping[str, int] = {},
+    sentinel: SentinelSettings | None = None,
 ) -> World:
     """Return a world with these `Settings`. All other directives but `SHORT_TIMES` have their defaults."""
     implied: dict[str, object] = {**SHORT_TIMES, "save": "3600 1" if persistence == "rdb" else '""'}
@@ -34,7 +35,8 @@ def build_world(
     if password:
         implied |= dict.fromkeys(["requirepass", "masterauth"], password)
     modes = is_sync, persistence, uses_hostnames, password
-    return create_world(seed, Settings(topology, shards, replicas, *modes, {**implied, **directives}, {**limits}))
+    details = {**implied, **directives}, {**limits}, sentinel or SentinelSettings()
+    return create_world(seed, Settings(topology, shards, replicas, *modes, *details))
 
 
 def run_script(world: World, script: Callable[[], None]) -> None:

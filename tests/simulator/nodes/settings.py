@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib import import_module
 from random import Random
 from typing import Literal, Self
@@ -46,6 +46,15 @@ SHORT_TIMES = {
     "repl-timeout": 3,
     "tcp-keepalive": 2,
 }
+_SENTINEL_TIMING = {
+    "info-period": 1000,
+    "ping-period": 200,
+    "ask-period": 200,
+    "publish-period": 400,
+    "tilt-trigger": 700,
+    "tilt-period": 1000,
+    "min-link-reconnect-period": 1000,
+}
 _SMALL_LIMITS = {
     "cluster.held_output.CONNECTION_MAX_BYTES": 16,
     "cluster.held_output.UNCOMMITTED_MAX_BYTES": 128,
@@ -76,6 +85,22 @@ _SMALL_LIMITS = {
 
 
 @dataclass(frozen=True)
+class SentinelSettings:
+    """How many Sentinels there are, with their options of SENTINEL SET and of SENTINEL DEBUG."""
+
+    count: int = 3
+    quorum: int = 2
+    down_after_ms: int = TIMEOUT_MS
+    failover_timeout_ms: int = 4 * TIMEOUT_MS
+    timing: dict[str, int] = field(default_factory=_SENTINEL_TIMING.copy)
+
+    @property
+    def options(self) -> dict[str, int]:
+        timeouts = {"down-after-milliseconds": self.down_after_ms, "failover-timeout": self.failover_timeout_ms}
+        return {"quorum": self.quorum, **timeouts}
+
+
+@dataclass(frozen=True)
 class Settings:
     topology: Topology
     shards: int
@@ -86,6 +111,7 @@ class Settings:
     password: str | None
     directives: dict[str, object]
     limits: dict[str, int]
+    sentinel: SentinelSettings
 
     @classmethod
     def choose(cls, rng: Random) -> Self:
@@ -95,7 +121,7 @@ class Settings:
         shards, replicas = rng.choice(
             {
                 "cluster": [(1, 2), (2, 1), (2, 1), (2, 1), (2, 2), (3, 0), (3, 1)],
-                "sentinel": [(1, 1), (1, 2)],
+                "sentinel": [(1, 1), (1, 1), (1, 2), (1, 2), (1, 3)],
                 "standalone": [(1, 0), (1, 1), (1, 2)],
             }[topology]
         )
@@ -114,7 +140,9 @@ class Settings:
         limits = {name: value for name, value in _SMALL_LIMITS.items() if rng.random() < 0.4}
         limits["persistence.snapshots.BGSAVE_RETRY_DELAY_MS"] = TIMEOUT_MS
         limits["persistence.aof.rewrite.FIRST_REWRITE_RETRY_MS"] = TIMEOUT_MS
-        return cls(topology, shards, replicas, is_sync, persistence, rng.random() < 0.5, password, directives, limits)
+        modes = is_sync, persistence, rng.random() < 0.5, password
+        voters = (rng.choice([3, 3, 3, 4, 5]), rng.randint(1, 3)) if topology == "sentinel" else (0, 0)
+        return cls(topology, shards, replicas, *modes, directives, limits, SentinelSettings(*voters))
 
     @property
     def is_cluster(self) -> bool:

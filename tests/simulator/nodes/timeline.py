@@ -39,6 +39,11 @@ class Timeline(logging.Handler, Waitable):
     def note(self, source: str, text: str) -> None:
         self.lines.append(f"{self._scheduler.now_s:9.4f} {source:>6}  {text}")
 
+    def wait_for_line(self, text: str, timeout_s: float) -> bool:
+        """Wait until a node logs this text. Return False after the timeout."""
+        first = len(self.lines)
+        return self._scheduler.wait(self, lambda: any(text in line for line in self.lines[first:]), timeout_s)
+
     def fail(self, kind: str, detail: str) -> None:
         """End the run, from the scheduler: inside a node, Trio would first unwind its tasks."""
 

@@ -12,10 +12,11 @@ from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address, allocate_slots
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from pyredis_cluster.gossip.core import ClusterCore
-from pyredis_cluster.local.sentinel import SENTINELS, plan_group, select_settings
+from pyredis_cluster.local.sentinel import plan_group, select_settings
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.networking.listeners import ListenError
+from pyredis_cluster.node.sentinel.core.monitor import Monitor
 from pyredis_cluster.node.server.base import Server
 from pyredis_cluster.node.server.data_node import DataNode
 from pyredis_cluster.node.server.dataless import SentinelServer
@@ -36,15 +37,6 @@ RESTART_DELAY_S = 0.4
 """When the supervisor starts a node that has exited by itself."""
 RECOVERY_TIMEOUT_S = 20.0
 """Twice the longest fixed timeouts of a node, such as that for a silent migration target."""
-_SENTINEL_TIMING = {
-    "info-period": 1000,
-    "ping-period": 200,
-    "ask-period": 200,
-    "publish-period": 400,
-    "tilt-trigger": 700,
-    "tilt-period": 1000,
-    "min-link-reconnect-period": 1000,
-}
 
 
 class Node:
@@ -79,6 +71,11 @@ class Node:
     def core(self) -> ClusterCore:
         return self.data.cluster.core
 
+    @property
+    def monitor(self) -> Monitor:
+        assert isinstance(self.server, SentinelServer)
+        return self.server.sentinel.core.monitors[SERVICE_NAME]
+
     def install(self, *directives: tuple[str, object]) -> None:
         """Write the config file."""
         own = {"bind": self.machine.ip, "port": self.address.port, "dir": DATA_DIRECTORY, "protected-mode": "no"}
@@ -104,7 +101,7 @@ class Node:
             config.load_args([CONFIG_FILE, *self._arguments])
             self.server = server = create_server(config)
             if isinstance(server, SentinelServer):
-                for name, duration_ms in _SENTINEL_TIMING.items():
+                for name, duration_ms in self._world.settings.sentinel.timing.items():
                     server.sentinel.context.timing.set(name, str(duration_ms))
             status = run_trio(process, partial(server.run, partial(setattr, self, "is_ready", True)))
         except (ConfigFileError, ListenError, LoadError) as error:
@@ -145,8 +142,8 @@ class World:
         self.nodes: list[Node] = []
         self.machines: list[Machine] = []
         self.data_nodes = [Node(self, f"n{index}") for index in range(settings.shards * (1 + settings.replicas))]
-        has_sentinels = settings.topology == "sentinel"
-        self.sentinels = [Node(self, f"s{index}", "--sentinel") for index in range(SENTINELS * has_sentinels)]
+        sentinels = settings.sentinel.count if settings.topology == "sentinel" else 0
+        self.sentinels = [Node(self, f"s{index}", "--sentinel") for index in range(sentinels)]
         self.relays = [Node(self, "relay")] if settings.is_cluster and seed % 5 == 0 else []
         self.applications = [Process(self.add_machine(f"app{index}")) for index in range(2)]
         self.operator = Process(Machine(self.network, "admin", "10.0.1.1", self.create_rng("admin")))
@@ -202,7 +199,7 @@ class World:
 
     def _install_sentinels(self) -> None:
         plan = plan_group([each.address for each in self.data_nodes], [each.address for each in self.sentinels])
-        options = self.settings.directives | {"down-after-milliseconds": TIMEOUT_MS, "failover-timeout": 4 * TIMEOUT_MS}
+        options = self.settings.directives | self.settings.sentinel.options
         shared = select_settings([(name, str(value)) for name, value in options.items()], is_sentinel=True)
         for node in self.sentinels:
             node.install(*plan[node.address], *shared, ("tcp-keepalive", 2))
@@ -248,7 +245,6 @@ class World:
         if len(primaries := self.list_primaries()) != 1:
             return f"the primaries are {primaries}"
         for node in self.sentinels:
-            assert isinstance(node.server, SentinelServer)
-            if node.server.sentinel.core.monitors[SERVICE_NAME].group.primary.address.port != primaries[0].address.port:
+            if node.monitor.group.primary.address.port != primaries[0].address.port:
                 return f"{node} does not take {primaries[0]} for the primary"
         return None

@@ -41,6 +41,7 @@ class Network:
         self.scheduler = scheduler
         self.rng = rng
         self.on_datagram: list[Callable[[Address, Address, bytes], None]] = []
+        self.on_send: list[Callable[[Machine, bytes], None]] = []
         self.latency_s = rng.choice([0.00005, 0.0003, 0.002])
         self.buffer_bytes = rng.choice([512, 4096, 1 << 16, 1 << 20])
         self.short_io_rate = rng.choice([0, 0.02, 0.2])
@@ -240,6 +241,8 @@ class StreamSocket(Socket):
         if not self.events() & POLLOUT:
             raise BlockingIOError
         size = self.network.draw_size(min(len(data), self.network.buffer_bytes - self._unread_bytes))
+        for observe in self.network.on_send:
+            observe(self.machine, data)
         self._unread_bytes += size
         self._transmit(bytes(data[:size]))
         return size
