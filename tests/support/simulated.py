@@ -87,7 +87,8 @@ class _Helper:
 
     def _start(self) -> None:
         self._connection, theirs = multiprocessing.Pipe()
-        code = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from {__name__} import serve; serve({theirs.fileno()})"
+        path = [str(ROOT), *sys.path]
+        code = f"import sys; sys.path[:] = {path!r}; from {__name__} import serve; serve({theirs.fileno()})"
         with theirs:
             os.set_inheritable(theirs.fileno(), True)
             command = [sys.executable, "-c", code]

@@ -248,12 +248,13 @@ class Process(Host, Waitable):
 
     def getaddrinfo(self, name: str, port: int, type: int, flags: int = 0) -> list[Any]:
         machine, found = self.machine, self.machine.network.machines.get(name)
-        if found is None or found.ip != name:
+        if found is None or found.name == name:
             if not flags & socket.AI_NUMERICHOST:
                 self.sleep(machine.network.latency_s + machine.lookup_s)
             if found is None or flags & socket.AI_NUMERICHOST or not machine.can_resolve:
                 raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return [(socket.AF_INET, type, 0, "", (found.ip, port))]
+            name = found.ip
+        return [(socket.AF_INET, type, 0, "", (name, port))]
 
     def read_refusals(self, sock: DatagramSocket, errors_max: int) -> list[Address]:
         found, sock.refusals = sock.refusals[:errors_max], sock.refusals[errors_max:]
