@@ -106,7 +106,41 @@ class ForkedNode(psutil.Process):
         return None if self.is_running() else -1
 
 
-class ServerProcess:
+def list_arguments(options: dict[str, str]) -> list[str]:
+    """Turn directives into a command line. There are no save points by default."""
+    arguments = []
+    for name, value in ({"save": ""} | options).items():
+        words = [value] if not value or os.path.isabs(value) else value.split()
+        arguments += ["--" + name.replace("_", "-"), *words]
+    return arguments
+
+
+class ServerHandle:
+    """The queries that real and simulated servers share."""
+
+    host = "127.0.0.1"
+    port: int
+
+    def connect(self) -> Connection:
+        return Connection(self.host, self.port)
+
+    def call(self, *args: str | bytes | int) -> Any:
+        """Run a command. Error replies are raised."""
+        with self.connect() as link:
+            return link.call(*args, timeout_ms=START_TIMEOUT_S * 1000)
+
+    def info(self, section: str) -> dict[str, str]:
+        """Return the fields of an INFO section."""
+        lines = self.call("INFO", section).decode().split("\r\n")
+        return dict(line.split(":", 1) for line in lines if ":" in line)
+
+    def has_complete_aof(self) -> bool:
+        """Return whether no rewrite is running or scheduled."""
+        info = self.info("persistence")
+        return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
+
+
+class ServerProcess(ServerHandle):
     """A server process that tests can query, kill and freeze. An empty `command` stands for a `ForkedNode`."""
 
     def __init__(
@@ -127,10 +161,8 @@ class ServerProcess:
                 "127.0.0.1",
                 "--dir",
                 str(directory),
+                *list_arguments(options),
             ]
-            for name, value in ({"save": ""} | options).items():
-                words = [value] if not value or os.path.isabs(value) else value.split()
-                self.arguments += ["--" + name.replace("_", "-"), *words]
             self.start()
 
     def start(self) -> None:
@@ -165,21 +197,6 @@ class ServerProcess:
         except ClientError:
             return False
 
-    def call(self, *args: str | bytes | int) -> Any:
-        """Run a command. Error replies are raised."""
-        with Connection("127.0.0.1", self.port) as link:
-            return link.call(*args, timeout_ms=START_TIMEOUT_S * 1000)
-
-    def info(self, section: str) -> dict[str, str]:
-        """Return the fields of an INFO section."""
-        lines = self.call("INFO", section).decode().split("\r\n")
-        return dict(line.split(":", 1) for line in lines if ":" in line)
-
-    def has_complete_aof(self) -> bool:
-        """Return whether no rewrite is running or scheduled."""
-        info = self.info("persistence")
-        return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
-
     def kill(self, number: int = signal.SIGKILL) -> None:
         assert self.process is not None
         self.process.send_signal(number)
@@ -199,11 +216,11 @@ class ServerProcess:
                 self.process.wait()
 
 
-def is_primary(node: ServerProcess) -> bool:
+def is_primary(node: ServerHandle) -> bool:
     return node.info("replication")["role"] == "master"
 
 
-def in_sync(primary: ServerProcess, replica: ServerProcess) -> bool:
+def in_sync(primary: ServerHandle, replica: ServerHandle) -> bool:
     """Return whether the replica's offset and digest match the primary's."""
     there, here = primary.info("replication"), replica.info("replication")
     if here.get("master_link_status") != "up" or there["master_repl_offset"] != here["master_repl_offset"]:

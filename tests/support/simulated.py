@@ -27,6 +27,7 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, wraps
+from importlib.util import find_spec, module_from_spec
 from multiprocessing.connection import Connection
 from pathlib import Path
 from types import ModuleType
@@ -57,7 +58,7 @@ def simulated(**options: Any) -> Callable[[Test], Test]:
         @wraps(test)
         def run(**arguments: Any) -> None:
             shared = {name: arguments[name] for name in arguments.keys() & inspect.signature(build_world).parameters}
-            failure, timeline = _HELPER.run(inspect.getfile(test), test.__name__, options | shared, arguments)
+            failure, timeline = _HELPER.run(test.__module__, test.__name__, options | shared, arguments)
             print(*timeline, sep="\n")
             if failure:
                 pytest.fail(failure, pytrace=False)
@@ -110,12 +111,12 @@ atexit.register(_HELPER.stop)
 
 
 @cache
-def _import_tests(path: str) -> ModuleType:
+def _import_tests(name: str) -> ModuleType:
     """Import a file as pytest does, so that a failed assertion shows its values."""
-    source = Path(path).read_bytes()
+    spec = find_spec(name)
+    path, module = spec.origin, module_from_spec(spec)
+    source, sys.modules[name] = Path(path).read_bytes(), module
     rewrite_asserts(tree := ast.parse(source), source, path)
-    module = sys.modules[path] = ModuleType(path)
-    module.__file__ = path
     exec(compile(tree, path, "exec", dont_inherit=True), vars(module))
     return module
 
@@ -134,8 +135,8 @@ def serve(fd: int) -> None:
     prepare()
     with Connection(fd) as connection, suppress(EOFError):
         while True:
-            path, name, *rest = connection.recv()
-            test = getattr(_import_tests(path), name).__wrapped__
+            module, name, *rest = connection.recv()
+            test = getattr(_import_tests(module), name).__wrapped__
             child = multiprocessing.get_context("fork").Process(target=_run_test, args=(connection, test, *rest))
             child.start()
             child.join()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import signal
 import socket
 import time
@@ -15,12 +14,12 @@ from unittest.mock import patch
 import pytest
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.protocol.resp import encode_commands
-from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.failover.manual import MANUAL_PAUSE_MS
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from tests.cluster.cli.test_cli import run
-from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, is_primary, wait_until
+from tests.support.processes import START_TIMEOUT_S, Processes, ServerHandle, is_primary, wait_until
+from tests.support.simulated_processes import SimulatedProcesses, in_virtual_time
 
 from .test_cluster_processes import in_sync, info
 
@@ -39,7 +38,7 @@ INCR_AND_SPIN = """
 class Shard:
     """A primary with all slots, its replica, and a third node that completes a majority."""
 
-    def __init__(self, processes: Processes, **options: str) -> None:
+    def __init__(self, processes: Processes | SimulatedProcesses, **options: str) -> None:
         options = {"cluster_node_timeout": str(NODE_TIMEOUT_MS), "save": "3600 1", **options}
         self.nodes = [
             processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", enable_debug_command="yes", **options)
@@ -48,13 +47,13 @@ class Shard:
         self.primary, self.replica, self.voter = self.nodes
         self.primary.call("CLUSTER", "ADDSLOTSRANGE", 0, SLOT_COUNT - 1)
         for node in self.nodes[1:]:
-            node.call("CLUSTER", "MEET", "127.0.0.1", self.primary.port)
+            node.call("CLUSTER", "MEET", self.primary.host, self.primary.port)
         wait_until(lambda: all(info(node)["cluster_known_nodes"] == "3" for node in self.nodes), "all have joined")
         self.replica.call("CLUSTER", "REPLICATE", self.primary.call("CLUSTER", "MYID"))
         self.wait_until_ok()
 
     def wait_until_ok(self) -> None:
-        def is_ok(node: ServerProcess) -> bool:
+        def is_ok(node: ServerHandle) -> bool:
             members = node.call("CLUSTER", "NODES")
             is_stable = b"learner" not in members and b"fail" not in members and b"slave" in members
             if not (is_stable and info(node)["cluster_state"] == "ok" and in_sync(node)):
@@ -77,24 +76,24 @@ class Shard:
         assert not is_primary(self.replica)
 
 
-def increment(node: ServerProcess, count: int) -> None:
-    with Connection("127.0.0.1", node.port) as link:
+def increment(node: ServerHandle, count: int) -> None:
+    with node.connect() as link:
         assert link.pipeline([("INCR", KEY)] * count)[-1] >= count
 
 
-def call_patiently(node: ServerProcess, *args: str | int) -> object:
-    with Connection("127.0.0.1", node.port) as link:
+def call_patiently(node: ServerHandle, *args: str | int) -> object:
+    with node.connect() as link:
         return link.call(*args, timeout_ms=START_TIMEOUT_S * 1000)
 
 
 @contextmanager
-def incrementing(node: ServerProcess) -> Iterator[Future[int]]:
+def incrementing(node: ServerHandle) -> Iterator[Future[int]]:
     """Increment the counter until the node stops or redirects. The result is the last acknowledged value."""
     started = Event()
 
     def increment_until_error() -> int:
         last = 0
-        with suppress(ClientError), Connection("127.0.0.1", node.port) as link:
+        with suppress(ClientError), node.connect() as link:
             while True:
                 last = link.call("INCR", KEY, timeout_ms=START_TIMEOUT_S * 1000)
                 if last >= 100:
@@ -111,10 +110,13 @@ def incrementing(node: ServerProcess) -> Iterator[Future[int]]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-def test_restarted_replica_does_not_replace_a_primary_with_newer_data(processes: Processes, number: int) -> None:
+@in_virtual_time
+def test_restarted_replica_does_not_replace_a_primary_with_newer_data(
+    processes: SimulatedProcesses, number: int
+) -> None:
     shard = Shard(processes, appendonly="yes")
     increment(shard.primary, 1)
-    with Connection("127.0.0.1", shard.primary.port) as link:
+    with shard.primary.connect() as link:
         assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [2, 1]
     shard.replica.kill(signal.SIGTERM)
     increment(shard.primary, 1000)
@@ -126,7 +128,10 @@ def test_restarted_replica_does_not_replace_a_primary_with_newer_data(processes:
 
 
 @pytest.mark.parametrize("action", ["save", "nosave"])
-def test_disconnected_replica_does_not_replace_a_primary_that_saved_more(processes: Processes, action: str) -> None:
+@in_virtual_time
+def test_disconnected_replica_does_not_replace_a_primary_that_saved_more(
+    processes: SimulatedProcesses, action: str
+) -> None:
     shard = Shard(processes, shutdown_on_sigterm=action)
     shard.replica.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
     shard.primary.call("CLIENT", "KILL", "TYPE", "replica")
@@ -158,22 +163,24 @@ def test_primary_that_stops_again_while_loading_is_not_replaced_by_a_stale_repli
 
 
 @pytest.mark.parametrize("appendonly", ["no", "yes"])
-def test_expiry_does_not_hide_that_a_restarted_primary_is_behind(processes: Processes, appendonly: str) -> None:
+@in_virtual_time
+def test_expiry_does_not_hide_that_a_restarted_primary_is_behind(
+    processes: SimulatedProcesses, appendonly: str
+) -> None:
     shard = Shard(processes, appendonly=appendonly)
     shard.replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
-    primary, old_disk = shard.primary, shard.primary.directory.with_name("old")
+    primary = shard.primary
     primary.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
     primary.call("EVAL", "for n = 1, 200 do redis.call('SET', '{cache}' .. n, n, 'PX', 1) end", 0)
     primary.call("SAVE")
-    shutil.copytree(primary.directory, old_disk, ignore=shutil.ignore_patterns("nodes.conf*", "log"))
-    with Connection("127.0.0.1", primary.port) as link:
+    old_files = primary.read_files()
+    with primary.connect() as link:
         assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [1, 1]
     primary.kill()
-    shutil.copytree(old_disk, primary.directory, dirs_exist_ok=True)
     # A peer's record is saved lazily, so nodes.conf may not list a new replica. The primary learns of it late.
-    saved = primary.directory / "nodes.conf"
-    lines, replica_id = saved.read_bytes().splitlines(keepends=True), shard.replica.call("CLUSTER", "MYID")
-    saved.write_bytes(b"".join(line for line in lines if not line.startswith(replica_id)))
+    [saved] = primary.read_files("nodes.conf").values()
+    lines, replica_id = saved.splitlines(keepends=True), shard.replica.call("CLUSTER", "MYID")
+    primary.write_files(old_files | {"nodes.conf": b"".join(line for line in lines if not line.startswith(replica_id))})
     for node in (shard.replica, shard.voter):
         node.call("DEBUG", "CUT-OFF", primary.port)
     primary.start()
@@ -207,7 +214,8 @@ def test_primary_that_is_demoted_while_loading_keeps_keys_whose_ttl_was_extended
     wait_until(lambda: old.call("DEBUG", "DIGEST") == new.call("DEBUG", "DIGEST"), "both have the same data")
 
 
-def test_offset_keeps_advancing_after_the_backlog_ttl(processes: Processes) -> None:
+@in_virtual_time
+def test_offset_keeps_advancing_after_the_backlog_ttl(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, repl_backlog_ttl="1")
     shard.replica.kill(signal.SIGTERM)
     stopped = time.monotonic()
@@ -217,48 +225,63 @@ def test_offset_keeps_advancing_after_the_backlog_ttl(processes: Processes) -> N
     assert int(shard.primary.info("replication")["master_repl_offset"]) > before
 
 
-def test_replica_saves_a_snapshot_after_its_full_sync(processes: Processes) -> None:
+@in_virtual_time
+def test_replica_saves_a_snapshot_after_its_full_sync(processes: SimulatedProcesses) -> None:
     shard = Shard(processes)
-    wait_until((shard.replica.directory / "dump.rdb").exists, "the snapshot exists")
+    wait_until(lambda: shard.replica.read_files("dump.rdb"), "the snapshot exists")
 
 
 @pytest.mark.parametrize(("is_back", "reason"), [(True, "more data"), (False, "best reachable copy")])
-def test_replica_with_the_only_copy_is_not_removed(processes: Processes, is_back: bool, reason: str) -> None:
+@in_virtual_time
+def test_replica_with_the_only_copy_is_not_removed(processes: SimulatedProcesses, is_back: bool, reason: str) -> None:
     shard = Shard(processes, save="")
-    with Connection("127.0.0.1", shard.primary.port) as link:
+    with shard.primary.connect() as link:
         assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [1, 1]
     shard.replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
     shard.primary.kill()
     if is_back:
         shard.primary.start()
-    cluster = ["--cluster", f"127.0.0.1:{shard.voter.port}"]
+    cluster = ["--cluster", f"{shard.voter.host}:{shard.voter.port}"]
     assert reason in run("check", *cluster).output
-    assert reason in run("del-node", f"127.0.0.1:{shard.replica.port}", *cluster).output
+    assert reason in run("del-node", f"{shard.replica.host}:{shard.replica.port}", *cluster).output
     if not is_back:
         assert "still has keys" in run("fix", "--yes", "--with-unreachable-primaries", *cluster).output
     assert shard.replica.call("DBSIZE") == 1
 
 
-def test_stopped_replica_is_not_removed_while_its_primary_is_down(processes: Processes) -> None:
+@in_virtual_time
+def test_stopped_replica_is_not_removed_while_its_primary_is_down(processes: SimulatedProcesses) -> None:
     shard = Shard(processes)
     shard.replica.kill(signal.SIGTERM)
     shard.primary.kill()
-    command = ["del-node", f"127.0.0.1:{shard.replica.port}", "--cluster", f"127.0.0.1:{shard.voter.port}"]
+    command = [
+        "del-node",
+        f"{shard.replica.host}:{shard.replica.port}",
+        "--cluster",
+        f"{shard.voter.host}:{shard.voter.port}",
+    ]
     assert "may have the best copy" in run(*command).output
     assert run(*command, "--allow-data-loss").exit_code == 0
 
 
-def test_stopped_replica_is_not_removed_while_its_restarted_primary_waits_for_it(processes: Processes) -> None:
+@in_virtual_time
+def test_stopped_replica_is_not_removed_while_its_restarted_primary_waits_for_it(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, save="")
     shard.replica.kill(signal.SIGTERM)
     shard.primary.kill()
     shard.voter.kill()  # Without a majority, the primary keeps waiting.
     shard.primary.start()
-    result = run("del-node", f"127.0.0.1:{shard.replica.port}", "--cluster", f"127.0.0.1:{shard.primary.port}")
+    result = run(
+        "del-node",
+        f"{shard.replica.host}:{shard.replica.port}",
+        "--cluster",
+        f"{shard.primary.host}:{shard.primary.port}",
+    )
     assert "may have the best copy" in result.output
 
 
-def test_reset_replica_restarts_empty_and_keeps_its_new_cluster(processes: Processes) -> None:
+@in_virtual_time
+def test_reset_replica_restarts_empty_and_keeps_its_new_cluster(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, appendonly="yes")
     node = shard.replica
     increment(shard.primary, 1)
@@ -266,7 +289,7 @@ def test_reset_replica_restarts_empty_and_keeps_its_new_cluster(processes: Proce
         lambda: node.call("DBSIZE") and node.info("persistence")["aof_rewrite_in_progress"] == "0", "it is saved"
     )
     node.call("CLUSTER", "RESET", "SOFT")
-    node.call("CLUSTER", "MEET", "127.0.0.1", shard.primary.port)
+    node.call("CLUSTER", "MEET", shard.primary.host, shard.primary.port)
     wait_until(lambda: info(node)["cluster_known_nodes"] == "3", "it has joined again")
     node.kill(signal.SIGTERM)
     node.start()
@@ -274,25 +297,27 @@ def test_reset_replica_restarts_empty_and_keeps_its_new_cluster(processes: Proce
     assert (node.call("DBSIZE"), info(node)["cluster_known_nodes"]) == (0, "3")
 
 
-def test_demoted_primary_with_an_aof_replaces_its_emptied_successor(processes: Processes) -> None:
+@in_virtual_time
+def test_demoted_primary_with_an_aof_replaces_its_emptied_successor(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, appendonly="yes", save="")
     increment(shard.primary, 1000)
     shard.replica.call("CLUSTER", "FAILOVER")
     wait_until(lambda: not is_primary(shard.primary) and in_sync(shard.primary), "the roles are swapped")
     shard.primary.kill(signal.SIGTERM)
     shard.replica.kill()
-    shutil.rmtree(shard.replica.directory / "appendonlydir")
+    shard.replica.remove("appendonlydir")
     shard.primary.start()
     shard.replica.start()
     assert shard.counter() == 1000
 
 
 @pytest.mark.parametrize("has_older_snapshot", [False, True])
+@in_virtual_time
 def test_stopped_primary_replaces_a_successor_that_crashed_before_saving(
-    processes: Processes, has_older_snapshot: bool
+    processes: SimulatedProcesses, has_older_snapshot: bool
 ) -> None:
     shard = Shard(processes, save="", shutdown_on_sigterm="save")
-    with Connection("127.0.0.1", shard.primary.port) as link:
+    with shard.primary.connect() as link:
         assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [1, 1]
     if has_older_snapshot:
         shard.replica.call("SAVE")
@@ -305,11 +330,12 @@ def test_stopped_primary_replaces_a_successor_that_crashed_before_saving(
     assert shard.counter() == 1001
 
 
-def test_replica_that_missed_a_crash_does_not_undo_later_writes(processes: Processes) -> None:
+@in_virtual_time
+def test_replica_that_missed_a_crash_does_not_undo_later_writes(processes: SimulatedProcesses) -> None:
     shard = Shard(processes)
     increment(shard.primary, 1)
     shard.primary.call("SAVE")
-    with Connection("127.0.0.1", shard.primary.port) as link:
+    with shard.primary.connect() as link:
         assert link.pipeline([("SET", "padding", "x" * 100_000), ("WAIT", 1, 0)])[1] == 1
     shard.replica.kill(signal.SIGTERM)
     shard.primary.kill()
@@ -323,7 +349,8 @@ def test_replica_that_missed_a_crash_does_not_undo_later_writes(processes: Proce
 
 
 @pytest.mark.parametrize("padding_bytes", [1, 200_000], ids=["partial sync", "full sync"])
-def test_replica_learns_the_epoch_from_its_link(processes: Processes, padding_bytes: int) -> None:
+@in_virtual_time
+def test_replica_learns_the_epoch_from_its_link(processes: SimulatedProcesses, padding_bytes: int) -> None:
     shard = Shard(processes, repl_backlog_size="16kb")
     increment(shard.primary, 1)
     shard.replica.kill(signal.SIGTERM)
@@ -334,29 +361,30 @@ def test_replica_learns_the_epoch_from_its_link(processes: Processes, padding_by
     shard.primary.call("SAVE")
     shard.replica.start()
     wait_until(lambda: in_sync(shard.replica), "the replica is in sync")
-    with Connection("127.0.0.1", shard.primary.port) as link:
+    with shard.primary.connect() as link:
         assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [2, 1]
     shard.primary.kill()
     shard.primary.start()
     assert shard.counter() == 2
 
 
-def test_lagging_replica_is_not_elected_while_a_complete_one_is_busy(processes: Processes) -> None:
+@in_virtual_time
+def test_lagging_replica_is_not_elected_while_a_complete_one_is_busy(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, save="")
     lagging = shard.voter
     for _ in range(2):
         witness = processes.node(cluster_enabled="yes", cluster_witness="yes")
-        witness.call("CLUSTER", "MEET", "127.0.0.1", shard.primary.port)
+        witness.call("CLUSTER", "MEET", shard.primary.host, shard.primary.port)
     lagging.call("CLUSTER", "REPLICATE", shard.primary.call("CLUSTER", "MYID"))
     wait_until(lambda: not is_primary(lagging) and in_sync(lagging), "the second replica is in sync")
     wait_until(lambda: info(lagging)["cluster_known_nodes"] == "5", "the witnesses have joined")
     shard.wait_until_ok()
     lagging.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
     lagging.call("CLIENT", "KILL", "TYPE", "master")
-    with Connection("127.0.0.1", shard.primary.port) as link:
+    with shard.primary.connect() as link:
         assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [1, 1]
-    with ThreadPoolExecutor(1) as pool:
-        pool.submit(call_patiently, shard.replica, "DEBUG", "SLEEP", 1)
+    with shard.replica.connect() as sleeper:
+        sleeper.send("DEBUG", "SLEEP", 1)
         wait_until(lambda: not answers_quickly(shard.replica), "the complete replica is busy")
         shard.primary.kill(signal.SIGTERM)
     wait_until(lambda: is_primary(shard.replica) or is_primary(lagging), "a replica has taken over")
@@ -389,7 +417,7 @@ def test_replica_takes_over_every_write_on_sigterm(processes: Processes, action:
 def test_shutdown_failover_redirects_clients_before_it_exits(processes: Processes) -> None:
     processes.forks_nodes = False  # The exit status is checked.
     shard = Shard(processes)
-    with Connection("127.0.0.1", shard.primary.port) as link, ThreadPoolExecutor(1) as pool:
+    with shard.primary.connect() as link, ThreadPoolExecutor(1) as pool:
         shutdown = pool.submit(call_patiently, shard.primary, "SHUTDOWN", "FAILOVER")
         with pytest.raises(ResponseError, match=f"MOVED .*:{shard.replica.port}"):
             while True:
@@ -415,9 +443,10 @@ def test_shutdown_failover_outlasts_the_link_of_the_winning_replica(processes: P
     assert "No replica took over" not in primary.log()
 
 
-def test_shutdown_failover_waits_for_a_replica_to_reconnect(processes: Processes) -> None:
+@in_virtual_time
+def test_shutdown_failover_waits_for_a_replica_to_reconnect(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, save="")
-    with Connection("127.0.0.1", shard.primary.port) as link, suppress(ClientError):
+    with shard.primary.connect() as link, suppress(ClientError):
         commands = [("CLIENT", "KILL", "TYPE", "replica"), ("INCR", KEY), ("SHUTDOWN", "FAILOVER")]
         link.pipeline(commands, START_TIMEOUT_S * 1000)
     wait_until(lambda: is_primary(shard.replica), "the replica has taken over")
@@ -438,13 +467,14 @@ def test_shutdown_failover_holds_writes_until_a_slow_replica_takes_over(processe
             write.result()
 
 
-def test_replica_cancels_its_manual_failover_before_it_exits(processes: Processes) -> None:
+@in_virtual_time
+def test_replica_cancels_its_manual_failover_before_it_exits(processes: SimulatedProcesses) -> None:
     shard = Shard(processes)
     shard.replica.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 6)  # votes
     shard.replica.call("CLUSTER", "FAILOVER")
     wait_until(lambda: shard.primary.info("clients")["paused_reason"] != "none", "writes are paused")
     shard.replica.kill(signal.SIGTERM)
-    with Connection("127.0.0.1", shard.primary.port) as link:
+    with shard.primary.connect() as link:
         assert link.call("INCR", KEY, timeout_ms=MANUAL_PAUSE_MS // 2) == 1
 
 
@@ -473,7 +503,7 @@ def test_shutdown_failover_needs_cluster_mode(processes: Processes) -> None:
 
 def test_busy_primary_keeps_its_role_and_acknowledges(processes: Processes) -> None:
     shard = Shard(processes)
-    with Connection("127.0.0.1", shard.primary.port) as link:
+    with shard.primary.connect() as link:
         commands = [("INCR", KEY), ("DEBUG", "SLEEP", 2 * NODE_TIMEOUT_MS / 1000)]
         assert link.pipeline(commands, START_TIMEOUT_S * 1000) == [1, b"OK"]
         assert link.call("INCR", KEY) == 2
@@ -510,7 +540,7 @@ def test_manual_failover_waits_for_a_running_script(processes: Processes) -> Non
 def test_slot_migration_waits_for_running_scripts(processes: Processes) -> None:
     shard, slot = Shard(processes), key_slot(KEY.encode())
     acknowledged = 0
-    with Connection("127.0.0.1", shard.primary.port) as link, pytest.raises(ResponseError, match="MOVED"):
+    with shard.primary.connect() as link, pytest.raises(ResponseError, match="MOVED"):
         link.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", shard.voter.call("CLUSTER", "MYID"))
         for _ in range(1000):
             acknowledged = link.call("EVAL", INCR_AND_SPIN, 1, KEY, 20)
@@ -518,8 +548,8 @@ def test_slot_migration_waits_for_running_scripts(processes: Processes) -> None:
     assert int(shard.voter.call("GET", KEY) or 0) == acknowledged
 
 
-def answers_quickly(node: ServerProcess) -> bool:
-    with suppress(ClientError), Connection("127.0.0.1", node.port) as link:
+def answers_quickly(node: ServerHandle) -> bool:
+    with suppress(ClientError), node.connect() as link:
         return bool(link.call("PING", timeout_ms=100))
     return False
 
@@ -537,9 +567,10 @@ def test_replaced_primary_rejects_a_keyless_write_that_waited_in_its_socket(proc
         assert sock.recv(1024)[:1] in (b"-", b"")
 
 
-def test_removed_node_can_be_added_again_at_once(processes: Processes) -> None:
+@in_virtual_time
+def test_removed_node_can_be_added_again_at_once(processes: SimulatedProcesses) -> None:
     shard = Shard(processes)
-    cluster = ["--cluster", f"127.0.0.1:{shard.primary.port}"]
+    cluster = ["--cluster", f"{shard.primary.host}:{shard.primary.port}"]
     for command in ("del-node", "add-node"):
-        result = run(command, f"127.0.0.1:{shard.voter.port}", *cluster)
+        result = run(command, f"{shard.voter.host}:{shard.voter.port}", *cluster)
         assert result.exit_code == 0, result.output

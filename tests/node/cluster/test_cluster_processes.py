@@ -1,8 +1,7 @@
-"""The bus between real processes: joining, failover, manual failover, secrets, and restarts from nodes.conf."""
+"""The bus between whole nodes: joining, failover, manual failover, secrets, and restarts from nodes.conf."""
 
 from __future__ import annotations
 
-import shutil
 import signal
 import time
 from collections.abc import Iterator
@@ -10,10 +9,12 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster.client.protocol.errors import ClientError
-from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from tests.support.processes import Processes, ServerProcess, wait_until
+from tests.support.processes import Processes, ServerHandle, wait_until
+from tests.support.simulated_processes import SimulatedProcesses, in_virtual_time
+
+pytestmark = pytest.mark.system
 
 KEY = "{x}key"
 LONG_SCRIPT = "local start = os.clock() while (os.clock() - start) * 1000 < tonumber(ARGV[1]) do end"
@@ -22,8 +23,8 @@ LONG_SCRIPT = "local start = os.clock() while (os.clock() - start) * 1000 < tonu
 class ProcessCluster:
     """`primaries` share all slots; `replicas[i]` follows `primaries[i]`."""
 
-    def __init__(self, processes: Processes, primaries: int, **options: str) -> None:
-        def start() -> ServerProcess:
+    def __init__(self, processes: Processes | SimulatedProcesses, primaries: int, **options: str) -> None:
+        def start() -> ServerHandle:
             return processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", **options)
 
         self.primaries = [start() for _ in range(primaries)]
@@ -34,7 +35,7 @@ class ProcessCluster:
             last = min((index + 1) * share, SLOT_COUNT) - 1
             node.call("CLUSTER", "ADDSLOTSRANGE", index * share, last)
         for node in self.nodes[1:]:
-            node.call("CLUSTER", "MEET", "127.0.0.1", self.nodes[0].port)
+            node.call("CLUSTER", "MEET", self.nodes[0].host, self.nodes[0].port)
         wait_until(
             lambda: all(info(node)["cluster_known_nodes"] == str(len(self.nodes)) for node in self.nodes),
             "joined",
@@ -51,22 +52,22 @@ class ProcessCluster:
         wait_until(ok, "all nodes are ok")
 
 
-def wait_for_voters(nodes: list[ServerProcess]) -> None:
+def wait_for_voters(nodes: list[ServerHandle]) -> None:
     """Wait until no node is a learner, which would not count for a majority."""
     wait_until(lambda: all(b"learner" not in node.call("CLUSTER", "NODES") for node in nodes), "all can vote")
 
 
-def info(node: ServerProcess) -> dict[str, str]:
+def info(node: ServerHandle) -> dict[str, str]:
     lines = node.call("CLUSTER", "INFO").decode().split("\r\n")
     return dict(line.split(":", 1) for line in lines if line)
 
 
-def in_sync(node: ServerProcess) -> bool:
+def in_sync(node: ServerHandle) -> bool:
     fields = node.info("replication")
     return fields["role"] == "master" or fields.get("master_link_status") == "up"
 
 
-def writable(node: ServerProcess, key: str = KEY) -> bool:
+def writable(node: ServerHandle, key: str = KEY) -> bool:
     try:
         node.call("SET", key, "v")
     except ClientError:
@@ -111,8 +112,9 @@ def test_killed_primary_is_replaced_and_returns_as_a_replica(
     assert all(line.count(":") == 1 for line in new.call("CLUSTER", "INFO").decode().splitlines() if line)
 
 
+@in_virtual_time
 def test_replica_is_elected_if_its_primary_dies_right_after_a_new_epoch(
-    processes: Processes,
+    processes: SimulatedProcesses,
 ) -> None:
     cluster = ProcessCluster(processes, 3)
     pairs = zip(cluster.primaries, cluster.replicas, strict=True)
@@ -124,30 +126,31 @@ def test_replica_is_elected_if_its_primary_dies_right_after_a_new_epoch(
     wait_until(lambda: replica.info("replication")["role"] == "master", "it was elected")
 
 
-def test_replica_does_not_sync_from_a_new_node_at_its_primarys_address(processes: Processes) -> None:
+@in_virtual_time
+def test_replica_does_not_sync_from_a_new_node_at_its_primarys_address(processes: SimulatedProcesses) -> None:
     cluster = ProcessCluster(processes, 1)
     (primary,), (replica,) = cluster.primaries, cluster.replicas
     primary.call("SET", KEY, "v")
     wait_until(lambda: replica.call("DBSIZE") == 1, "the key is replicated")
     primary.kill()
-    for path in primary.directory.glob("nodes*"):
-        path.unlink()
+    primary.remove(*primary.read_files("nodes*"))
     primary.start()
     wait_until(lambda: "is not our master" in replica.log(), "the replica has asked who that is")
     assert replica.call("DBSIZE") == 1
     assert replica.info("replication")["master_link_status"] == "down"
 
 
-def test_empty_primary_recovers_its_data_from_its_replica_after_a_full_restart(processes: Processes) -> None:
+@in_virtual_time
+def test_empty_primary_recovers_its_data_from_its_replica_after_a_full_restart(processes: SimulatedProcesses) -> None:
     cluster = ProcessCluster(processes, 3, appendonly="yes", appendfsync="always")
     emptied, heir = cluster.primaries[0], cluster.replicas[0]
     key = next(key for key in map(str, range(100)) if writable(emptied, key))
-    with Connection("127.0.0.1", emptied.port) as link:
+    with emptied.connect() as link:
         link.call("SET", key, "kept")
         assert link.call("WAITAOF", 1, 1, 5000) == [1, 1]
     for node in cluster.nodes:
         node.kill()
-    shutil.rmtree(emptied.directory / "appendonlydir")
+    emptied.remove("appendonlydir")
     for node in cluster.nodes:
         node.start()
     wait_until(lambda: heir.info("replication")["role"] == "master", "who has the data leads")
@@ -157,10 +160,11 @@ def test_empty_primary_recovers_its_data_from_its_replica_after_a_full_restart(p
     wait_until(lambda: emptied.call("DBSIZE") == heir.call("DBSIZE"), "it has the data again")
 
 
-def test_one_shard_with_two_replicas_survives_a_frozen_primary(processes: Processes) -> None:
+@in_virtual_time
+def test_one_shard_with_two_replicas_survives_a_frozen_primary(processes: SimulatedProcesses) -> None:
     cluster = ProcessCluster(processes, 1, cluster_node_timeout="500")
     third = processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", cluster_node_timeout="500")
-    third.call("CLUSTER", "MEET", "127.0.0.1", cluster.primaries[0].port)
+    third.call("CLUSTER", "MEET", cluster.primaries[0].host, cluster.primaries[0].port)
     wait_until(lambda: info(third)["cluster_known_nodes"] == "3", "joined")
     third.call("CLUSTER", "REPLICATE", cluster.primaries[0].call("CLUSTER", "MYID"))
     wait_until(lambda: in_sync(third), "in sync")
@@ -194,19 +198,19 @@ def test_a_manual_failover_moves_the_role_and_keeps_the_data(processes: Processe
     wait_until(lambda: writable(new), "writable")
 
 
-@pytest.mark.system
-def test_a_spare_replica_moves_to_a_primary_that_lost_its_only_one(processes: Processes) -> None:
+@in_virtual_time
+def test_a_spare_replica_moves_to_a_primary_that_lost_its_only_one(processes: SimulatedProcesses) -> None:
     cluster = ProcessCluster(processes, 2)
     rich, poor = cluster.primaries
     spare = processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0")
-    spare.call("CLUSTER", "MEET", "127.0.0.1", rich.port)
+    spare.call("CLUSTER", "MEET", rich.host, rich.port)
     wait_until(lambda: info(spare)["cluster_known_nodes"] == "5", "joined")
     spare.call("CLUSTER", "REPLICATE", rich.call("CLUSTER", "MYID"))
     cluster.nodes.append(spare)
     cluster.wait_until_ok()
     cluster.replicas[1].kill()
 
-    def follower() -> ServerProcess | None:
+    def follower() -> ServerHandle | None:
         spares = (cluster.replicas[0], spare)
         return next((one for one in spares if one.info("replication")["master_port"] == str(poor.port)), None)
 
@@ -218,7 +222,7 @@ def test_a_spare_replica_moves_to_a_primary_that_lost_its_only_one(processes: Pr
 def test_node_with_another_secret_cannot_join(processes: Processes) -> None:
     member = processes.node(cluster_enabled="yes", cluster_secret="one")
     stranger = processes.node(cluster_enabled="yes", cluster_secret="two")
-    stranger.call("CLUSTER", "MEET", "127.0.0.1", member.port)
+    stranger.call("CLUSTER", "MEET", member.host, member.port)
     wait_until(lambda: int(info(member).get("cluster_stats_messages_dropped_tag", 0)) > 0, "dropped and counted")
     assert info(member)["cluster_known_nodes"] == info(stranger)["cluster_known_nodes"] == "1"
 
@@ -226,7 +230,7 @@ def test_node_with_another_secret_cannot_join(processes: Processes) -> None:
 def test_debug_drops_one_kind_of_datagram(processes: Processes) -> None:
     one, other = (processes.node(cluster_enabled="yes", enable_debug_command="yes") for _ in range(2))
     other.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", "2")
-    one.call("CLUSTER", "MEET", "127.0.0.1", other.port)
+    one.call("CLUSTER", "MEET", other.host, other.port)
     wait_until(lambda: info(other).get("cluster_stats_messages_dropped_filtered", "0") != "0", "an invitation lost")
     assert info(one)["cluster_known_nodes"] == "1"
     other.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", "-1")
@@ -248,11 +252,12 @@ def test_full_restart_restores_the_cluster(processes: Processes) -> None:
 
 
 @pytest.mark.parametrize("saved", [True, False])
-def test_replicas_that_restart_without_their_primary_wait_for_it(processes: Processes, saved: bool) -> None:
+@in_virtual_time
+def test_replicas_that_restart_without_their_primary_wait_for_it(processes: SimulatedProcesses, saved: bool) -> None:
     cluster = ProcessCluster(processes, 1, save="", cluster_node_timeout="500")
     old, second = cluster.primaries[0], cluster.replicas[0]
     third = processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", save="", cluster_node_timeout="500")
-    third.call("CLUSTER", "MEET", "127.0.0.1", old.port)
+    third.call("CLUSTER", "MEET", old.host, old.port)
     nodes = [old, second, third]
     wait_until(lambda: all(info(node)["cluster_known_nodes"] == "3" for node in nodes), "joined")
     third.call("CLUSTER", "REPLICATE", old.call("CLUSTER", "MYID"))
@@ -279,7 +284,8 @@ def test_replicas_that_restart_without_their_primary_wait_for_it(processes: Proc
         assert [info(node)["cluster_stats_elections"] for node in replicas] == ["0", "0"]
 
 
-def test_forget_on_one_node_reaches_all(processes: Processes) -> None:
+@in_virtual_time
+def test_forget_on_one_node_reaches_all(processes: SimulatedProcesses) -> None:
     cluster = ProcessCluster(processes, 2)
     gone = cluster.replicas[1]
     cluster.primaries[0].call("CLUSTER", "FORGET", gone.call("CLUSTER", "MYID"))
@@ -287,8 +293,9 @@ def test_forget_on_one_node_reaches_all(processes: Processes) -> None:
     wait_until(lambda: all(info(node)["cluster_known_nodes"] == "3" for node in rest), "forgotten everywhere")
 
 
+@in_virtual_time
 def test_busy_primary_keeps_its_role_and_a_frozen_one_loses_it(
-    processes: Processes,
+    processes: SimulatedProcesses,
 ) -> None:
     """With default settings, only silence for longer than the node timeout causes a failover."""
     cluster = ProcessCluster(processes, 3, enable_debug_command="yes")
@@ -312,7 +319,7 @@ def test_script_longer_than_the_node_timeout_causes_no_failover(processes: Proce
     owner = next(node for node in cluster.primaries if writable(node))
     started = time.monotonic()
     # os.clock() counts CPU time, so the script takes many times longer on a loaded machine.
-    with Connection("127.0.0.1", owner.port) as link:
+    with owner.connect() as link:
         link.call("EVAL", LONG_SCRIPT, 1, KEY, 2_000, timeout_ms=300_000)
     assert time.monotonic() - started >= 2
     assert owner.call("ROLE")[0] == b"master"

@@ -1,20 +1,19 @@
-"""Real nodes choose the right copy of a shard after faults of their disks and modules."""
+"""Nodes choose the right copy of a shard after faults of their disks and modules."""
 
 from __future__ import annotations
 
 import random
 import re
-import shutil
 import signal
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
 from tests.cluster.cli.test_cli import run
 from tests.node.modules.conftest import SAMPLE
-from tests.support.processes import Processes, ServerProcess, is_primary, wait_until
+from tests.support.processes import Processes, ServerHandle, is_primary, wait_until
+from tests.support.simulated_processes import SimulatedProcesses, SimulatedServer, in_virtual_time
 
 from .test_cluster_processes import in_sync, info
 from .test_sync_replication import KEY, Shard, node_id
@@ -24,19 +23,19 @@ pytestmark = pytest.mark.system
 
 def increment_and_wait(shard: Shard) -> None:
     wait_until(lambda: all(map(in_sync, shard.replicas)), "the replicas are in sync")
-    with Connection("127.0.0.1", shard.primary.port) as link:
+    with shard.primary.connect() as link:
         assert link.pipeline([("INCR", KEY), ("WAIT", len(shard.replicas), 0)])[1] == len(shard.replicas)
 
 
-def run_tool(node: ServerProcess, *args: str) -> str:
-    return " ".join(run(*args, "--cluster", f"127.0.0.1:{node.port}").output.split())
+def run_tool(node: ServerHandle, *args: str) -> str:
+    return " ".join(run(*args, "--cluster", f"{node.host}:{node.port}").output.split())
 
 
-def is_serving(node: ServerProcess) -> bool:
+def is_serving(node: ServerHandle) -> bool:
     return is_primary(node) and info(node)["cluster_state"] == "ok"
 
 
-def is_unhealthy(node: ServerProcess) -> bool:
+def is_unhealthy(node: ServerHandle) -> bool:
     return "unhealthy" in node.info("cluster")["cluster_data_flags"]
 
 
@@ -86,49 +85,49 @@ def test_healthy_replica_beats_a_preferred_one_that_cannot_save(processes: Proce
 
 @pytest.mark.parametrize("appendonly", ["yes", "no"])
 @pytest.mark.parametrize("is_finished", [False, True])
+@in_virtual_time
 def test_old_nodes_conf_costs_neither_side_of_a_migration_a_key(
-    processes: Processes, appendonly: str, is_finished: bool
+    processes: SimulatedProcesses, appendonly: str, is_finished: bool
 ) -> None:
     shard = Shard(processes, cluster_durability="async", appendonly=appendonly, save="3600 1")
     source, target, slot = shard.primary, shard.spares[0], key_slot(KEY.encode())
     shard.replica.call("CONFIG", "SET", "replica-priority", 0)
     increment_and_wait(shard)
-    for node in (source, target):
-        node.call("CLUSTER", "SAVECONFIG")
-        shutil.copy(node.directory / "nodes.conf", node.directory / "old.conf")
+    old = {node: back_up(node, "nodes.conf") for node in (source, target)}
     target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", node_id(source))
     source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", node_id(target))
-    source.call("MIGRATE", "127.0.0.1", target.port, KEY, 0, 10_000)
+    source.call("MIGRATE", target.host, target.port, KEY, 0, 10_000)
     if is_finished:
         target.call("CLUSTER", "SETSLOT", slot, "NODE", node_id(target))
         wait_until(lambda: len(source.call("CLUSTER", "SLOTS")) == 3, "the source has released the slot")
     for node in (target, source):
         node.kill(signal.SIGTERM)
-        shutil.copy(node.directory / "old.conf", node.directory / "nodes.conf")
+        node.write_files(old[node])
         node.start()
         wait_until(lambda: is_serving(source) and is_serving(target), "both serve")
-    with Connection("127.0.0.1", source.port) as link:
+    with source.connect() as link:
         (redirect,) = link.pipeline([("GET", KEY)])
-    assert str(redirect) == f"{'MOVED' if is_finished else 'ASK'} {slot} 127.0.0.1:{target.port}"
-    with Connection("127.0.0.1", target.port) as link:
+    assert str(redirect) == f"{'MOVED' if is_finished else 'ASK'} {slot} {target.host}:{target.port}"
+    with target.connect() as link:
         assert link.pipeline([("ASKING",), ("GET", KEY)])[1] == b"1"
 
 
-def test_tools_prefer_a_later_epoch_to_a_higher_offset(processes: Processes) -> None:
+@in_virtual_time
+def test_tools_prefer_a_later_epoch_to_a_higher_offset(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, replicas=2, spares=2, cluster_durability="async", appendonly="yes", appendfsync="always")
     old, (stale, new), voter = shard.primary, shard.replicas, shard.spares[0]
     increment_and_wait(shard)
     wait_until(stale.has_complete_aof, "the AOF is complete")
     new.call("CONFIG", "SET", "masterauth", "wrong")
     new.call("CLIENT", "KILL", "TYPE", "master")
-    with Connection("127.0.0.1", old.port) as link:
+    with old.connect() as link:
         assert link.pipeline([("SET", "large", b"x" * 1_000_000), ("WAITAOF", 1, 1, 0)])[1] == [1, 1]
     stale.kill()
     old.kill()
     wait_until(lambda: is_serving(new), "the other replica is elected")
     old.start()
     wait_until(lambda: not is_primary(old) and in_sync(old) and old.has_complete_aof(), "the old primary has rejoined")
-    with Connection("127.0.0.1", new.port) as link:
+    with new.connect() as link:
         assert link.pipeline([*[("INCR", KEY)] * 100, ("WAITAOF", 1, 1, 0)])[-1] == [1, 1]
     stale.arguments += ["--masterauth", "wrong"]
     stale.start()
@@ -162,7 +161,10 @@ def test_copy_that_missed_the_deadline_is_set_aside_once(processes: Processes) -
 
 @pytest.mark.parametrize("mode", ["async", "sync"])
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20))])
-def test_following_the_remedy_keeps_the_best_surviving_copy(processes: Processes, mode: str, seed: int) -> None:
+@in_virtual_time
+def test_following_the_remedy_keeps_the_best_surviving_copy(
+    processes: SimulatedProcesses, mode: str, seed: int
+) -> None:
     rng = random.Random(seed)
     shard = Shard(processes, 2, rng.randrange(3), cluster_durability=mode, cluster_node_timeout="1000", save="")
     saved = dict.fromkeys([shard.primary, *shard.replicas], 0)
@@ -197,21 +199,21 @@ def test_replica_finishes_its_first_aof_before_it_exits(processes: Processes) ->
     assert "can't exit" not in shard.replica.log()
 
 
-def test_old_nodes_conf_costs_no_key_while_the_only_other_node_is_down(processes: Processes) -> None:
+@in_virtual_time
+def test_old_nodes_conf_costs_no_key_while_the_only_other_node_is_down(processes: SimulatedProcesses) -> None:
     options = {"cluster_enabled": "yes", "appendonly": "yes", "cluster_node_timeout": "500"}
     source, target, slot = processes.node(**options), processes.node(**options), key_slot(KEY.encode())
     source.call("CLUSTER", "ADDSLOTSRANGE", 1, SLOT_COUNT - 1)
     target.call("CLUSTER", "ADDSLOTS", 0)
-    target.call("CLUSTER", "MEET", "127.0.0.1", source.port)
+    target.call("CLUSTER", "MEET", source.host, source.port)
     wait_until(lambda: is_serving(source) and is_serving(target), "both serve")
     source.call("INCR", KEY)
-    target.call("CLUSTER", "SAVECONFIG")
-    old = (target.directory / "nodes.conf").read_bytes()
+    old = back_up(target, "nodes.conf")
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", node_id(target))
     wait_until(lambda: source.call("DBSIZE") == 0, "the slot has moved")
     for node in (source, target):
         node.kill(signal.SIGTERM)
-    (target.directory / "nodes.conf").write_bytes(old)
+    target.write_files(old)
     target.start()
     wait_until(lambda: is_serving(target), "the target trusts its file")
     source.start()
@@ -219,7 +221,7 @@ def test_old_nodes_conf_costs_no_key_while_the_only_other_node_is_down(processes
     assert target.call("GET", KEY) == b"1"
 
 
-def start_nodes(processes: Processes, count: int, mode: str) -> list[ServerProcess]:
+def start_nodes(processes: SimulatedProcesses, count: int, mode: str) -> list[SimulatedServer]:
     """Start nodes that have not met. The first has all slots, and one increment of KEY."""
     options = {"cluster_enabled": "yes", "appendonly": "yes", "appendfsync": "always", "cluster_node_timeout": "500"}
     nodes = [processes.node(cluster_durability=mode, repl_diskless_sync_delay="0", **options) for _ in range(count)]
@@ -228,36 +230,30 @@ def start_nodes(processes: Processes, count: int, mode: str) -> list[ServerProce
     return nodes
 
 
-def increment(node: ServerProcess, replicas: int = 0) -> None:
+def increment(node: ServerHandle, replicas: int = 0) -> None:
     wait_until(lambda: is_serving(node), "the node serves")
-    with Connection("127.0.0.1", node.port) as link:
+    with node.connect() as link:
         assert link.pipeline([("INCR", KEY), ("WAITAOF", 1, replicas, 0)])[1] == [1, replicas]
 
 
-def meet(*nodes: ServerProcess) -> None:
+def meet(*nodes: ServerHandle) -> None:
     for node in nodes[1:]:
-        nodes[0].call("CLUSTER", "MEET", "127.0.0.1", node.port)
+        nodes[0].call("CLUSTER", "MEET", node.host, node.port)
     wait_until(lambda: {info(node)["cluster_known_nodes"] for node in nodes} == {str(len(nodes))}, "they have met")
 
 
-def replicate(replica: ServerProcess, primary: ServerProcess) -> None:
+def replicate(replica: ServerHandle, primary: ServerHandle) -> None:
     replica.call("CLUSTER", "REPLICATE", node_id(primary))
     wait_until(lambda: in_sync(replica) and replica.has_complete_aof(), "the replica has the data")
 
 
-def back_up(node: ServerProcess) -> dict[Path, bytes]:
+def back_up(node: SimulatedServer, pattern: str = "*") -> dict[str, bytes]:
     node.call("CLUSTER", "SAVECONFIG")
-    return {
-        path: path.read_bytes() for path in (node.directory / "nodes.conf", *node.directory.glob("appendonlydir/*"))
-    }
+    return node.read_files(pattern)
 
 
-def restore(files: dict[Path, bytes]) -> None:
-    for path, contents in files.items():
-        path.write_bytes(contents)
-
-
-def test_restart_does_not_undo_a_takeover_from_a_primary_with_later_epochs(processes: Processes) -> None:
+@in_virtual_time
+def test_restart_does_not_undo_a_takeover_from_a_primary_with_later_epochs(processes: SimulatedProcesses) -> None:
     old, new = start_nodes(processes, 2, "async")
     meet(old, new)
     replicate(new, old)
@@ -275,45 +271,50 @@ def test_restart_does_not_undo_a_takeover_from_a_primary_with_later_epochs(proce
     new.start()
     wait_until(lambda: not is_primary(old) and in_sync(old), "the old primary follows")
     assert new.call("GET", KEY) == b"2"
-    assert len([*old.directory.glob("set-aside-*")]) == 1
+    assert len(old.read_files("set-aside-*")) == 1
 
 
-def test_primary_from_before_it_met_its_replica_does_not_overwrite_it(processes: Processes) -> None:
+@in_virtual_time
+def test_primary_from_before_it_met_its_replica_does_not_overwrite_it(processes: SimulatedProcesses) -> None:
     primary, replica = start_nodes(processes, 2, "sync")
     files = back_up(primary)
     meet(primary, replica)
     replicate(replica, primary)
     increment(primary, replicas=1)
     primary.kill()
-    restore(files)
+    primary.write_files(files)
     primary.start()
     wait_until(lambda: "NOMASTERLINK" in replica.log(), "the primary has turned the replica away")
     assert "cluster of its own" in run_tool(replica, "check")
     primary.kill()
     replica.call("CONFIG", "SET", "cluster-allow-reads-when-down", "yes")
-    with Connection("127.0.0.1", replica.port) as link:
+    with replica.connect() as link:
         assert link.pipeline([("READONLY",), ("GET", KEY)])[1] == b"2"
 
 
 @pytest.mark.parametrize("mode", ["async", "sync"])
-def test_replica_with_the_nodes_conf_of_an_empty_primary_keeps_its_copy(processes: Processes, mode: str) -> None:
+@in_virtual_time
+def test_replica_with_the_nodes_conf_of_an_empty_primary_keeps_its_copy(
+    processes: SimulatedProcesses, mode: str
+) -> None:
     primary, replica, voter = start_nodes(processes, 3, mode)
     meet(primary, replica, voter)
-    path, files = replica.directory / "nodes.conf", back_up(replica)
+    files = back_up(replica, "nodes.conf")
     replicate(replica, primary)
     for number in (signal.SIGSTOP, signal.SIGKILL):
         primary.kill(number)
         replica.kill(number)
-    shutil.rmtree(primary.directory / "appendonlydir")
-    restore({path: files[path]})
+    primary.remove("appendonlydir")
+    replica.write_files(files)
     replica.start()
-    assert len([*replica.directory.glob("set-aside-*")]) == 1
+    assert len(replica.read_files("set-aside-*")) == 1
     primary.start()
     wait_until(lambda: not is_primary(primary) and is_serving(replica), "the replica has taken over")
     assert replica.call("GET", KEY) == b"1"
 
 
-def test_restored_primary_learns_its_final_position_from_a_voter(processes: Processes) -> None:
+@in_virtual_time
+def test_restored_primary_learns_its_final_position_from_a_voter(processes: SimulatedProcesses) -> None:
     primary, replica, voter = start_nodes(processes, 3, "sync")
     meet(primary, replica, voter)
     replicate(replica, primary)
@@ -321,7 +322,7 @@ def test_restored_primary_learns_its_final_position_from_a_voter(processes: Proc
     increment(primary, replicas=1)
     replica.kill(signal.SIGTERM)
     primary.kill(signal.SIGTERM)
-    restore(files)
+    primary.write_files(files)
     primary.start()
     wait_until(lambda: "nodes.conf is outdated" in primary.log(), "the voter has told it")
     replica.start()
@@ -330,14 +331,15 @@ def test_restored_primary_learns_its_final_position_from_a_voter(processes: Proc
 
 
 @pytest.mark.parametrize("is_last_copy", [False, True])
-def test_replica_of_a_drained_primary_saves_only_a_last_copy(processes: Processes, is_last_copy: bool) -> None:
+@in_virtual_time
+def test_replica_of_a_drained_primary_saves_only_a_last_copy(processes: SimulatedProcesses, is_last_copy: bool) -> None:
     primary, replica, target = nodes = start_nodes(processes, 3, "async")
     meet(*nodes)
     replicate(replica, primary)
     if is_last_copy:
         replica.kill()
         primary.kill()
-        shutil.rmtree(primary.directory / "appendonlydir")
+        primary.remove("appendonlydir")
         primary.start()
         wait_until(lambda: is_serving(primary), "the deadline has passed")
     for node in (primary, target) if is_last_copy else nodes:
@@ -348,17 +350,18 @@ def test_replica_of_a_drained_primary_saves_only_a_last_copy(processes: Processe
         replica.start()
     for node in (primary, replica):
         wait_until(lambda node=node: node.call("ROLE")[2:4] == [target.port, b"connected"], "it follows the target")
-    assert [len([*node.directory.glob("set-aside-*")]) for node in nodes] == [0, is_last_copy, 0]
+    assert [len(node.read_files("set-aside-*")) for node in nodes] == [0, is_last_copy, 0]
 
 
-def follow_remedy(node: ServerProcess, *options: str) -> None:
+def follow_remedy(node: ServerHandle, *options: str) -> None:
     """Run the command that `check` suggests for a shard without a leader."""
     if remedy := re.search("has no leader[^`]*`(.*?)`", run_tool(node, "check")):
         print(remedy[0], run_tool(node, *remedy[1].split(), *options))
 
 
 @pytest.mark.parametrize("mode", ["async", "sync"])
-def test_remedy_for_a_lost_shard_works_beside_a_witness(processes: Processes, mode: str) -> None:
+@in_virtual_time
+def test_remedy_for_a_lost_shard_works_beside_a_witness(processes: SimulatedProcesses, mode: str) -> None:
     primary, lost = start_nodes(processes, 2, mode)
     meet(primary, lost, processes.node(cluster_enabled="yes", cluster_witness="yes", cluster_node_timeout="500"))
     run_tool(primary, "reshard", "--from", str(primary.port), "--to", str(lost.port), "--slots", "100", "--yes")
@@ -368,13 +371,14 @@ def test_remedy_for_a_lost_shard_works_beside_a_witness(processes: Processes, mo
     increment(primary)
 
 
-def test_tools_keep_the_imported_keys_of_a_shard_without_slots(processes: Processes) -> None:
+@in_virtual_time
+def test_tools_keep_the_imported_keys_of_a_shard_without_slots(processes: SimulatedProcesses) -> None:
     source, target, replica = nodes = start_nodes(processes, 3, "async")
     meet(*nodes)
     target.call("CLUSTER", "SETSLOT", key_slot(KEY.encode()), "IMPORTING", node_id(source))
     source.call("CLUSTER", "SETSLOT", key_slot(KEY.encode()), "MIGRATING", node_id(target))
     wait_until(lambda: is_serving(source) and is_serving(target), "both serve")
-    source.call("MIGRATE", "127.0.0.1", target.port, KEY, 0, 10_000)
+    source.call("MIGRATE", target.host, target.port, KEY, 0, 10_000)
     replicate(replica, target)
     replica.kill()
     target.kill()

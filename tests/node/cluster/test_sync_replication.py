@@ -1,8 +1,7 @@
-"""`cluster-durability sync` on real processes: nothing uncommitted is visible, and nothing acknowledged is lost."""
+"""`cluster-durability sync`: nothing uncommitted is visible, and nothing acknowledged is lost."""
 
 from __future__ import annotations
 
-import shutil
 import signal
 import socket
 from collections.abc import Iterator
@@ -13,10 +12,10 @@ from select import select
 import pytest
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.protocol.resp import encode_commands
-from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
-from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, is_primary, wait_until
+from tests.support.processes import START_TIMEOUT_S, Processes, ServerHandle, is_primary, wait_until
+from tests.support.simulated_processes import SimulatedProcesses, in_virtual_time
 
 pytestmark = pytest.mark.system
 
@@ -25,22 +24,24 @@ QUIET_S = 0.2
 """How long a socket must stay silent for its reply to count as held."""
 
 
-def state(node: ServerProcess) -> str:
+def state(node: ServerHandle) -> str:
     return node.info("cluster").get("cluster_sync_state", "")
 
 
-def replica_count(node: ServerProcess) -> str:
+def replica_count(node: ServerHandle) -> str:
     return node.info("cluster")["cluster_sync_replicas"]
 
 
-def node_id(node: ServerProcess) -> bytes:
+def node_id(node: ServerHandle) -> bytes:
     return bytes(node.call("CLUSTER", "MYID"))
 
 
 class Shard:
     """A primary with all slots, its replicas, and enough empty nodes for a majority to survive the faults."""
 
-    def __init__(self, processes: Processes, replicas: int = 1, spares: int = 1, **options: str) -> None:
+    def __init__(
+        self, processes: Processes | SimulatedProcesses, replicas: int = 1, spares: int = 1, **options: str
+    ) -> None:
         options = {"cluster_durability": "sync", "repl_diskless_sync_delay": "0", **options}
         self.nodes = [
             processes.node(cluster_enabled="yes", enable_debug_command="yes", **options)
@@ -56,18 +57,18 @@ class Shard:
             node.call("CLUSTER", "SET-CONFIG-EPOCH", epoch)
         self.primary.call("CLUSTER", "ADDSLOTSRANGE", 0, SLOT_COUNT - 1)
         for node in self.nodes[1:]:
-            node.call("CLUSTER", "MEET", "127.0.0.1", self.primary.port)
+            node.call("CLUSTER", "MEET", self.primary.host, self.primary.port)
         wait_until(lambda: all(map(self._knows_all, self.nodes)), "all have joined")
         for node in self.replicas:
             node.call("CLUSTER", "REPLICATE", node_id(self.primary))
         if options["cluster_durability"] == "sync":
             self.wait_until_in_sync()
 
-    def _knows_all(self, node: ServerProcess) -> bool:
+    def _knows_all(self, node: ServerHandle) -> bool:
         members = node.call("CLUSTER", "NODES")
         return members.count(b"\n") == len(self.nodes) and b"learner" not in members
 
-    def wait_until_in_sync(self) -> ServerProcess:
+    def wait_until_in_sync(self) -> ServerHandle:
         """Wait until all replicas are in the in-sync set, and return the leader."""
         members = [self.primary, *self.replicas]
         expected = ["in_sync"] * len(self.replicas) + ["leader"]
@@ -84,7 +85,7 @@ class Shard:
 
 
 @contextmanager
-def frozen(node: ServerProcess) -> Iterator[None]:
+def frozen(node: ServerHandle) -> Iterator[None]:
     node.kill(signal.SIGSTOP)
     try:
         yield
@@ -92,7 +93,7 @@ def frozen(node: ServerProcess) -> Iterator[None]:
         node.kill(signal.SIGCONT)
 
 
-def connect(stack: ExitStack, node: ServerProcess, *commands: str) -> socket.socket:
+def connect(stack: ExitStack, node: ServerHandle, *commands: str) -> socket.socket:
     sock = stack.enter_context(socket.create_connection(("127.0.0.1", node.port), START_TIMEOUT_S))
     send(sock, *commands)
     return sock
@@ -111,10 +112,10 @@ def receive_until(sock: socket.socket, end: bytes) -> bytes:
     return data
 
 
-def increment_until_failure(node: ServerProcess) -> int:
+def increment_until_failure(node: ServerHandle) -> int:
     """Return the last acknowledged value."""
     value = 0
-    with suppress(ClientError), Connection("127.0.0.1", node.port) as link:
+    with suppress(ClientError), node.connect() as link:
         while True:
             value = link.call("INCR", KEY, timeout_ms=START_TIMEOUT_S * 1000)
     return value
@@ -198,7 +199,7 @@ def test_busy_script_can_be_killed(processes: Processes) -> None:
         script = pool.submit(shard.primary.call, "EVAL", "while true do end", 0)
 
         def is_busy() -> bool:
-            with suppress(ClientError), Connection("127.0.0.1", shard.primary.port) as link:
+            with suppress(ClientError), shard.primary.connect() as link:
                 return b"BUSY" in str(link.pipeline([("GET", "k")], QUIET_S * 1000)[0]).encode()
             return False
 
@@ -247,7 +248,8 @@ def test_every_acknowledged_write_survives(processes: Processes, replicas: int, 
     assert int(shard.wait_until_in_sync().call("GET", KEY)) - acknowledged in ((0,) if fault == "failover" else (0, 1))
 
 
-def test_replica_that_fell_out_of_sync_is_not_promoted(processes: Processes) -> None:
+@in_virtual_time
+def test_replica_that_fell_out_of_sync_is_not_promoted(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, spares=3, cluster_node_timeout="1000", appendonly="yes")
     with frozen(shard.replica):
         assert shard.primary.call("INCR", KEY) == 1
@@ -261,7 +263,8 @@ def test_replica_that_fell_out_of_sync_is_not_promoted(processes: Processes) -> 
     assert shard.wait_until_in_sync().call("GET", KEY) == b"1"
 
 
-def test_override_promotes_a_replica_that_is_out_of_sync(processes: Processes) -> None:
+@in_virtual_time
+def test_override_promotes_a_replica_that_is_out_of_sync(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, spares=3, cluster_node_timeout="1000")
     with frozen(shard.replica):
         shard.primary.call("INCR", KEY)
@@ -274,7 +277,10 @@ def test_override_promotes_a_replica_that_is_out_of_sync(processes: Processes) -
 
 @pytest.mark.parametrize("emptied", ["primary", "replica"])
 @pytest.mark.parametrize("preamble", ["yes", "no"])
-def test_one_surviving_disk_is_enough_after_all_have_crashed(processes: Processes, emptied: str, preamble: str) -> None:
+@in_virtual_time
+def test_one_surviving_disk_is_enough_after_all_have_crashed(
+    processes: SimulatedProcesses, emptied: str, preamble: str
+) -> None:
     shard = Shard(processes, appendonly="yes", appendfsync="always", aof_use_rdb_preamble=preamble)
     for expected in range(1, 21):
         assert shard.primary.call("INCR", KEY) == expected
@@ -283,8 +289,7 @@ def test_one_surviving_disk_is_enough_after_all_have_crashed(processes: Processe
     for node in shard.nodes:
         node.kill()
     victim = getattr(shard, emptied)
-    for path in (victim.directory / "appendonlydir").iterdir():
-        path.unlink()
+    victim.remove(*victim.read_files("appendonlydir/*"))
     for node in (victim, *shard.spares):
         node.start()
     with pytest.raises(ResponseError, match=r"CLUSTERDOWN|MOVED"):
@@ -338,9 +343,9 @@ def test_slots_migrate_in_both_directions_without_disconnecting_a_writer(process
     shard = Shard(processes)
     nodes = shard.primary, shard.spares[0]
 
-    def move_under_writes(key: str, source: ServerProcess, target: ServerProcess) -> None:
+    def move_under_writes(key: str, source: ServerHandle, target: ServerHandle) -> None:
         slot = key_slot(key.encode())
-        with Connection("127.0.0.1", source.port) as link, pytest.raises(ResponseError, match="MOVED"):
+        with source.connect() as link, pytest.raises(ResponseError, match="MOVED"):
             for _ in range(10_000):
                 with suppress(ResponseError):  # It is rejected while it runs, and can fail during another handoff.
                     link.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", node_id(target))
@@ -358,23 +363,26 @@ def test_slots_migrate_in_both_directions_without_disconnecting_a_writer(process
 
 @pytest.mark.parametrize("mode", ["sync", "async"])
 @pytest.mark.parametrize("missed", ["promotion", "claim", "shard"])
-def test_node_with_an_outdated_directory_yields_to_its_replica(processes: Processes, mode: str, missed: str) -> None:
+@in_virtual_time
+def test_node_with_an_outdated_directory_yields_to_its_replica(
+    processes: SimulatedProcesses, mode: str, missed: str
+) -> None:
     shard = Shard(processes, cluster_durability=mode, appendonly="yes", appendfsync="always", key_load_delay="1000")
     spare, slot = shard.spares[0], key_slot(KEY.encode())
     stale, complete = (shard.primary, shard.replica) if missed == "claim" else (shard.replica, shard.primary)
 
-    def increment_on(node: ServerProcess) -> bool:
-        with suppress(ResponseError), Connection("127.0.0.1", node.port) as link:
+    def increment_on(node: ServerHandle) -> bool:
+        with suppress(ResponseError), node.connect() as link:
             link.call("INCR", KEY)
             return node is spare or bool(link.call("WAIT", 1, 1000))
         return False
 
-    def follow(primary: ServerProcess) -> None:
+    def follow(primary: ServerHandle) -> None:
         stale.call("CLUSTER", "REPLICATE", node_id(primary))
         wait_until(lambda: stale.info("replication")["master_link_status"] == "up", "it is in sync")
         wait_until(lambda: state(stale) in ("", "in_sync"), "it is in the set")
 
-    def has_rewritten(node: ServerProcess) -> bool:
+    def has_rewritten(node: ServerHandle) -> bool:
         return node.info("persistence")["aof_rewrite_in_progress"] == "0"
 
     wait_until(lambda: shard.replica.info("replication")["master_link_status"] == "up", "the replica is in sync")
@@ -388,7 +396,7 @@ def test_node_with_an_outdated_directory_yields_to_its_replica(processes: Proces
         spare.call("FUNCTION", "LOAD", "#!lua name=big\nredis.register_function('f', function() end)" + " " * 100_000)
         wait_until(lambda: stale.call("FUNCTION", "LIST"), "the write is replicated")
     wait_until(lambda: has_rewritten(shard.replica), "the replica's AOF is complete")
-    backup = shutil.copytree(stale.directory, stale.directory.with_name("backup"))
+    backup = stale.read_files()
     if missed == "shard":
         follow(complete)
     if missed == "claim":
@@ -404,15 +412,16 @@ def test_node_with_an_outdated_directory_yields_to_its_replica(processes: Proces
     for number in (signal.SIGSTOP, signal.SIGKILL):
         for node in shard.nodes:
             node.kill(number)
-    shutil.rmtree(stale.directory)
-    backup.rename(stale.directory)
+    stale.remove(*stale.read_files())
+    stale.write_files(backup)
     for node in shard.nodes:
         node.start()
     wait_until(lambda: is_primary(complete) and b"state:ok" in complete.call("CLUSTER", "INFO"), "it has taken over")
     assert complete.call("GET", KEY) == value
 
 
-def test_forget_keeps_the_guarantee(processes: Processes) -> None:
+@in_virtual_time
+def test_forget_keeps_the_guarantee(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, spares=2)
     with pytest.raises(ResponseError, match="only copy"):
         shard.spares[0].call("CLUSTER", "FORGET", node_id(shard.primary))
@@ -421,7 +430,8 @@ def test_forget_keeps_the_guarantee(processes: Processes) -> None:
     assert shard.primary.call("INCR", KEY) == 1
 
 
-def test_replica_can_be_forgotten_after_a_failover(processes: Processes) -> None:
+@in_virtual_time
+def test_replica_can_be_forgotten_after_a_failover(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, replicas=2)
     promoted, removed = shard.replicas
     promoted.call("CLUSTER", "FAILOVER")
@@ -429,7 +439,8 @@ def test_replica_can_be_forgotten_after_a_failover(processes: Processes) -> None
     assert shard.wait_until_in_sync().call("CLUSTER", "FORGET", node_id(removed)) == b"OK"
 
 
-def test_restarted_leader_can_forget_a_replica(processes: Processes) -> None:
+@in_virtual_time
+def test_restarted_leader_can_forget_a_replica(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, spares=2, appendonly="yes", appendfsync="always", cluster_replica_no_failover="yes")
     shard.primary.kill()
     shard.primary.start()
@@ -444,7 +455,8 @@ def test_full_sync_tells_the_replica_which_slots_the_snapshot_covers(processes: 
         wait_until(lambda: b" 1-16383" in shard.replica.call("CLUSTER", "NODES"), "the replica knows the new slots")
 
 
-def test_write_that_missed_every_replica_cannot_be_read(processes: Processes) -> None:
+@in_virtual_time
+def test_write_that_missed_every_replica_cannot_be_read(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, min_sync_replicas="1", cluster_node_timeout="1000")
     shard.primary.call("SET", "k", "old")
     with frozen(shard.replica):
@@ -460,7 +472,7 @@ def test_admin_commands_do_not_bypass_the_commit(processes: Processes) -> None:
     shard = Shard(processes, cluster_node_timeout="30000", replica_read_only="no")
     with pytest.raises(ResponseError, match="READONLY"):
         shard.replica.call("FLUSHALL")
-    for command in ("CLUSTER DELSLOTS 1", f"MIGRATE 127.0.0.1 {shard.replica.port} k 0 1000 COPY"):
+    for command in ("CLUSTER DELSLOTS 1", f"MIGRATE {shard.replica.host} {shard.replica.port} k 0 1000 COPY"):
         with pytest.raises(ResponseError, match="cluster-allow-data-loss"):
             shard.primary.call(*command.split())
     with ExitStack() as stack, frozen(shard.replica):
@@ -470,7 +482,8 @@ def test_admin_commands_do_not_bypass_the_commit(processes: Processes) -> None:
         assert writer.recv(100) == b""
 
 
-def test_isolated_primary_reveals_neither_keys_nor_functions(processes: Processes) -> None:
+@in_virtual_time
+def test_isolated_primary_reveals_neither_keys_nor_functions(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, cluster_node_timeout="1000")
     code = "#!lua name=l\nredis.register_function{function_name='f', callback=function() end, flags={'no-writes'}}"
     shard.primary.call("FUNCTION", "LOAD", code)
@@ -488,20 +501,24 @@ def test_replica_that_fails_to_apply_a_write_copies_its_primary_again(processes:
     wait_until(lambda: shard.replica.info("replication")["master_link_status"] == "up", "the replica is in sync")
     shard.primary.call("DEBUG", "REPLICATE", "LPUSH", KEY, "only on the replica")
     assert shard.primary.call("INCR", KEY) == 1
-    with Connection("127.0.0.1", shard.replica.port) as link:
+    with shard.replica.connect() as link:
         wait_until(lambda: link.pipeline([("READONLY",), ("GET", KEY)])[1] == b"1", "the replica has the write")
 
 
-def test_mode_that_was_set_on_a_lone_node_does_not_switch_the_cluster_that_it_joins(processes: Processes) -> None:
+@in_virtual_time
+def test_mode_that_was_set_on_a_lone_node_does_not_switch_the_cluster_that_it_joins(
+    processes: SimulatedProcesses,
+) -> None:
     shard, newcomer = Shard(processes), processes.node(cluster_enabled="yes")
     for mode in ("sync", "async"):
         newcomer.call("CONFIG", "SET", "cluster-durability", mode)
-    shard.primary.call("CLUSTER", "MEET", "127.0.0.1", newcomer.port)
+    shard.primary.call("CLUSTER", "MEET", newcomer.host, newcomer.port)
     wait_until(lambda: newcomer.info("cluster")["cluster_durability"] == "sync", "the new node has switched")
     assert state(shard.primary) == "leader"
 
 
-def test_replica_of_a_shard_without_a_leader_is_not_reset(processes: Processes) -> None:
+@in_virtual_time
+def test_replica_of_a_shard_without_a_leader_is_not_reset(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, cluster_replica_no_failover="yes")
     shard.primary.call("SET", KEY, 1)
     shard.primary.kill()

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.client.transport.connection import Connection
 
 from tests.support.processes import in_sync, wait_until
+from tests.support.simulated_processes import SimulatedProcesses, in_virtual_time
 
 pytestmark = pytest.mark.system
 
@@ -26,11 +26,11 @@ VALUE = "v" * 1000
 
 
 def follow(replica: Any, primary: Any) -> None:
-    replica.call("REPLICAOF", "127.0.0.1", primary.port)
+    replica.call("REPLICAOF", primary.host, primary.port)
 
 
 def fill(server: Any, keys: int = KEYS, value: str = VALUE, prefix: str = "key") -> None:
-    with Connection("127.0.0.1", server.port) as link:
+    with server.connect() as link:
         link.pipeline([("SET", f"{prefix}:{number}", value) for number in range(keys)])
 
 
@@ -44,7 +44,7 @@ class Relay:
     def __init__(self, port: int) -> None:
         self._target = port
         self._listener = socket.create_server(("127.0.0.1", 0))
-        self.port = self._listener.getsockname()[1]
+        self.host, self.port = self._listener.getsockname()
         self.cut_after: int | None = None
         self.garble_at: int | None = None
         self.passed = 0
@@ -152,7 +152,7 @@ def test_transaction_stays_atomic_when_stream_is_cut(processes: Processes, relay
     wait_until(lambda: in_sync(primary, replica), "the replica is in sync")
     relay.cut_after = relay.passed + 2000
     transaction = [("MULTI",), *[("INCR", f"n{number}") for number in range(200)], ("EXEC",)]
-    with Connection("127.0.0.1", primary.port) as link:
+    with primary.connect() as link:
         link.pipeline(transaction)
     wait_until(lambda: replica.info("replication")["master_link_status"] == "down", "the link is cut")
     assert replica.call("DBSIZE") == 0
@@ -177,7 +177,8 @@ def test_replica_over_output_buffer_limit_is_dropped_and_resyncs(processes: Proc
     assert primary.info("stats")["sync_full"] == "2"
 
 
-def test_frozen_replica_resumes_from_backlog(processes: Processes) -> None:
+@in_virtual_time
+def test_frozen_replica_resumes_from_backlog(processes: SimulatedProcesses) -> None:
     primary = processes.node(**FAST, repl_timeout="2", repl_ping_replica_period="1", repl_backlog_size="10mb")
     replica = processes.node(**FAST)
     follow(replica, primary)
@@ -192,7 +193,8 @@ def test_frozen_replica_resumes_from_backlog(processes: Processes) -> None:
     assert primary.info("stats")["sync_full"] == "1"
 
 
-def test_replica_times_out_frozen_primary_and_resumes_without_full_sync(processes: Processes) -> None:
+@in_virtual_time
+def test_replica_times_out_frozen_primary_and_resumes_without_full_sync(processes: SimulatedProcesses) -> None:
     primary = processes.node(**FAST, repl_ping_replica_period="1")
     replica = processes.node(**FAST, repl_timeout="2")
     fill(primary)
@@ -251,7 +253,7 @@ def test_replica_recovers_when_flushall_kills_snapshot_child(processes: Processe
 
 def test_restarted_replica_and_primary_resume_with_partial_sync(processes: Processes) -> None:
     primary = processes.node(**FAST, save="3600 1")
-    replica = processes.node(**FAST, save="3600 1", replicaof=f"127.0.0.1 {primary.port}")
+    replica = processes.node(**FAST, save="3600 1", replicaof=f"{primary.host} {primary.port}")
     wait_until(lambda: in_sync(primary, replica), "the replica is in sync")
     fill(primary)
     for restarted, other in ((replica, primary), (primary, replica)):
@@ -279,7 +281,7 @@ def test_client_kill_type_closes_replication_link_from_either_side(processes: Pr
     follow(replica, primary)
     wait_until(lambda: in_sync(primary, replica), "the replica is in sync")
     for count, (server, kind) in enumerate(((primary, "replica"), (replica, "master")), 1):
-        assert f"addr=127.0.0.1:{primary.port}" in replica.call("CLIENT", "LIST", "TYPE", "master").decode()
+        assert f"addr={primary.host}:{primary.port}" in replica.call("CLIENT", "LIST", "TYPE", "master").decode()
         assert server.call("CLIENT", "KILL", "TYPE", kind) == 1
         primary.call("INCR", "n")
         wait_until(lambda n=count: primary.info("stats")["sync_partial_ok"] == str(n), "it went on")

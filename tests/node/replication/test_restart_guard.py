@@ -6,9 +6,11 @@ import signal
 
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.client.transport.connection import Connection
 
-from tests.support.processes import Processes, in_sync, wait_until
+from tests.support.processes import in_sync, wait_until
+from tests.support.simulated_processes import SimulatedProcesses, in_virtual_time
+
+pytestmark = pytest.mark.exhaustive
 
 OPTIONS = {"repl_diskless_sync_delay": "0", "enable_debug_command": "yes", "repl_ping_replica_period": "600"}
 
@@ -17,17 +19,18 @@ OPTIONS = {"repl_diskless_sync_delay": "0", "enable_debug_command": "yes", "repl
     ("channel", "saved", "is_behind"),
     [("__sentinel__:hello", "first", True), ("__sentinel__:hello", "second", False), ("other", None, False)],
 )
+@in_virtual_time
 def test_restarted_primary_yields_only_to_a_monitored_replica_with_more(
-    processes: Processes, channel: str, saved: str | None, is_behind: bool
+    processes: SimulatedProcesses, channel: str, saved: str | None, is_behind: bool
 ) -> None:
     primary = processes.node(**OPTIONS)
-    replica = processes.node(replicaof=f"127.0.0.1 {primary.port}", **OPTIONS)
+    replica = processes.node(replicaof=f"{primary.host} {primary.port}", **OPTIONS)
     for key in ("synced", "first", "second"):
         primary.call("SET", key, 1)
         wait_until(lambda: in_sync(primary, replica), "the write is replicated")
         if key == saved:
             primary.call("SAVE")
-    with Connection("127.0.0.1", replica.port) as sentinel:
+    with replica.connect() as sentinel:
         sentinel.call("SUBSCRIBE", channel)
         replica.kill(signal.SIGSTOP)
         primary.kill()
@@ -45,16 +48,17 @@ def test_restarted_primary_yields_only_to_a_monitored_replica_with_more(
 
 
 @pytest.mark.parametrize(("client_name", "state"), [("sentinel-1-cmd", "ahead"), ("operator", "online")])
+@in_virtual_time
 def test_empty_primary_yields_to_a_new_replica_only_if_a_sentinel_sent_it(
-    processes: Processes, client_name: str, state: str
+    processes: SimulatedProcesses, client_name: str, state: str
 ) -> None:
     primary, source = processes.node(**OPTIONS), processes.node(**OPTIONS)
-    replica = processes.node(replicaof=f"127.0.0.1 {source.port}", **OPTIONS)
+    replica = processes.node(replicaof=f"{source.host} {source.port}", **OPTIONS)
     for key in ("synced", "streamed"):
         source.call("SET", key, 1)
         wait_until(lambda: in_sync(source, replica), "the write is replicated")
-    with Connection("127.0.0.1", replica.port) as hellos, Connection("127.0.0.1", replica.port) as commands:
+    with replica.connect() as hellos, replica.connect() as commands:
         hellos.call("SUBSCRIBE", "__sentinel__:hello")
         commands.call("CLIENT", "SETNAME", client_name)
-        commands.call("SLAVEOF", "127.0.0.1", primary.port)
+        commands.call("SLAVEOF", primary.host, primary.port)
         wait_until(lambda: f"state={state}" in primary.info("replication").get("slave0", ""), "the replica is listed")

@@ -26,12 +26,12 @@ class ElectionAudit:
 
     def __init__(self, world: World) -> None:
         self._fail = world.timeline.fail
-        self._nodes = {node.machine.ip: node for node in world.data_nodes}
+        self._nodes = world.nodes
         self._votes: dict[tuple[str, int], Address] = {}
         self._writers: dict[tuple[str, tuple[int, int]], Node] = {}
 
     def on_datagram(self, source: Address, target: Address, data: bytes) -> None:
-        node = self._nodes[source[0]]
+        node = next(each for each in self._nodes if each.machine.ip == source[0])
         if node.is_ready:
             self._check_writer(node)
             if data[_KIND_OFFSET] == Kind.AUTH_ACK:

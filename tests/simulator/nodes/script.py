@@ -41,8 +41,9 @@ def build_world(
 
 def run_script(world: World, script: Callable[[], None]) -> None:
     def main() -> None:
-        world.deploy()
-        settle(world)
+        if world.nodes:
+            world.deploy()
+            settle(world)
         world.timeline.note("", "[the script starts]")
         script()
         world.scheduler.sleep(0)  # Raise a violation that has just been found.

@@ -45,6 +45,7 @@ class Node:
     Attributes:
         server: The latest one, even after its process has ended. None while it is being built.
         may_exit: Whether a fault excuses an exit with an error.
+        is_supervised: Whether it starts again after it has exited by itself.
     """
 
     process: Process
@@ -55,8 +56,9 @@ class Node:
         self.address = Address(self.machine.ip, 7000 + len(world.nodes))
         self.server: Server | None = None
         self.is_running = self.is_ready = self.may_exit = False
+        self.is_supervised = True
         self._world = world
-        self._arguments = arguments
+        self.arguments = [*arguments]
         world.nodes.append(self)
 
     def __repr__(self) -> str:
@@ -98,7 +100,7 @@ class Node:
     def _main(self) -> None:
         process, config = self.process, Config()
         try:
-            config.load_args([CONFIG_FILE, *self._arguments])
+            config.load_args([CONFIG_FILE, *self.arguments])
             self.server = server = create_server(config)
             if isinstance(server, SentinelServer):
                 for name, duration_ms in self._world.settings.sentinel.timing.items():
@@ -119,7 +121,7 @@ class Node:
         for hook in world.on_exit:
             hook(self, status)
         self.is_running = self.is_ready = False
-        if status >= 0:
+        if status >= 0 and self.is_supervised:
             world.scheduler.call_later(RESTART_DELAY_S, lambda: self.start() if self.process is process else None)
 
     def call(self, *args: Any, timeout_ms: float | None = None) -> Any:
