@@ -154,7 +154,7 @@ class Replication:
 
     def history(self) -> bytes:
         """Return the replication ID for the AOF, or b"" if no partial sync could make use of it."""
-        if not (self._config.cluster_enabled or self.link is not None or self.primary.links):
+        if not (self._config.cluster_enabled or self.link is not None or self.primary.backlog is not None):
             return b""
         return self.identity.replid.encode()
 

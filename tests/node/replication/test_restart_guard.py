@@ -62,3 +62,25 @@ def test_empty_primary_yields_to_a_new_replica_only_if_a_sentinel_sent_it(
         commands.call("CLIENT", "SETNAME", client_name)
         commands.call("SLAVEOF", primary.host, primary.port)
         wait_until(lambda: f"state={state}" in primary.info("replication").get("slave0", ""), "the replica is listed")
+
+
+@in_virtual_time
+def test_aof_keeps_its_offset_while_no_replica_is_connected(processes: SimulatedProcesses) -> None:
+    primary = processes.node(appendonly="yes", **OPTIONS)
+    replica = processes.node(replicaof=f"{primary.host} {primary.port}", **OPTIONS)
+    for key in ("synced", "streamed"):
+        primary.call("SET", key, 1)
+        wait_until(lambda: in_sync(primary, replica), "the write is replicated")
+    primary.kill(signal.SIGTERM)  # It closes the link before the AOF.
+    old_files = primary.read_files()
+    primary.start()
+    primary.call("SET", "latest", 1)
+    wait_until(lambda: in_sync(primary, replica), "the write is replicated")
+    full_syncs = primary.info("stats")["sync_full"]
+    with replica.connect() as sentinel:
+        sentinel.call("SUBSCRIBE", "__sentinel__:hello")
+        primary.kill()
+        primary.write_files(old_files)
+        primary.start()
+        wait_until(lambda: "with less data" in primary.log() or in_sync(primary, replica), "the replica reconnects")
+    assert (replica.call("GET", "latest"), full_syncs) == (b"1", "0")
