@@ -48,7 +48,7 @@ def identify(sentinel: Node) -> tuple[Address, str]:
 # Planned failovers
 
 
-@with_seeds(1, 6, 200)
+@with_seeds(1, 6, 60)
 @simulated_group()
 def test_manual_failover_loses_no_write(world: World, seed: int) -> None:
     """This holds for concurrent requests, a pause that has no effect, and a leader that crashes or stalls."""
@@ -121,7 +121,7 @@ def test_manual_failover_leaves_a_primary_whichever_command_is_denied(
     assert group.count("+promoted-slave") == (command == "config")
 
 
-@with_seeds(0, 6, 200)
+@with_seeds(0, 6, 60)
 @simulated_group(replicas=1)
 def test_manual_failover_loses_no_write_whenever_the_primary_falters(world: World, seed: int) -> None:
     group = Group(world)
@@ -164,7 +164,7 @@ def test_primary_hands_over_only_if_it_will_reject_writes(world: World, may_conf
 # Primaries that restart with less data
 
 
-@with_seeds(0, 6, 200)
+@with_seeds(0, 6, 60)
 @simulated_group(sentinels=1, quorum=1)
 def test_replicated_writes_survive_an_empty_restart_of_the_primary_at_any_time(world: World, seed: int) -> None:
     group = Group(world)

@@ -52,7 +52,29 @@ def _has_replicas(settings: Settings) -> bool:
     return settings.replicas > 0
 
 
+def _has_sentinels(settings: Settings) -> bool:
+    return settings.topology == "sentinel"
+
+
 BUGS = {
+    # Sentinel
+    "sentinel-votes-twice": Bug(
+        "sentinel.core.election:Election.consider",
+        "> max(",
+        ">= max(",
+        _has_sentinels,
+        "interrupted-failover slow-disk",
+    ),
+    "sentinel-forgets-its-vote": Bug(
+        "sentinel.core.conf:_dump_group", "monitor.election.vote.epoch", "0", _has_sentinels, "interrupted-failover"
+    ),
+    "sentinel-needs-no-majority": Bug(
+        "sentinel.core.election:Election.winner",
+        "self.votes_needed",
+        "1",
+        _has_sentinels,
+        "interrupted-failover slow-disk",
+    ),
     # Files
     "skipped-fsync": Bug(
         "persistence.aof.writer:AofWriter.begin_sync", "partial(HOST.sync_data, self._fd)", "int", _syncs_alone
