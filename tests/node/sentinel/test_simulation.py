@@ -236,7 +236,6 @@ def test_higher_offset_in_an_abandoned_history_does_not_win(world: World, is_dem
     group.sleep(2)
     assert former.data.replication.offset > primary.data.replication.offset
     group.restart(primary)
-    world.network.cuts.clear()
     assert group.wait_until_stable() not in (former, primary)
 
 
