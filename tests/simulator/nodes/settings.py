@@ -140,9 +140,9 @@ class Settings:
         limits = {name: value for name, value in _SMALL_LIMITS.items() if rng.random() < 0.4}
         limits["persistence.snapshots.BGSAVE_RETRY_DELAY_MS"] = TIMEOUT_MS
         limits["persistence.aof.rewrite.FIRST_REWRITE_RETRY_MS"] = TIMEOUT_MS
-        modes = is_sync, persistence, rng.random() < 0.5, password
+        chosen = is_sync, persistence, rng.random() < 0.5, password
         voters = (rng.choice([3, 3, 3, 4, 5]), rng.randint(1, 3)) if topology == "sentinel" else (0, 0)
-        return cls(topology, shards, replicas, *modes, directives, limits, SentinelSettings(*voters))
+        return cls(topology, shards, replicas, *chosen, directives, limits, SentinelSettings(*voters))
 
     @property
     def is_cluster(self) -> bool:
