@@ -53,6 +53,7 @@ class PrimarySide:
         "backlog",
         "full_sync",
         "full_syncs",
+        "has_had_replicas",
         "identity",
         "links",
         "partial_syncs",
@@ -73,6 +74,7 @@ class PrimarySide:
         """The replicas that have sent PSYNC or SYNC, oldest first."""
         self._all_links: dict[Client, ReplicaLink] = {}
         """Unlike `links`, this includes the clients that have not asked for the stream yet."""
+        self.has_had_replicas = False
         self.full_sync: FullSync | None = None
         self.full_syncs = dict.fromkeys(FULL_SYNC_REASONS, 0)
         self.partial_syncs = 0
@@ -227,7 +229,7 @@ class PrimarySide:
 
     def _enter(self, link: ReplicaLink) -> None:
         link.enter(no_delay=not self._config.repl_disable_tcp_nodelay)
-        self.links[link.client] = link
+        self.links[link.client], self.has_had_replicas = link, True
         self.update_admission_check()
 
     def _attach(self, link: ReplicaLink, sync: FullSync) -> None:

@@ -154,9 +154,8 @@ class Replication:
 
     def history(self) -> bytes:
         """Return the replication ID for the AOF, or b"" if no partial sync could make use of it."""
-        if not (self._config.cluster_enabled or self.link is not None or self.primary.backlog is not None):
-            return b""
-        return self.identity.replid.encode()
+        is_shared = self.link is not None or self.primary.has_had_replicas or self.identity.second_offset > 0
+        return self.identity.replid.encode() if self._config.cluster_enabled or is_shared else b""
 
     def set_synchronous(self, is_synchronous: bool, incarnation: int) -> None:
         """Switch the durability mode. A replica reconnects if the incarnation that it has announced has changed."""
