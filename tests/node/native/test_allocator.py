@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from pyredis_cluster.node.host.allocated import allocator_stats
-from pyredis_cluster.node.host.memory import resident_bytes
+from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.server import data_node as server  # noqa: F401 - binds the C extension
 from pyredis_cluster.node.storage.expiry_index import ExpiryIndex
@@ -65,13 +65,13 @@ def random_blocks_keep_their_content_and_are_counted() -> None:
 
 def free_pages_are_purged_before_the_process_grows() -> None:
     small = [b"x" * (100_000 + number) for number in range(1000)]
-    full = resident_bytes()
+    full = HOST.resident_bytes()
     del small[::2]
     large = [b"x" * (MB + number) for number in range(48)]
-    assert resident_bytes() < full + 10 * MB
+    assert HOST.resident_bytes() < full + 10 * MB
     del small, large
     native.purge(allocator_stats().dirty_bytes)
-    assert resident_bytes() < full - 90 * MB
+    assert HOST.resident_bytes() < full - 90 * MB
 
 
 def _strings(number: int, count: int, size: int = 200) -> list[bytes]:

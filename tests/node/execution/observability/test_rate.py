@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from pyredis_cluster.node.execution.observability.sampler import SAMPLES, Rate
-from pyredis_cluster.node.host.memory import human_bytes, resident_bytes, used_bytes
+from pyredis_cluster.node.host.memory import human_bytes
+from pyredis_cluster.node.host.system import HOST
 
 
 def test_a_steady_counter_has_a_steady_rate() -> None:
@@ -38,4 +39,4 @@ def test_human_bytes_formats_sizes() -> None:
 
 
 def test_used_memory_does_not_exceed_resident_memory() -> None:
-    assert 0 < used_bytes() <= resident_bytes()
+    assert 0 < HOST.private_bytes() <= HOST.resident_bytes()
