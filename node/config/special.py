@@ -33,6 +33,12 @@ _SIGNED = re.compile(r"\s*[+-]?[0-9]+")
 _BUFFER_CLASSES = {"normal": "normal", "slave": "replica", "replica": "replica", "pubsub": "pubsub"}
 
 
+def check_address(host: str) -> None:
+    """Raise ConfigError for characters that no IP address or hostname has, and that sockets or INFO cannot take."""
+    if not (host.isascii() and host.isprintable()):
+        raise ConfigError("An address may only contain printable ASCII characters")
+
+
 class Dir(Directive):
     """`dir path`. As in Redis, setting it changes the process's working directory."""
 
@@ -44,6 +50,8 @@ class Dir(Directive):
             HOST.chdir(value)
         except OSError as error:
             raise ConfigError(os.strerror(error.errno or 0)) from None
+        except ValueError as error:  # a null byte
+            raise ConfigError(str(error)) from None
         return HOST.getcwd()
 
     def text(self, value: Any) -> str:
@@ -62,7 +70,7 @@ class Collation(Directive):
     def effect(self, value: Any) -> str:
         try:
             locale.setlocale(locale.LC_COLLATE, value)
-        except locale.Error:
+        except (locale.Error, ValueError):
             if value:  # many containers set a locale that is not installed
                 raise ConfigError("Invalid locale name") from None
         return str(value)
@@ -166,6 +174,7 @@ class Bind(Directive):
     def parse(self, args: Sequence[str], current: Any) -> tuple[str, ...]:
         if len(args) > BIND_ADDRESSES_MAX:
             raise ConfigError("Too many bind addresses specified.")
+        check_address("".join(args))
         return () if list(args) == [""] else tuple(args)
 
     def text(self, value: Any) -> str:
@@ -182,6 +191,7 @@ class ReplicaOf(Directive):
         if len(args) != 2:
             raise ConfigError("wrong number of arguments")
         host, port = args
+        check_address(host)
         if (host.lower(), port.lower()) == ("no", "one"):
             return None
         if not _SIGNED.fullmatch(port) or not 0 <= int(port) <= 65535:

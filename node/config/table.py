@@ -34,7 +34,7 @@ from .kinds import (
     WordSet,
     parse_cpu_list,
 )
-from .special import SPECIAL, Addresses, Databases
+from .special import SPECIAL, Addresses, Databases, check_address
 
 IMMUTABLE, SENSITIVE, PROTECTED = Flags.IMMUTABLE, Flags.SENSITIVE, Flags.PROTECTED
 HIDDEN, DENY_LOADING, MULTI_ARG, VOLATILE = Flags.HIDDEN, Flags.DENY_LOADING, Flags.MULTI_ARG, Flags.VOLATILE
@@ -58,6 +58,8 @@ def _file_name_check(directive: str, noun: str, *, may_be_empty: bool = False) -
     def check(value: str) -> None:
         if not value and not may_be_empty:
             raise ConfigError(f"{directive} can't be empty")
+        if "\0" in value:
+            raise ConfigError(f"{directive} can't contain a null byte")
         if "/" in value or "\\" in value:
             raise ConfigError(f"{directive} can't be a path, just a {noun}")
 
@@ -106,7 +108,7 @@ def _check_zone_name(value: str) -> None:
 
 def _check_title_template(value: str) -> None:
     without_fields = re.sub("|".join(rf"\{{{field}\}}" for field in _TITLE_FIELDS), "", value)
-    if not value.strip() or "{" in without_fields or "}" in without_fields:
+    if not value.strip() or not value.isprintable() or "{" in without_fields or "}" in without_fields:
         raise ConfigError("template format is invalid or contains unknown variables")
 
 
@@ -152,7 +154,7 @@ NETWORK: tuple[Directive, ...] = (
     Int("port", 6379, 0, PORT_MAX),
     Int("tcp-backlog", 511, 0, INT_MAX, IMMUTABLE),
     Int("tcp-keepalive", 300, 0, INT_MAX),
-    String("bind-source-addr", ""),
+    String("bind-source-addr", "", check=check_address),
     String("unixsocket", "", IMMUTABLE),
     Octal("unixsocketperm", 0, 0, 0o777, IMMUTABLE),
     Int("socket-mark-id", 0, 0, UINT_MAX, IMMUTABLE | IGNORED),
@@ -259,7 +261,7 @@ REPLICATION: tuple[Directive, ...] = (
     Bool("replica-ignore-maxmemory", True, alias="slave-ignore-maxmemory"),
     Bool("replica-ignore-disk-write-errors", False, IGNORED),
     Bool("replica-announced", True),
-    String("replica-announce-ip", "", alias="slave-announce-ip"),
+    String("replica-announce-ip", "", alias="slave-announce-ip", check=check_address),
     Int("replica-announce-port", 0, 0, PORT_MAX, alias="slave-announce-port"),
     Int("replica-priority", 100, 0, INT_MAX, alias="slave-priority"),
     Bool("repl-diskless-sync", True),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import re
 import weakref
 from collections import deque
 from collections.abc import Sequence
@@ -17,6 +19,9 @@ from .outgoing import Address, Connector, DisconnectReason, Owner
 
 REPLY_MAX_BYTES: Final = 4 << 20
 """The default limit, for replies that carry no user data."""
+_HUGE_AGGREGATE: Final = re.compile(rb"[*%~>|]\d{6,20}\r")
+"""hiredis allocates an array as soon as it is announced, so a few such bytes could stall the node for seconds."""
+_HEADER_MAX_BYTES: Final = 22
 
 
 class LinkError(Exception):
@@ -70,6 +75,7 @@ class Link:
             replyError=reply_error, encoding=encoding, errors="surrogateescape", notEnoughData=...
         )
         self._undecoded_bytes = 0
+        self._last_bytes = b""
         self._reply_max_bytes = reply_max_bytes
         self.connection = connector.create(weakref.proxy(self), address, **options)  # No reference cycle
         self.connection.connect()
@@ -166,6 +172,7 @@ class Link:
     def on_data(self, data: bytes) -> None:
         replies: list[Any] = []
         try:
+            self._check_announced_sizes(data)
             self._decoder.feed(data)
             replies += iter(self._decoder.gets, ...)
             self._undecoded_bytes = 0 if replies else self._undecoded_bytes + len(data)
@@ -180,6 +187,12 @@ class Link:
         self.on_replies(replies)
         if not is_valid:
             self.connection.disconnect(detail="the reply is too long or not valid RESP")
+
+    def _check_announced_sizes(self, data: bytes) -> None:
+        if self._reply_max_bytes < math.inf:
+            if _HUGE_AGGREGATE.search(data := self._last_bytes + data):
+                raise hiredis.ProtocolError
+            self._last_bytes = data[-_HEADER_MAX_BYTES:]
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         self.close(why, detail)

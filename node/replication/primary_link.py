@@ -257,7 +257,7 @@ class PrimaryLink(Owner):
         replication = self._replication
         if not replication.failover.on_psync_reply(accepted=words[0] in ("+FULLRESYNC", "+CONTINUE")):
             return False
-        if words[0] == "+FULLRESYNC" and len(words) == 3 and len(words[1]) == ID_LENGTH and words[2].isdigit():
+        if words[0] == "+FULLRESYNC" and len(words) == 3 and len(words[1]) == ID_LENGTH and words[2].isdecimal():
             log.info("Full resync from master: %s:%s", words[1], words[2])
             self._begin_transfer(words[1], int(words[2][:OFFSET_DIGITS_MAX]))
             return True

@@ -8,10 +8,12 @@ from functools import partial
 
 from pyredis_cluster.gossip.model.member import COUNTER_MAX
 
+from ...config.kinds import ConfigError
+from ...config.special import check_address
 from ...execution.client import CLIENT_PRIMARY, CLIENT_REPLICA, Client
 from ...protocol.arguments.numbers import parse_integer, parse_integer_between
 from ...protocol.arguments.options import Options, as_given, everything, flag, option, repeated
-from ...protocol.errors import CommandError, SyntaxError_
+from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.quoting import split_args
 from ...protocol.reply import NO_REPLY, OK, array, bulk, integer, simple
 from ...replication.failover import FailoverState
@@ -42,7 +44,7 @@ def _replicaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if client.flags & CLIENT_REPLICA:
         raise CommandError("Command is not valid when client is a replica.")
     port = parse_integer_between(args[2], 0, _PORT_MAX, "Invalid master port")
-    host = args[1].decode("utf-8", "surrogateescape")
+    host = _parse_host(args[1])
     link = replication.link
     if link is not None and (link.host, link.port) == (host, port):
         return simple(b"OK Already connected to specified master")
@@ -79,6 +81,14 @@ def _parse_timeout_ms(arg: bytes) -> int:
     if timeout_ms <= 0:
         raise CommandError("FAILOVER timeout must be greater than 0")
     return timeout_ms
+
+
+def _parse_host(argument: bytes) -> str:
+    try:
+        check_address(host := as_text(argument))
+    except ConfigError as error:
+        raise CommandError(str(error)) from None
+    return host
 
 
 def _parse_address(host: bytes, port: bytes) -> tuple[str, int]:
@@ -174,7 +184,7 @@ def sync(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 def _parse_announced_ip(address: bytes) -> bytes:
     if len(address) > _ADDRESS_BYTES_MAX:
         raise CommandError(f"REPLCONF ip-address provided by replica instance is too long: {len(address)} bytes")
-    return address
+    return _parse_host(address).encode()
 
 
 def _parse_rdb_filter(words: bytes) -> frozenset[bytes]:

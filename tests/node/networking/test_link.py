@@ -183,3 +183,12 @@ async def test_lost_link_is_freed_without_the_garbage_collector(node: Node, nurs
         assert link() is None
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("split", [1, 5, 10])
+async def test_huge_announced_array_ends_the_link(peer: Peer, split: int) -> None:
+    await peer.call(b"a")
+    header = b"*200000000\r\n"
+    await peer.answer(header[:split])
+    await peer.answer(header[split:])
+    assert peer.results == {b"a": "CLOSED"}
