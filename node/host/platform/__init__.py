@@ -4,13 +4,9 @@
 backend is chosen once, on import. No other module may use a call that only Linux has.
 """
 
-import os
 import select
 import sys
 from typing import TYPE_CHECKING
-
-if not hasattr(os, "fork"):
-    raise ImportError("pyredis-cluster's nodes need Linux or macOS. On Windows, use WSL. The clients work without it.")
 
 IS_LINUX = sys.platform == "linux" and hasattr(select, "epoll")
 
