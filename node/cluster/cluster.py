@@ -43,6 +43,10 @@ class Cluster:
         """This node's ID."""
         return self.core.myself.id
 
+    @property
+    def config_epoch(self) -> int:
+        return self.core.myself.config_epoch
+
     def primary_address(self, node_id: str) -> tuple[str, int]:
         """Return the host and port at which other nodes reach a primary, or raise CommandError if it is not one."""
         node = self.core.nodes.get(node_id)

@@ -302,7 +302,8 @@ class OutgoingMigration:
         # The bus may report the claim before the answer arrives. The purge's DELs must not reach the target.
         self._context.journal.unsubscribe(self._tail)
         while True:
-            await self._call(b"FINISH", job.name.encode(), b"%d" % self._epoch)
+            if self._epoch > self._cluster.config_epoch:  # The target may not have heard of a new one yet.
+                await self._call(b"FINISH", job.name.encode(), b"%d" % self._epoch)
             await self._until(self._reserve_epoch)  # The epoch was stale, because any other reply ends this task.
 
     async def _take_back(self, reason: str) -> None:

@@ -68,7 +68,7 @@ class FakeCluster:
         self.claim_awaits_release = False
         self.votes = True
         """Whether the voters grant epochs."""
-        self.epoch = 10
+        self.epoch = self.config_epoch = 10
         self.stale_epoch = 0
         """The highest epoch that is too old for a claim."""
         self.done: list[str] = []

@@ -153,6 +153,12 @@ async def test_stale_epoch_is_retried_with_a_new_one(cluster: FakeCluster, begin
     assert cluster.done == ["cede"]
 
 
+async def test_epoch_that_the_source_has_passed_is_not_offered(cluster: FakeCluster, begin: Any) -> None:
+    cluster.config_epoch = 11
+    target = await begin()
+    assert (await target.until_finish())[-1] == b"12"
+
+
 async def test_rejected_claim_ends_the_job_without_a_new_epoch(node: Node, cluster: FakeCluster, begin: Any) -> None:
     target = await begin()
     await target.until_finish()

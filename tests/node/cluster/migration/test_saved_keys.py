@@ -31,7 +31,7 @@ def start_pair(processes: Processes, *modes: str) -> tuple[ServerProcess, Server
     source, target = (processes.node(cluster_enabled="yes", **MODES[mode]) for mode in modes)
     source.call("CLUSTER", "ADDSLOTSRANGE", 1, 16383)
     target.call("CLUSTER", "ADDSLOTS", 0)
-    source.call("CLUSTER", "MEET", "127.0.0.1", target.port)
+    source.call("CLUSTER", "MEET", target.host, target.port)
     wait_until_up(source, target)
     source.call("SET", "k", "v")
     return source, target
