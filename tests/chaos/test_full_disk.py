@@ -64,7 +64,11 @@ def test_a_full_disk_refuses_writes_until_there_is_space_and_loses_nothing(
         acknowledged, error = write_until_refused(node.port)
         assert acknowledged
         assert str(error) == "MISCONF Errors writing to the AOF file: No space left on device"
+        with pytest.raises(ResponseError, match="MISCONF"):
+            node.call("STRLEN", acknowledged[-1])
+        node.call("CONFIG", "SET", "appendfsync", "everysec")
         assert node.call("STRLEN", acknowledged[-1]) == VALUE_BYTES
+        node.call("CONFIG", "SET", "appendfsync", "always")
         with pytest.raises(ResponseError, match="Can't execute an AOF background rewriting"):
             node.call("BGREWRITEAOF")
         filler.unlink()
