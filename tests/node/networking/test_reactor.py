@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from time import perf_counter_ns
+from time import perf_counter_ns, sleep
 from typing import Any
 from unittest.mock import Mock
 
@@ -20,6 +20,7 @@ from pyredis_cluster.node.networking.reactor import (
     DRAIN_TARGET_NS,
     EVENTS_PER_POLL_MIN,
     LINGER_MS,
+    STALL_NS,
     YIELD_INTERVAL_MAX_NS,
     YIELD_INTERVAL_NS,
     Reactor,
@@ -259,3 +260,22 @@ def test_event_that_a_nested_iteration_has_handled_is_ignored() -> None:
         reactor.serve_others(lambda _: False)
         reactor._resume_queue.on_readable()
     assert handler.on_time_slice.call_count == 1
+
+
+def test_fence_runs_between_a_nested_iteration_and_the_next_replies() -> None:
+    """`update_clock` skips the fence during a busy script, so it must run again however soon the script ends."""
+    reactor, steps = Reactor(Clock()), []
+
+    def run_script() -> None:
+        sleep(STALL_NS / 1e9)
+        reactor.serve_others(lambda _: True)
+        steps.clear()
+        reactor.schedule(script)
+
+    script = Mock(on_time_slice=run_script, flush=lambda: steps.append("reply"))
+    reactor.update_clock = lambda: (reactor.clock.update(), steps.append("fence"))
+    with closing(reactor._poller), closing(reactor._resume_queue):
+        for _ in range(3):
+            reactor.continue_later(script)
+            reactor._iterate()
+            assert steps == ["fence", "reply"]

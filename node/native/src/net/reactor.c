@@ -247,15 +247,16 @@ static int handle_events(PyObject *self, PyObject *handlers, const Events *event
     return result;
 }
 
+static _Thread_local long long clock_updated_ms;
+
 /* Update the cached clock at most once per millisecond. Its value alone does not show whether the reactor's update has
    run, because a slow command may have set it. */
 static int update_clock(PyObject *self) {
-    static _Thread_local long long updated_ms;
     long long now_ms = native_now_ns() / 1000000;
-    if (now_ms == updated_ms && now_ms == int_of(FIELD(FIELD(self, reactor, clock), clock, monotonic_ms))) {
+    if (now_ms == clock_updated_ms && now_ms == int_of(FIELD(FIELD(self, reactor, clock), clock, monotonic_ms))) {
         return 0;
     }
-    updated_ms = now_ms;
+    clock_updated_ms = now_ms;
     return status_of(PyObject_CallNoArgs(FIELD(self, reactor, update_clock)));
 }
 
@@ -315,7 +316,9 @@ PyObject *reactor__drain(PyObject *self, PyObject *list) {
             return NULL;
         }
     }
-    if (catch_up(self) < 0 || drain(self, &events) < 0) {
+    bool has_failed = catch_up(self) < 0 || drain(self, &events) < 0;
+    clock_updated_ms = 0; /* An update during a script skips the fence, so it must not stand in for the next one. */
+    if (has_failed) {
         return NULL;
     }
     Py_RETURN_NONE;
