@@ -324,7 +324,11 @@ def set_slot_migrating(core: ClusterCore, slot: int, node_id: str) -> None:
         raise ClusterError(f"I'm not the owner of hash slot {slot}")
     _require_async(core, _KEY_MIGRATION_RISK)
     _require_current_role(core)
-    core.slot_map.migrating[slot] = _move_partner(core, node_id)
+    target = _move_partner(core, node_id)
+    earlier = core.slot_map.migrating.get(slot, target)
+    if earlier.record.shard_id != target.record.shard_id:  # Clients would miss the keys that are there already.
+        raise ClusterError(f"Hash slot {slot} is already migrating to {earlier.id}. Run `pyredis-cluster fix` first")
+    core.slot_map.migrating[slot] = target
     _on_move_changed(core, slot)
 
 

@@ -62,3 +62,12 @@ def test_node_can_be_removed_twice_within_a_minute(world: World) -> None:
         with read_topology([primary.address], world.access) as topology:
             add_node(topology, AdminConnection(node.address, world.access), topology.members[primary.core.myself.id])
         settle(world)
+
+
+@simulated(topology="cluster", shards=3, replicas=0)
+def test_migrating_slot_cannot_be_sent_to_a_second_target(world: World) -> None:
+    source, first, second = world.nodes
+    for _ in range(2):
+        source.call("CLUSTER", "SETSLOT", 0, "MIGRATING", first.core.myself.id)
+    with pytest.raises(NodeRefused, match="already migrating"):
+        source.call("CLUSTER", "SETSLOT", 0, "MIGRATING", second.core.myself.id)
