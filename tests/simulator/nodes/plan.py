@@ -50,8 +50,8 @@ class Plan:
             episode, size, delay_s = next(episodes), rng.choice([1, 2, 3, 5, 8, 12]), 0.0
             first, *others = rng.choices(kinds, [weights[each] for each in kinds], k=size)
             for kind in [first, *(each for each in others if not (first.runs_alone or each.runs_alone))]:
-                delay_s += rng.uniform(0, rng.choice([0.005, 0.05, 0.5]))
-                hold_s = rng.uniform(0, rng.choice([0.02, 0.3, 1.5]))
+                delay_s += rng.uniform(0, rng.choice([0.005, 0.05, 0.3]))
+                hold_s = rng.uniform(0, rng.choice([0.02, 0.3, 1.2]))
                 steps.append(Step(len(steps), episode, kind.name, delay_s, rng.choice([0, 0, 1, 3]), hold_s))
         return cls(seed, settings, tuple(steps))
 

@@ -34,6 +34,8 @@ from .timeline import Violation
 from .world import DATA_DIRECTORY, Node, World
 
 LOG_WAIT_S = 0.2
+MOMENT_S = 0.03
+"""The time for the effects of a momentary fault to show, after which the episode may wait for recovery."""
 
 
 @dataclass(frozen=True)
@@ -159,9 +161,10 @@ class Run:
         self._load.burst()
         world.scheduler.sleep(0 if step.log_lines else rng.uniform(0, BURST_S))
         try:
-            for _ in fault.inject(Injection(fault, str(step), world, self._load, self._losses, self._backups, rng)):
+            steps = fault.inject(Injection(fault, str(step), world, self._load, self._losses, self._backups, rng))
+            for _ in steps or [None]:
                 self._faults[fault.name] += 1
-                world.scheduler.sleep(step.hold_s)
+                world.scheduler.sleep(step.hold_s if steps else MOMENT_S)
                 world.timeline.note("", f"[{step} ends]")
         except OperatorError as error:
             world.timeline.note("", f"[{step} failed: {error}]")

@@ -15,7 +15,8 @@ from ..settings import Settings
 from ..world import Node, World
 
 Steps = Iterator[None]
-"""A fault yields once it is in effect, and undoes itself when it is resumed. One that never yields does not count."""
+"""A lasting fault yields once it is in effect, and undoes itself when it is resumed. If it never yields, it does not
+count. A momentary fault returns None instead."""
 
 
 @dataclass(frozen=True)
@@ -23,7 +24,7 @@ class Fault:
     """A kind of fault. A planned one is an operator's action, which may lose nothing."""
 
     name: str
-    inject: Callable[[Injection], Steps]
+    inject: Callable[[Injection], Steps | None]
     weight: float
     is_planned: bool
     runs_alone: bool
@@ -39,10 +40,10 @@ def fault(
     is_planned: bool = False,
     runs_alone: bool = False,
     applies: Callable[[Settings], object] = lambda _: True,
-) -> Callable[[Callable[[Injection], Steps]], None]:
+) -> Callable[[Callable[[Injection], Steps | None]], None]:
     """Register a fault under the name of its function."""
 
-    def register(inject: Callable[[Injection], Steps]) -> None:
+    def register(inject: Callable[[Injection], Steps | None]) -> None:
         name = inject.__name__.replace("_", "-")
         FAULTS[name] = Fault(name, inject, weight, is_planned, runs_alone, applies)
 

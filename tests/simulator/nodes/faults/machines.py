@@ -84,10 +84,9 @@ def slow_cpu(run: Injection) -> Steps:
 
 
 @fault()
-def kill_child(run: Injection) -> Steps:
+def kill_child(run: Injection) -> None:
     node = run.hit_one([each for each in run.world.data_nodes if each.process.children])
     run.rng.choice([*node.process.children.values()]).terminate(signal.SIGKILL)
-    yield
 
 
 @fault()
@@ -170,13 +169,12 @@ def lose_datagrams(run: Injection) -> Steps:
 
 
 @fault(3)
-def reset_connections(run: Injection) -> Steps:
+def reset_connections(run: Injection) -> None:
     node = run.hit_one()
     for sock in node.process.descriptors.values():
         is_remote = isinstance(sock, StreamSocket) and sock.peer and sock.peer.machine is not node.machine
         if isinstance(sock, StreamSocket) and is_remote and run.rng.random() < 0.7:
             sock.reset()
-    yield
 
 
 @fault(applies=lambda settings: settings.uses_hostnames)

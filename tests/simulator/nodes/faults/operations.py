@@ -49,21 +49,18 @@ def restart(run: Injection) -> Steps:
 
 
 @fault(2, is_planned=True, applies=_has_elections)
-def failover(run: Injection) -> Steps:
+def failover(run: Injection) -> None:
     run.hit_one(run.world.list_replicas()).call("CLUSTER", "FAILOVER")
-    yield
 
 
 @fault(0.5, applies=_has_elections)
-def forced_failover(run: Injection) -> Steps:
+def forced_failover(run: Injection) -> None:
     run.hit_one(run.world.list_replicas()).call("CLUSTER", "FAILOVER", "FORCE")
-    yield
 
 
 @fault(2, is_planned=True, applies=lambda settings: settings.topology == "sentinel")
-def sentinel_failover(run: Injection) -> Steps:
+def sentinel_failover(run: Injection) -> None:
     run.hit_one(run.world.sentinels).call("SENTINEL", "FAILOVER", SERVICE_NAME)
-    yield
 
 
 @fault(3, is_planned=True, runs_alone=True, applies=lambda settings: settings.topology == "standalone")
@@ -98,12 +95,11 @@ def _can_spare_a_replica(settings: Settings) -> bool:
 
 
 @fault(0.7, is_planned=True, applies=_can_spare_a_replica)
-def move_replica(run: Injection) -> Steps:
+def move_replica(run: Injection) -> None:
     primary = run.choose(run.world.list_primaries())
     replica = run.hit_one(run.world.list_replicas(), f"to {primary}")
     run.losses.on_regrouping()
     replica.call("CLUSTER", "REPLICATE", primary.core.myself.id)
-    yield
 
 
 @fault(2, is_planned=True, runs_alone=True, applies=_can_spare_a_replica)
@@ -124,14 +120,13 @@ def rejoin(run: Injection) -> Steps:
 
 
 @fault(0.3, is_planned=True, applies=_can_spare_a_replica)
-def drain_shard(run: Injection) -> Steps:
+def drain_shard(run: Injection) -> None:
     """Move all slots of a primary, which may then become a replica of the target."""
     source, target, _ = _plan_move(run, is_atomic=True)
     run.losses.on_migration(run.load.slots, is_atomic=True)
     run.losses.on_regrouping()
     with AdminConnection(source.address, run.world.access) as connection:
         start_job(connection, [*slots_of(source.core.myself.record.slots)], target.core.myself.id)
-    yield
 
 
 # Slot migrations
@@ -147,60 +142,56 @@ def _plan_move(run: Injection, *, is_atomic: bool) -> tuple[Node, Node, int]:
 
 
 @fault(6, is_planned=True, applies=_has_shards)
-def migrate_slots(run: Injection) -> Steps:
+def migrate_slots(run: Injection) -> None:
     source, target, slot = _plan_move(run, is_atomic=True)
     rate = run.rng.choice([(), ("MAXRATE", 5000)])
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id, *rate)
     run.load.burst()
-    yield
     if run.rng.random() < 0.2:
+        run.sleep_up_to(run.rng.choice([0.02, 0.3]))
         source.call("CLUSTER", "CANCELSLOTMIGRATIONS")
 
 
 @fault(0.5, is_planned=True, applies=_has_shards)
-def reshard(run: Injection) -> Steps:
+def reshard(run: Injection) -> None:
     """Run the tool, which retries through failovers."""
     _, target, slot = _plan_move(run, is_atomic=True)
     shard = next(members for members in run.world.list_shards() if target in members)
     goal = Goal(frozenset(node.core.myself.id for node in shard), (slot,))
     Resharder([node.address for node in run.world.data_nodes], run.world.access, [goal], lambda _: None).run()
-    yield
 
 
 @fault(1.5, is_planned=True, applies=_has_shards)
-def import_slots(run: Injection) -> Steps:
+def import_slots(run: Injection) -> None:
     source, target, slot = _plan_move(run, is_atomic=True)
     target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
-    yield
     if run.rng.random() < 0.3:
+        run.sleep_up_to(run.rng.choice([0.02, 0.3]))
         run.rng.choice([source, target]).call("CLUSTER", "MIGRATION", "CANCEL", "ALL")
 
 
 @fault(1.5, is_planned=True, applies=lambda settings: _has_shards(settings) and not settings.is_sync)
-def migrate_keys(run: Injection) -> Steps:
+def migrate_keys(run: Injection) -> None:
     source, target, slot = _plan_move(run, is_atomic=False)
     with read_topology([source.address], run.world.access) as topology:
         members = {member.address: member for member in topology.primaries}
         if not {source.address, target.address} <= members.keys():
             raise OperatorError("a side is not a reachable primary")
         move_slot(slot, members[source.address], members[target.address], [], False, lambda _: run.load.burst())
-    yield
 
 
 # Files
 
 
 @fault(1.5, is_planned=True, applies=lambda settings: settings.persistence != "none")
-def save(run: Injection) -> Steps:
+def save(run: Injection) -> None:
     command = run.rng.choice(["SAVE", "BGSAVE", "BGSAVE SCHEDULE", "DEBUG RELOAD"])
     run.hit_one(run.world.data_nodes, command).call(*command.split())
-    yield
 
 
 @fault(3, is_planned=True, applies=lambda settings: settings.has_aof)
-def rewrite_aof(run: Injection) -> Steps:
+def rewrite_aof(run: Injection) -> None:
     run.hit_one(run.world.data_nodes).call("BGREWRITEAOF")
-    yield
 
 
 @fault(is_planned=True, applies=lambda settings: settings.has_aof and not settings.is_sync)
@@ -221,10 +212,9 @@ def pause_aof(run: Injection) -> Steps:
 
 
 @fault()
-def slow_command(run: Injection) -> Steps:
+def slow_command(run: Injection) -> None:
     duration_s = run.rng.choice([0.1, 0.7, 1.5])
     run.hit_one(run.world.data_nodes, f"{duration_s} s").call("DEBUG", "SLEEP", duration_s, timeout_ms=2000)
-    yield
 
 
 @fault()
@@ -243,14 +233,12 @@ def busy_script(run: Injection) -> Steps:
 
 
 @fault()
-def kill_clients(run: Injection) -> Steps:
+def kill_clients(run: Injection) -> None:
     kind = run.rng.choice(["normal", "master", "replica"])
     run.hit_one(run.world.data_nodes, kind).call("CLIENT", "KILL", "TYPE", kind)
-    yield
 
 
 @fault(0.5)
-def pause_clients(run: Injection) -> Steps:
+def pause_clients(run: Injection) -> None:
     options = run.rng.choice([20, 700]), run.rng.choice(["WRITE", "ALL"])
     run.hit_one(run.world.data_nodes, options).call("CLIENT", "PAUSE", *options)
-    yield

@@ -24,7 +24,7 @@ def interrupted_failover(run: Injection) -> Steps:
         if world.timeline.wait_for_line(run.rng.choice(_STAGES), 4 * TIMEOUT_MS / 1000):
             name = run.rng.choice(_INTERRUPTIONS)
             run.label += f": {name}"
-            yield from FAULTS[name].inject(run)
+            yield from FAULTS[name].inject(run) or [None]
     finally:
         if stopped:
             stopped.start()
