@@ -17,7 +17,6 @@ from ..execution.client import CLIENT_JOINING, CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_ANY, CHECK_WRITE, Command
 from ..execution.connection import close_unanswered
 from ..execution.dispatch.replay import RECORD
-from ..persistence.set_aside import SetAsideFiles
 from ..protocol.errors import CommandError
 from ..protocol.reply import OK
 from ..storage.codecs.errors import LoadError
@@ -61,7 +60,7 @@ class Durability:
             self._renew_lease,
             lambda: self._bus.scripting.running,
         )
-        self._set_aside = SetAsideFiles(self._bus.replication.persistence.rdb_path)
+        self._set_aside = bus.replication.set_aside
         self._rejects_writes = False
         self._has_unreplicated_writes = False
         """Whether writes were in flight when too few replicas remained. They may be undone, so reads are rejected."""
@@ -193,12 +192,13 @@ class Durability:
         myself = self._core.myself
         return {_RECORD_AUX: myself.record.packed} if self.is_sync and myself.is_primary else {}
 
-    def set_aside_if_overridden(self, aux: Mapping[bytes, bytes]) -> None:
-        """Save the data if the snapshot that is about to replace it may erase its last copy. Raises OSError."""
+    def set_aside_if_overridden(self, aux: Mapping[bytes, bytes]) -> bool:
         incoming = DataEpoch()
         incoming.load_aux(aux)
-        if not self._core.copies.is_released() and incoming.overrides(self._journal.epoch, self._bus.offset()):
-            self.set_data_aside()
+        is_redundant = self._core.copies.is_released() or not incoming.overrides(
+            self._journal.epoch, self._bus.offset()
+        )
+        return is_redundant or self._set_aside.save_in_background(self._label_copy())
 
     def set_aside_if_misplaced(self) -> None:
         """Save loaded data that nodes.conf, which may be the older file, has no use for. Raises LoadError."""
@@ -214,9 +214,10 @@ class Durability:
 
     def set_data_aside(self) -> None:
         """Save any keys in a file of their own, or raise OSError."""
-        if self._bus.count_keys(None):
-            timeline, offset = self._journal.epoch.timeline.decode(), self._bus.position()[-1]
-            self._set_aside.add(timeline, offset, self._bus.replication.persistence.snapshot())
+        self._set_aside.save(self._label_copy())
+
+    def _label_copy(self) -> str:
+        return f"{self._journal.epoch.timeline.decode()}-{self._bus.position()[-1]}"
 
     def on_full_sync_loaded(self, aux: Mapping[bytes, bytes]) -> None:
         if _RECORD_AUX in aux:

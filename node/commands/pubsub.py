@@ -9,7 +9,7 @@ from ..protocol.arguments.glob import matcher
 from ..protocol.arguments.numbers import parse_integer
 from ..protocol.errors import CommandError, as_text, subcommand_error
 from ..protocol.reply import ZERO, array, bulk, bulk_array, integer
-from ..replication.restart_guard import HELLO_CHANNEL
+from ..replication.leadership import HELLO_CHANNEL
 from ..server.base import Server
 from .components import pubsub_command, server_command
 from .docs import container_help
@@ -115,6 +115,8 @@ def publish(server: Server, client: Client, args: list[bytes]) -> bytes:
         if client.flags & CLIENT_PRIMARY:  # Redis does not check the sender. Sentinels greet each replica themselves.
             return ZERO
         server.users.check_sentinel(client, args[1], b"slaveof", b"replicaof")
+        if server.obey_sentinel(args[2]):
+            return ZERO
     pubsub = server.pubsub
     count = pubsub.publish(args[1], args[2])
     if client.context.journal.active or pubsub.peers is not None:

@@ -34,7 +34,7 @@ class Admission(IntEnum):
     REPLICA_LIBRARIES = auto()  # ERR
     READ_ONLY = auto()  # READONLY
     STALE_REPLICA = auto()  # MASTERDOWN
-    RESTART_GUARD = auto()  # MASTERDOWN, or BEHIND for PING
+    RESTARTED_PRIMARY = auto()  # LOADING, MASTERDOWN, or BEHIND for PING
     LOADING = auto()  # LOADING
     ASYNC_LOADING = auto()  # LOADING
     SYNC_HALTED = auto()  # CLUSTERDOWN
@@ -49,7 +49,7 @@ WRITE_ERRORS = {
     Admission.AOF_ERROR: "MISCONF",
     Admission.MIN_REPLICAS: "NOREPLICAS",
     Admission.MIN_SYNC_REPLICAS: "NOREPLICAS",
-    Admission.RESTART_GUARD: "MASTERDOWN",
+    Admission.RESTARTED_PRIMARY: "MASTERDOWN",
     Admission.SYNC_HALTED: "CLUSTERDOWN",
 }
 """The checks that reject a primary's writes until something is repaired, with their error codes."""

@@ -1,15 +1,17 @@
-"""Snapshots of copies that are about to be overwritten, although they may have writes that no other copy has."""
+"""Copies that were about to be overwritten, although they may have writes that no other copy has."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import PurePath
 from typing import Final
 
-from ..host.files import write_snapshot_file
+from ..host.files import temporary_rdb_path, write_snapshot_file
 from ..host.system import HOST
+from .fork import Child
+from .snapshots import Persistence
 
 log = logging.getLogger("pyredis")
 
@@ -17,34 +19,70 @@ FILES_MAX: Final = 3
 
 
 class SetAsideFiles:
-    """The set-aside snapshots beside the RDB file at `rdb_path`. Only the latest FILES_MAX are kept."""
+    """The set-aside copies beside the RDB file. Only the latest FILES_MAX are kept."""
 
-    def __init__(self, rdb_path: PurePath) -> None:
-        self._rdb_path = HOST.absolute(rdb_path)
+    def __init__(self, persistence: Persistence) -> None:
+        self._persistence = persistence
+        self._rdb_path = rdb_path = HOST.absolute(persistence.rdb_path)
+        self._child: Child | None = None
+        self._has_child_failed = False
         self.error = ""
         """Why the last snapshot could not be saved, if so."""
         found = (HOST.absolute(name) for name in HOST.glob("set-aside-*") if name.endswith(rdb_path.name))
         self._paths = sorted(filter(HOST.exists, found), key=lambda path: HOST.stat(path).st_mtime)
 
     def paths(self) -> list[PurePath]:
-        """Return the files that the operator has not removed, oldest first."""
+        """Return the copies that the operator has not removed, oldest first."""
         self._paths = [path for path in self._paths if HOST.exists(path)]
         return self._paths
 
-    def add(self, timeline: str, offset: int, snapshot: Iterator[bytes]) -> None:
-        """Save the copy at this offset of a timeline, unless that has been done before. Raises OSError. O(data)."""
-        path = self._rdb_path.with_name(f"set-aside-{timeline}-{offset}-{self._rdb_path.name}")
-        if path in self.paths():
-            return
-        try:
-            write_snapshot_file(path, snapshot, incremental_fsync=True)
-        except OSError as error:
-            self.error = error.strerror or str(error)
-            raise
-        self.error = ""
+    def _locate(self, label: str) -> PurePath:
+        return self._rdb_path.with_name(f"set-aside-{label}-{self._rdb_path.name}")
+
+    def _is_saved(self, path: PurePath) -> bool:
+        return path in self.paths() or not any(map(len, self._persistence.context.keyspace.databases))
+
+    def save(self, label: str) -> None:
+        """Save any keys under a label that identifies the copy, unless that has been done. Raises OSError. O(data)."""
+        if not self._is_saved(path := self._locate(label)):
+            write_snapshot_file(path, self._persistence.snapshot(), incremental_fsync=True)
+            self._add(path)
+
+    def save_in_background(self, label: str) -> bool:
+        """Like `save`, in a child. Repeat the call until it returns True or raises OSError."""
+        if self._is_saved(path := self._locate(label)):
+            return True
+        if self._has_child_failed:
+            self._has_child_failed = False
+            raise OSError(f"this node's data cannot be set aside: {self.error}")
+        if self._child is None:
+            write, on_exit = partial(write_snapshot_file, path, incremental_fsync=True), partial(self._on_exit, path)
+            try:
+                self._child = self._persistence.fork_concurrently(
+                    "pyredis-set-aside", lambda _: self._persistence.snapshot(), write, on_exit
+                )
+            except OSError as error:
+                self.error = error.strerror or str(error)
+                raise
+        return False
+
+    def _on_exit(self, path: PurePath, child: Child) -> None:
+        self._child, self.error, self._has_child_failed = None, child.error or "", bool(child.error)
+        if child.error:
+            with suppress(OSError):
+                HOST.unlink(temporary_rdb_path(child.pid))
+        else:
+            self._add(path)
+
+    def _add(self, path: PurePath) -> None:
         log.warning("This node may have writes that its shard lacks. Its data was saved in %s.", path)
         self._paths.append(path)
         while len(self._paths) > FILES_MAX:
-            log.warning("Deleting the oldest set-aside snapshot, %s.", self._paths[0])
-            with suppress(FileNotFoundError):
-                HOST.unlink(self._paths.pop(0))
+            log.warning("Deleting the oldest set-aside copy, %s.", oldest := self._paths.pop(0))
+            with suppress(OSError):
+                HOST.unlink(oldest)
+
+    def close(self) -> None:
+        if (child := self._child) is not None:
+            child.kill()
+            child.wait()

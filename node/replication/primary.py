@@ -21,7 +21,6 @@ from ..storage.journal.backlog import Backlog
 from .full_sync import FullSync
 from .identity import ID_LENGTH
 from .replica_link import ReplicaLink, SyncState
-from .restart_guard import ReplicationProgress
 
 if TYPE_CHECKING:
     from .replication import Replication
@@ -175,7 +174,9 @@ class PrimarySide:
             return NO_REPLY
         if self._replication.hooks.shard and self._replication.hooks.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
-        self._replication.restart_guard.admit(link.address, ReplicationProgress(replid, offset - 1), link.claim)
+        self._replication.leadership.admit_replica(
+            link.address, None if replid == self.identity.replid else link.position
+        )
         backlog = self.backlog
         if backlog is not None and self.identity.shares_history(replid, offset) and backlog.holds(offset):
             self._enter(link)
@@ -434,7 +435,7 @@ class PrimarySide:
         is_needed = (
             self.links or self._context.state.is_replica or self._replication.append_only.needed_from is not None
         )
-        if is_needed or config.cluster_enabled:  # A cluster's recovery compares offsets, so they must keep advancing.
+        if is_needed or self._replication.has_position:
             self._backlog_needed_at_ms = now_ms
         elif self.backlog is not None and 0 < ttl_ms < now_ms - self._backlog_needed_at_ms:
             self.close_backlog()

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.gossip.model.position import Position
 
 from ..execution.dispatch.replay import PartialTransactionError, Replayer, ReplayError
 from ..execution.pausing import PausePurpose
@@ -25,7 +26,6 @@ from ..networking.outgoing import DisconnectReason, Outgoing, Owner
 from ..protocol.errors import CommandError, is_internal_error, is_missing_dependency
 from ..protocol.parser import RequestParser
 from .identity import ID_LENGTH
-from .restart_guard import SYNCED
 from .transfer import Transfer, TransferError
 
 if TYPE_CHECKING:
@@ -51,6 +51,8 @@ SAVING = b"SAVING"
 NEW_SAVE = b"NEWSAVE"
 """Follows SAVING if the replica has started a snapshot since its previous ACK."""
 
+POSITION = b"position:"
+"""Followed by its position, the capability of a replica that Sentinel monitors. Redis ignores unknown ones."""
 LACKS = b"lacks:"
 """Followed by a name, the capability of a replica that lacks the libraries of that module."""
 
@@ -122,8 +124,9 @@ class PrimaryLink(Owner):
         self._last_ack_ms = 0
         self._has_reported_saving = False
         self._reported_saves = replication.persistence.saves
-        self.claim = b""
-        """Why the primary should have this node's data, if it should; see `RestartGuard`."""
+        self.is_operators_choice = False
+        """Whether an operator has chosen this primary, and so wants its data even if that is older."""
+        self._has_synced = False
         self._unapplied = bytearray()
         """Received bytes beyond the journal's offset: an incomplete command or an open transaction."""
         self._postponed = bytearray()
@@ -175,11 +178,21 @@ class PrimaryLink(Owner):
         if config.replica_announce_ip:
             yield [b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()]
         yield [b"REPLCONF", b"version", VALKEY_VERSION]
-        if self.claim and config.replica_priority and self._replication.restart_guard.is_monitored:
-            yield [b"REPLCONF", b"capa", self.claim]
+        if (position := self._find_claim()) is not None:
+            yield [b"REPLCONF", b"capa", POSITION + str(position).encode()]
         for module in self._replication.hooks.find_unusable_modules():
             yield [b"REPLCONF", b"capa", LACKS + module.encode()]
         yield [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]
+
+    def _find_claim(self) -> Position | None:
+        """Return the position that the primary should have reached, if Sentinel could promote this node instead."""
+        leadership = self._replication.leadership
+        if self.is_operators_choice or not self._config.replica_priority or not leadership.is_monitored:
+            return None
+        if self._has_synced or leadership.has_epoch:
+            return leadership.position
+        # The offset may count the abandoned writes of a former primary, so it outranks only an empty copy.
+        return Position(0, 0, min(1, self._journal.offset))
 
     def _explain_rejection(self, command: list[bytes], error: str) -> str:
         """Return why an error reply ends the handshake, or "" if it does not."""
@@ -290,10 +303,12 @@ class PrimaryLink(Owner):
         assert transfer is not None
         started, keys = transfer.started, transfer.keys_loaded
         try:
-            rest = transfer.feed(data)
-            if rest is not None:
-                if self._shard:
-                    self._shard.set_aside_if_overridden(transfer.aux)
+            transfer.feed(data)
+            if (rest := transfer.rest) is not None:
+                is_replaceable = self._replication.set_aside_if_overridden(transfer)
+                self._set_reading(is_replaceable)
+                if not is_replaceable:
+                    return  # `cron` comes back.
                 self._replication.persistence.functions.replace_all(transfer.functions)
         except (TransferError, CommandError, OSError) as error:
             log.warning("Failed trying to load the MASTER synchronization DB: %s", error)
@@ -329,7 +344,8 @@ class PrimaryLink(Owner):
             self._connection.watch()
 
     def _go_online(self) -> None:
-        self.state, self.claim = LinkState.CONNECTED, SYNCED
+        self.state, self.is_operators_choice = LinkState.CONNECTED, False
+        self._has_synced = self._replication.has_synced = True
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self.client.created_ns = HOST.monotonic_ns()
         self._replication.clients[self.client.id] = self.client
@@ -428,6 +444,7 @@ class PrimaryLink(Owner):
         self.disconnect(reason)
         self._replication.append_only.sync()
         self._replication.primary.disconnect_all("the replication stream failed")
+        self._replication.record_origin(self._replication.identity.replid)
         self._replication.primary.close_backlog()
         self._replication.append_only.data_replaced()
 
@@ -459,16 +476,23 @@ class PrimaryLink(Owner):
         self._parser = RequestParser(STREAM_BULK_MAX_BYTES)
         self._stream.discard_open_transaction()
 
-    def cron(self) -> None:
-        """Connect, time out, acknowledge, and resume after CLIENT PAUSE."""
-        now_ms = self._clock.monotonic_ms
+    def _resume_input(self) -> None:
+        """Go on with what has had to wait for CLIENT PAUSE, or for the old data to be set aside."""
         if self._postponed and not self._is_paused():
             data = bytes(self._postponed)
             self._postponed.clear()
-            try:
-                self._apply(data)
-            except Exception as error:
-                self._replication.reactor.fault(self, error)
+            self._apply(data)
+        elif self._connection and self.transfer and self.transfer.rest is not None:
+            self._connection.last_received_ms = self._clock.monotonic_ms
+            self._replication.reactor.batch(partial(self._on_snapshot_data, b""))
+
+    def cron(self) -> None:
+        """Connect, time out, acknowledge and resume."""
+        now_ms = self._clock.monotonic_ms
+        try:
+            self._resume_input()
+        except Exception as error:
+            self._replication.reactor.fault(self, error)
         connection = self._connection
         if connection is None:
             if now_ms >= self._next_try_ms:

@@ -10,6 +10,8 @@ import contextlib
 import enum
 import socket
 
+from pyredis_cluster.gossip.model.position import Position
+
 from ..execution.client import CLIENT_REPLICA, Client
 from ..storage.journal.backlog import Backlog
 
@@ -49,7 +51,6 @@ class ReplicaLink:
         "ack_time_ms",
         "announced_ip",
         "answers_psync",
-        "claim",
         "client",
         "has_acknowledged",
         "incarnation",
@@ -57,6 +58,7 @@ class ReplicaLink:
         "listening_port",
         "next_offset",
         "node_id",
+        "position",
         "snapshot_only",
         "snapshot_parts",
         "state",
@@ -76,8 +78,8 @@ class ReplicaLink:
         """The incarnation that a cluster replica has announced. It identifies the copy of the data that it holds."""
         self.listening_port = 0
         self.announced_ip = b""
-        self.claim = b""
-        """Set if Sentinel could promote the replica; see `RestartGuard`."""
+        self.position: Position | None = None
+        """Set if Sentinel could promote the replica."""
         self.accepts_eof = False
         self.accepts_psync2 = False
         self.answers_psync = False

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from ..execution.admission import Admission
 from ..execution.blocking import Blocking
@@ -22,14 +22,15 @@ from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
 from ..persistence.aof.manager import AppendOnlyFile
+from ..persistence.set_aside import SetAsideFiles
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import READONLY, CommandError
 from .failover import Failover
 from .identity import Identity
+from .leadership import Leadership, LeaderState
 from .local_expiry import expire_local_keys
 from .primary import PrimarySide
 from .primary_link import LinkState, PrimaryLink
-from .restart_guard import ReplicationProgress, RestartGuard
 from .transfer import Transfer
 
 log = logging.getLogger("pyredis")
@@ -40,6 +41,14 @@ _LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
 _DEMOTED = CommandError(
     "force unblock from blocking operation, instance state changed (master -> replica?)", "UNBLOCKED"
 )
+
+
+class _Origin(NamedTuple):
+    """The history that a node has left. Its data is still that of `offset` while the keyspace's `dirty` stays."""
+
+    replid: str
+    offset: int
+    dirty: int
 
 
 class Shard(Protocol):
@@ -54,7 +63,7 @@ class Shard(Protocol):
 
     # On a replica
     def replica_identity(self) -> bytes: ...
-    def set_aside_if_overridden(self, aux: Mapping[bytes, bytes]) -> None: ...
+    def set_aside_if_overridden(self, aux: Mapping[bytes, bytes]) -> bool: ...
     def on_full_sync_loaded(self, aux: Mapping[bytes, bytes]) -> None: ...
     def announce_copy(self) -> None: ...
     def on_stream_record(self, packed: bytes) -> None: ...
@@ -100,7 +109,11 @@ class Replication:
         self.on_replica_lost: list[Callable[[], None]] = []
         """Called in the next event-loop iteration after a replica's connection has closed."""
         self.failover = Failover(self)
-        self.restart_guard = RestartGuard(self.context, self.pubsub)
+        self.leadership = Leadership(self.context, self.pubsub, self.primary.open_backlog)
+        self.set_aside = SetAsideFiles(self.persistence)
+        self.has_synced = False
+        """Whether this process has ever been in sync with a primary."""
+        self._origin: _Origin | None = None
         self._incarnation = 0
         self._data_loaded = False
         config = self._config
@@ -155,7 +168,12 @@ class Replication:
     def history(self) -> bytes:
         """Return the replication ID for the AOF, or b"" if no partial sync could make use of it."""
         is_shared = self.link is not None or self.primary.has_had_replicas or self.identity.second_offset > 0
-        return self.identity.replid.encode() if self._config.cluster_enabled or is_shared else b""
+        return self.identity.replid.encode() if self.has_position or is_shared else b""
+
+    @property
+    def has_position(self) -> bool:
+        """Whether a recovery will compare this node's offset, which must then advance even without replicas."""
+        return self._config.cluster_enabled or self.leadership.has_epoch
 
     def set_synchronous(self, is_synchronous: bool, incarnation: int) -> None:
         """Switch the durability mode. A replica reconnects if the incarnation that it has announced has changed."""
@@ -176,7 +194,6 @@ class Replication:
 
         If `connect` is False or the dataset is still loading, the connection is made later.
         """
-        self.restart_guard.disarm()
         down_since_ms = self.context.clock.monotonic_ms
         if self.link is not None:
             if (self.link.host, self.link.port, self.link.node_id) == (host, port, node_id):
@@ -192,6 +209,7 @@ class Replication:
         self._journal.set_frozen(True)
         self.link = PrimaryLink(self, host, port, node_id)
         self._state.is_replica = True
+        self.leadership.on_role_assigned()
         self.link.down_since_ms = down_since_ms
         # After a partial sync, the stream continues in the selected database.
         self.link.client.db = database
@@ -207,16 +225,20 @@ class Replication:
 
     def promote(self) -> None:
         """Become a primary, unless this node already is one."""
-        self.restart_guard.disarm()
-        if self.link is None:
-            return
-        self.link.close()
+        if self.link is not None:
+            self._leave_primary(self.link)
+        if self.leadership.state is not LeaderState.LEADING:
+            self.leadership.on_role_assigned()
+
+    def _leave_primary(self, link: PrimaryLink) -> None:
+        link.close()
         self.link = None
         self._state.is_replica = False
         self._accept_partial_transaction()
         if not self._config.cluster_enabled:
             self._config.replicaof = None
         self.hooks.on_role_change()
+        self.record_origin(self.identity.replid)
         self.identity.shift(self.offset)
         self._journal.set_frozen(False)
         self._journal.database = -1
@@ -246,7 +268,10 @@ class Replication:
     def on_data_loaded(self) -> None:
         self._data_loaded = True
         if self.link is None:
-            self._arm_restart_guard()
+            if not self._config.cluster_enabled:
+                offset = max(0, self.identity.second_offset - 1)
+                has_keys = any(map(len, self.context.keyspace.databases))
+                self.leadership.on_restart(None if has_keys and not offset else offset)
             self._accept_partial_transaction()
             if self._journal.has_local_writes:  # Other replicas of the same history lack them.
                 self._journal.has_local_writes = False
@@ -257,16 +282,13 @@ class Replication:
             self.update_admission_checks()
             self.link.connect()
 
-    def _arm_restart_guard(self) -> None:
-        loaded_offset = max(0, self.identity.second_offset - 1)
-        # Data that was saved without an offset cannot be compared with a replica's.
-        is_comparable = loaded_offset or not any(map(len, self.context.keyspace.databases))
-        if is_comparable and not self._config.cluster_enabled:
-            self.restart_guard.arm(ReplicationProgress(self.identity.replid2, loaded_offset))
+    def record_origin(self, replid: str) -> None:
+        self._origin = _Origin(replid, self.offset, self.context.keyspace.dirty)
 
     def restore(self, replid: str, offset: int, stream_database: int) -> None:
         """Restore the replication state that was saved with the loaded dataset."""
         self._journal.offset = offset
+        self.record_origin(replid)
         if self.link is not None:
             self.identity.replid = replid
             self.link.client.select(stream_database)
@@ -292,6 +314,23 @@ class Replication:
             log.info("Master replication ID changed to %s", replid)
             self.primary.disconnect_all("the replication ID changed")
 
+    def set_aside_if_overridden(self, transfer: Transfer) -> bool:
+        """Save the data if the snapshot may erase its last copy. Return False while that goes on. Raises OSError."""
+        if self.hooks.shard:
+            return self.hooks.shard.set_aside_if_overridden(transfer.aux)
+        # Redis grants no epochs, so outside a cluster the replication IDs are the timelines.
+        own, origin = (self.identity.replid, self.offset), self._origin
+        is_unchanged = origin is not None and origin.dirty == self.context.keyspace.dirty
+        if transfer.includes(*own) or (origin and is_unchanged and transfer.includes(origin.replid, origin.offset)):
+            return True
+        try:
+            return self.set_aside.save_in_background(f"{self.identity.replid[:16]}-{self.offset}")
+        except OSError as error:
+            if self.append_only.is_node_persistent:
+                raise
+            log.warning("Discarding the data of this node, which has no persistence: %s", error)
+            return True
+
     def on_snapshot_loaded(self, transfer: Transfer) -> None:
         """Replace the keys with the primary's snapshot."""
         keyspace = self.context.keyspace
@@ -299,6 +338,7 @@ class Replication:
             ours.swap_contents(theirs)
         keyspace.locally_expiring.clear()
         transfer.drop()
+        self._origin = None
         self._journal.load_aux(transfer.aux)
         self.identity.replid = transfer.replid
         self.identity.clear_secondary()
@@ -379,7 +419,8 @@ class Replication:
 
     def cron(self) -> None:
         """Run the periodic work of both roles."""
-        self.restart_guard.cron()
+        if not self.blocking.pauses.is_offset_final:
+            self.leadership.cron()
         if self.link is not None:
             self.link.cron()
         self.failover.check()

@@ -10,11 +10,12 @@ import logging
 from ..config.config import Config
 from ..persistence.rdb.load import load_entries
 from ..persistence.rdb.reader import SnapshotReader
+from ..protocol.arguments.numbers import integer_or_none
 from ..storage.codecs.errors import RdbFormatError
 from ..storage.journal.journal import Journal
 from ..storage.keyspace import metadata
 from ..storage.keyspace.keyspace import Keyspace
-from .identity import ID_LENGTH
+from .identity import ID_LENGTH, PARENT_AUX
 
 log = logging.getLogger("pyredis")
 
@@ -39,6 +40,8 @@ class Transfer:
         """Whether the payload's header has been read."""
         self.started_unix_ms = keyspace.clock.unix_ms
         self.keys_loaded = 0
+        self.rest: bytes | None = None
+        """The bytes after the payload, once that has ended."""
         self._database_count = len(keyspace.databases)
         self.staging = Keyspace(config, keyspace.clock, keyspace.rng, Journal(), keyspace.lazy_free, keyspace.hooks)
         self._reader = SnapshotReader(config, self._database_count)
@@ -62,8 +65,17 @@ class Transfer:
         index = int(digits) if digits.isdigit() and len(digits) <= DATABASE_DIGITS_MAX else 0
         return index if index < self._database_count else 0
 
-    def feed(self, data: bytes) -> bytes | None:
-        """Load more data. Return None until the payload ends, and then the bytes after it. Raises TransferError."""
+    def includes(self, replid: str, offset: int) -> bool:
+        """Return whether the snapshot is known to have the writes of a history up to `offset`."""
+        parent, _, left_at = self.aux.get(PARENT_AUX, b"").partition(b" ")
+        is_inherited = parent == replid.encode() and offset < (integer_or_none(left_at) or 0)
+        return is_inherited or (replid == self.replid and offset <= self.offset)
+
+    def feed(self, data: bytes) -> None:
+        """Load more data. Raises TransferError."""
+        self.rest = self._feed_payload(data) if self.rest is None else self.rest + data
+
+    def _feed_payload(self, data: bytes) -> bytes | None:
         if not self.started:
             body = self._read_header(data)
             if body is None:

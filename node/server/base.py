@@ -216,6 +216,10 @@ class Server(KeyspaceHooks, ABC):
     def _serve_gateway(self, sock: socket.socket | TlsSocket, peer: bytes) -> None:
         self._serve(sock, peer, self.gateway)
 
+    def obey_sentinel(self, message: bytes) -> bool:
+        """Act on a message to the hello channel, and return whether it was meant for this server."""
+        return False
+
     def forget(self, client: Client) -> None:
         """Release all state of a client whose connection has closed."""
         self.clients.pop(client.id, None)

@@ -133,7 +133,13 @@ class DataNode(Server):
         self.migrate_links = MigrateLinks(self.connector)
         self.before_serving.append(self.loader.prepare)
         self.cron += [self.replication.cron, aof.cron, rdb.cron, self.migrate_links.drop_idle]
-        self.at_exit += [aof.close, rdb.close, rdb.lock.release, self.migrate_links.close]
+        self.at_exit += [
+            aof.close,
+            rdb.close,
+            self.replication.set_aside.close,
+            rdb.lock.release,
+            self.migrate_links.close,
+        ]
 
     def _create_memory_management(self) -> None:
         context, state = self.context, self.state
@@ -263,7 +269,7 @@ class DataNode(Server):
     # SnapshotHooks
 
     def snapshot_aux(self, *, has_all_keys: bool) -> dict[bytes, bytes]:
-        aux = {} if self._cluster is None else self._cluster.durability.snapshot_aux()
+        aux = self.replication.identity.to_aux() if self._cluster is None else self._cluster.durability.snapshot_aux()
         if has_all_keys and self.observers.info_fields():  # `restore` must know how much memory the indexes need.
             dataset_bytes = max(0, self.allocated.measure() - self.measure_overhead()["overhead.total"])
             aux |= {DATASET_BYTES_AUX: b"%d" % dataset_bytes, LIBRARY_BYTES_AUX: b"%d" % LibraryMemory.size_bytes}
@@ -296,6 +302,9 @@ class DataNode(Server):
         self.oom_score.set_role(oom_score.REPLICA if self.state.is_replica else oom_score.PRIMARY)
 
     # Clients
+
+    def obey_sentinel(self, message: bytes) -> bool:
+        return self.replication.leadership.obey(message)
 
     def on_replica_ack(self) -> None:
         if self._migrations is not None:

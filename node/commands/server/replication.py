@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Sequence
 from functools import partial
 
 from pyredis_cluster.gossip.model.member import COUNTER_MAX
+from pyredis_cluster.gossip.model.position import Position
 
 from ...config.kinds import ConfigError
 from ...config.special import check_address
@@ -17,15 +19,15 @@ from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.quoting import split_args
 from ...protocol.reply import NO_REPLY, OK, array, bulk, integer, simple
 from ...replication.failover import FailoverState
-from ...replication.primary_link import LACKS, NEW_SAVE, SAVING, VOLATILE, LinkState
+from ...replication.primary_link import LACKS, NEW_SAVE, POSITION, SAVING, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
-from ...replication.restart_guard import ASSIGNED, SYNCED
 from ...server.data_node import DataNode
 from ..components import node_command
 
 log = logging.getLogger("pyredis")
 
 _PORT_MAX = 65535
+_POSITION = re.compile(POSITION + rb"(\d{1,19}):(\d{1,19}):(\d{1,19})")
 _ADDRESS_BYTES_MAX = 255
 """Redis: NET_HOST_STR_LEN without the terminating zero."""
 ACK_DIGITS_MAX = 19
@@ -49,8 +51,8 @@ def _replicaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if link is not None and (link.host, link.port) == (host, port):
         return simple(b"OK Already connected to specified master")
     replication.follow(host, port)
-    if replication.link is not None and client.name.startswith(b"sentinel-"):  # Every Sentinel names its links so.
-        replication.link.claim = ASSIGNED
+    if replication.link is not None:
+        replication.link.is_operators_choice = not client.name.startswith(b"sentinel-")  # Every Sentinel's links do.
     return OK
 
 
@@ -262,7 +264,8 @@ def replconf(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         link.version = options.version
     link.accepts_eof |= b"eof" in options.capabilities
     link.accepts_psync2 |= b"psync2" in options.capabilities
-    link.claim = next((each for each in (SYNCED, ASSIGNED) if each in options.capabilities), link.claim)
+    for found in filter(None, map(_POSITION.fullmatch, options.capabilities)):
+        link.position = Position(*map(int, found.groups()))
     for name in (loaded.module.name for loaded in server.modules):
         if LACKS + name.lower().encode() in options.capabilities and name not in server.modules.find_unusable():
             link.unusable_modules.add(name)

@@ -94,7 +94,8 @@ class Election:
         elif agreeing < group.settings.quorum and self.is_odown:
             self.odown_since_ms = None
             group.notify("-odown", group.primary)
-        if group.primary.alive_ms > self._attempt_ms + context.timing.election_timeout_ms and not is_down:
+        has_returned = not is_down or group.primary.report.is_recovering
+        if has_returned and group.primary.replied_ms > self._attempt_ms + context.timing.election_timeout_ms:
             self._attempt_ms = NEVER  # An abandoned attempt must not delay the response to a later failure.
 
     def _ask(self, peer: Peer, request: Vote) -> None:

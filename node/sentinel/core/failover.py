@@ -12,19 +12,17 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Final, TypeVar
 
-from ...replication.restart_guard import BEHIND
+from ...replication.leadership import BEHIND
 from .context import Context
 from .election import JITTER_MS, Election
 from .group import Group
 from .instances import DataServer
 from .messages import Report, parse_report
-from .selection import choose_follower, choose_replacement
+from .selection import REPORTS_TIMEOUT_MS, choose_follower, choose_replacement
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
 
-REPORTS_TIMEOUT_MS: Final = 2000
-"""How long the selection waits for replicas that are not known to be down."""
 HANDOVER_TIMEOUT_MS: Final = 5000
 """How long a planned failover waits for the replica to catch up, while writes are paused."""
 FENCE_PORT: Final = 0
@@ -82,7 +80,7 @@ class Failover:
         epoch = yield from self._win_election()
         yield from self._collect_reports()
         if not self._needs_handover():
-            new = self._select(choose_replacement(self._group, self._context.now_ms))
+            new = self._select(choose_replacement(self._group, self._context.now_ms, is_forced=self.is_manual))
         elif self.is_manual or self._old.is_down:
             new = yield from self._select_follower()
             yield from self._hand_over(new)
@@ -132,7 +130,7 @@ class Failover:
     # Selection
 
     def _collect_reports(self) -> Steps[None]:
-        """Ask all servers for their state, and wait for those that may answer."""
+        """Wait for the state of all servers that may answer. A restarted primary with the best copy resumes."""
         group, old = self._group, self._old
         self._enter("select_slave", old)
         for node in group.nodes:
@@ -145,8 +143,13 @@ class Failover:
             return node.is_fresh or node.is_refusing or is_silent
 
         def can_decide() -> object:
-            # A primary that is behind has proof of a better copy, which is worth waiting for.
-            return is_state_known(old) and (not old.report.is_behind or choose_replacement(group, self._context.now_ms))
+            if not old.report.is_recovering or not old.is_fresh:
+                return is_state_known(old)
+            winner = choose_replacement(group, self._context.now_ms)
+            if winner is old and not old.report.is_behind:
+                group.grant_epoch()
+                return False
+            return winner
 
         yield from self._wait(REPORTS_TIMEOUT_MS, lambda: all(map(is_state_known, group.nodes)))
         if not (yield from self._wait(group.settings.failover_timeout_ms, can_decide)):
@@ -156,7 +159,7 @@ class Failover:
         old = self._old
         if old.ping_status == "LOADING" and not self.is_manual:
             return False  # It has been down, and `master-reboot-down-after-period` asks not to wait for it.
-        return old.is_fresh and old.report.is_primary and not old.report.is_behind
+        return old.is_fresh and old.report.is_primary and not old.report.is_recovering
 
     def _select_follower(self) -> Steps[DataServer]:
         """Wait for a replica that is in sync. Just after another failover, there may be none yet."""

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ...replication.restart_guard import HELLO_CHANNEL
+from pyredis_cluster.gossip.model.position import NO_DATA
+
+from ...replication.leadership import HELLO_CHANNEL, LEAD, WAIT, LeaderState
 from .context import Context
 from .effects import Event, RunScript
 from .instances import MISSED_HELLOS_MAX, DataServer, Instance, Peer
@@ -90,6 +92,17 @@ class Group:
         if self.settings.reconfig_script:
             self._context.emit(RunScript((self.settings.reconfig_script, self.name, my_role, "start", *move)))
 
+    @property
+    def latest_epoch(self) -> int:
+        return max(node.report.epoch for node in self.nodes)
+
+    def grant_epoch(self) -> None:
+        """Let the primary serve, under an epoch that outranks all known copies."""
+        own = self.primary.report.position or NO_DATA  # SENTINEL MONITOR starts again from config epoch 0.
+        order = f"{LEAD} {max(self.config_epoch, own.config_epoch)} {self.latest_epoch + 1}"
+        self.primary.send("PUBLISH", HELLO_CHANNEL, order)
+        self.primary.refresh()
+
     # Discovery
 
     def on_report(self, node: DataServer, previous: Report) -> None:
@@ -101,6 +114,12 @@ class Group:
             self._hosts.resolve(report.upstream)  # `DataServer.follows` needs its IP.
         if node is self.primary:
             self.discover_replicas()
+            for replica in self.replicas if report.begins_recovery(previous) else ():
+                replica.recheck()
+        # A server that has lost its whole directory does not know that it has to wait.
+        is_unaware = report.leader_state == LeaderState.STARTING and (previous.epoch or self.latest_epoch)
+        if is_unaware or report.leader_state == LeaderState.WAITING:
+            node.send("PUBLISH", HELLO_CHANNEL, WAIT)
 
     def discover_replicas(self) -> None:
         """Add the replicas in the primary's last report."""

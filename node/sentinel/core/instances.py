@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 
-from ...replication.restart_guard import BEHIND, HELLO_CHANNEL
+from ...replication.leadership import BEHIND, HELLO_CHANNEL
 from .context import NEVER, Context
 from .effects import InstanceLink, OnReply, ignore
 from .messages import Address, Report, parse_report
@@ -167,7 +167,7 @@ class DataServer(Instance):
 
     Attributes:
         is_fresh: Whether `report` was requested after the last call of `refresh`.
-        role_since_ms: When its role or its upstream last changed, or was last told to.
+        role_since_ms: When its role or its upstream last changed or was told to, or it began to recover.
         rebooted_ms: When it was seen to have restarted, if it has not answered PONG since.
     """
 
@@ -266,7 +266,7 @@ class DataServer(Instance):
             return
         previous, self.report = self.report, report
         self.reported_ms, self.is_fresh = self._context.now_ms, refreshes == self._refreshes
-        if (report.role, report.upstream) != (previous.role, previous.upstream):
+        if (report.role, report.upstream) != (previous.role, previous.upstream) or report.begins_recovery(previous):
             self.role_since_ms = self.reported_ms
         if previous.run_id not in ("", report.run_id):
             self.rebooted_ms = None if self.ping_status == "PONG" else self.reported_ms

@@ -7,15 +7,18 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from pyredis_cluster.gossip.model.member import DEFAULT_PRIORITY
+from pyredis_cluster.gossip.model.position import Position, parse_position
 
-from ...replication.restart_guard import AHEAD
+from ...replication.leadership import LeaderState
 from .settings import PORT_MAX
 
 EPOCH_MAX: Final = 1 << 62
 """The highest epoch accepted from the network. It leaves room to count on within 64 bits."""
 
 _HELLO: Final = re.compile(r"([^,\s]+),(\d{1,5}),(\w{40}),(\d{1,19}),([^,]+),([^,\s]+),(\d{1,5}),(\d{1,19})", re.ASCII)
-_INFO_FIELD: Final = re.compile(r"\n((?:run_id|role|master_|slave|second_|replica_|hello_)\w*):([^\r]*)")
+_INFO_FIELD: Final = re.compile(
+    r"\n((?:run_id|role|master_|slave|second_|replica_|hello_|leader_|data_|loading)\w*):([^\r]*)"
+)
 _INFO_REPLICA: Final = re.compile(r"ip=([^,\s]+),port=(\d+)")
 
 
@@ -66,7 +69,8 @@ class Report:
     Attributes:
         upstream: The server that it replicates.
         fork_offset: Where its history left that of `previous_replid`.
-        is_behind: Whether it has restarted with less data than a replica; see `RestartGuard`.
+        link_down_ms: Negative if it has not been in sync since it started.
+        leader_state: A `LeaderState`. Redis reports neither this nor `position`.
         protects_hellos: Whether only users that may reconfigure it can publish a hello on it.
     """
 
@@ -81,7 +85,9 @@ class Report:
     previous_replid: str = ""
     offset: int = 0
     fork_offset: int = 0
-    is_behind: bool = False
+    leader_state: str = ""
+    position: Position | None = None
+    is_loading: bool = False
     is_read_only: bool = False
     priority: int = DEFAULT_PRIORITY
     is_announced: bool = True
@@ -90,6 +96,22 @@ class Report:
     @property
     def is_primary(self) -> bool:
         return self.role == "master"
+
+    @property
+    def is_behind(self) -> bool:
+        return self.leader_state == LeaderState.BEHIND
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether it has restarted as a primary, and waits for a decision."""
+        return self.leader_state in (LeaderState.WAITING, LeaderState.BEHIND)
+
+    def begins_recovery(self, previous: Report) -> bool:
+        return self.is_recovering and (not previous.is_recovering or previous.run_id != self.run_id)
+
+    @property
+    def epoch(self) -> int:
+        return self.position.epoch if self.position else 0
 
     @property
     def inherited_offset(self) -> int:
@@ -119,7 +141,9 @@ def parse_report(reply: object) -> Report | None:
             offset=offset,
             is_read_only=info.get("slave_read_only") == "1",
             fork_offset=max(0, int(info.get("second_repl_offset", 0)) - 1),
-            is_behind=any(f",state={AHEAD}," in value for value in info.values()),
+            leader_state=info.get("leader_state", ""),
+            position=parse_position(info["data_position"]) if "data_position" in info else None,
+            is_loading=info.get("loading") == "1",
             priority=int(info.get("slave_priority", DEFAULT_PRIORITY)),
             is_announced=info.get("replica_announced") != "0",
             protects_hellos=info.get("hello_channel_protected") == "1",

@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from ...protocol.errors import CommandError
+from ...replication.leadership import LeaderState
 from .context import Context
 from .election import Election
 from .failover import FENCE_MAX_MS, FENCE_PORT, Failover
 from .group import Group
 from .instances import DataServer, Instance
 from .messages import Hello
-from .selection import rank_replicas
+from .selection import can_fail_over, choose_replacement
 
 FAILOVER_INFO_PERIOD_MS: Final = 50
 ALERT_INFO_PERIOD_MS: Final = 1000
@@ -52,7 +53,8 @@ class Monitor:
         is_in_sync = all(
             node.is_down or (node.report.is_link_up and node.follows(primary)) for node in self.group.replicas
         )
-        return period_ms if is_in_sync and not primary.is_down else min(period_ms, ALERT_INFO_PERIOD_MS)
+        is_serving = not (primary.is_down or primary.report.is_loading or primary.report.is_recovering)
+        return period_ms if is_in_sync and is_serving else min(period_ms, ALERT_INFO_PERIOD_MS)
 
     def decide(self) -> None:
         """Update SDOWN and ODOWN, and start or continue a failover."""
@@ -69,6 +71,22 @@ class Monitor:
             self._correct_strays()
         elif not self.failover.step():
             self.failover = None
+        if (self.failover is None or self.failover.state == "reconf_slaves") and self._may_grant_epoch():
+            self.group.grant_epoch()
+
+    def _may_grant_epoch(self) -> bool:
+        group, primary = self.group, self.group.primary
+        if not primary.is_fresh or not primary.report.is_primary or primary.report.is_loading:
+            return False
+        match primary.report.leader_state:
+            case LeaderState.STARTING:
+                return bool(group.replicas) and all(
+                    node.report.replid == primary.report.replid for node in group.replicas
+                )
+            case LeaderState.WAITING:
+                # 1. A stops. 2. Another Sentinel is elected, and selects B. 3. A returns. Its writes would now be lost.
+                return not self.election.has_rival and choose_replacement(group, self._context.now_ms) is primary
+        return primary.report.leader_state == LeaderState.NONE
 
     def _seems_down(self, instance: Instance) -> bool:
         context, settings, primary = self._context, self.group.settings, self.group.primary
@@ -80,13 +98,15 @@ class Monitor:
             grace_ms = settings.down_after_ms + 2 * context.timing.info_period_ms
             is_fenced = primary.report.upstream.port == FENCE_PORT
             return context.age_ms(primary.role_since_ms) > (FENCE_MAX_MS if is_fenced else grace_ms)
+        if primary.report.leader_state == LeaderState.WAITING and primary.is_fresh:
+            return choose_replacement(self.group, context.now_ms) not in (primary, None)
         loading_ms = 0 if primary.rebooted_ms is None else context.age_ms(primary.rebooted_ms)
         return primary.report.is_behind or 0 < settings.reboot_down_after_ms < loading_ms
 
     def _correct_strays(self) -> None:
         """Reconfigure the servers that have not followed a working primary for a while."""
         primary = self.group.primary
-        if primary.is_down or not primary.is_fresh or not primary.report.is_primary:
+        if primary.is_down or not primary.is_fresh or not primary.report.is_primary or primary.report.is_recovering:
             return
         for node in self.group.replicas:
             if node.follows(primary) or not node.is_fresh or not node.can_send:
@@ -125,7 +145,7 @@ class Monitor:
         """Start a failover whether or not the primary is down, or raise CommandError."""
         if self.failover is not None:
             raise CommandError("Failover already in progress", "INPROG")
-        if not rank_replicas(self.group, self._context.now_ms):
+        if not can_fail_over(self.group, self._context.now_ms):
             raise CommandError("No suitable replica to promote", "NOGOODSLAVE")
         self.failover = Failover(self._context, self.group, self.election, is_manual=True)
 

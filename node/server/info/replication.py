@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from ...replication.leadership import AHEAD, LeaderState
 from ...replication.primary_link import LinkState, PrimaryLink
-from ...replication.restart_guard import AHEAD
 from ..data_node import DataNode
 
 Fields = dict[str, object]
@@ -29,9 +29,13 @@ def replication_fields(server: DataNode) -> Fields:
             f"ip={host},port={port},state={link.state.info_name},offset={link.ack_offset},lag={lag}"
         )
         shown += 1
-    if replication.restart_guard.ahead is not None:
-        host, port, offset = replication.restart_guard.ahead
+    if replication.leadership.state is LeaderState.BEHIND:
+        host, port, offset = replication.leadership.ahead
         fields[f"slave{shown}"] = f"ip={host},port={port},state={AHEAD},offset={offset},lag=0"
+    if not config.cluster_enabled:
+        fields |= {"leader_state": replication.leadership.state, "data_position": str(replication.leadership.position)}
+        if paths := replication.set_aside.paths():
+            fields["set_aside_files"] = ",".join(map(str, paths))
     backlog = primary.backlog
     return fields | {
         "hello_channel_protected": 1,
@@ -70,7 +74,8 @@ def _link_fields(server: DataNode, link: PrimaryLink) -> Fields:
             "master_sync_last_io_seconds_ago": (now_ms - link.last_io_ms) // 1000,
         }
     if not up:
-        fields["master_link_down_since_seconds"] = (now_ms - link.down_since_ms) // 1000
+        down_s = (now_ms - link.down_since_ms) // 1000
+        fields["master_link_down_since_seconds"] = down_s if server.replication.has_synced else -1
     return fields | {
         "slave_priority": config.replica_priority,
         "slave_read_only": int(config.replica_read_only),

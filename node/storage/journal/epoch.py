@@ -22,7 +22,7 @@ ANCESTORS_MAX: Final = 16
 
 
 class DataEpoch:
-    """The epoch as of the journal's current offset. `shard_id` is "" if no cluster has written the data.
+    """The epoch as of the journal's current offset. `shard_id` is "" if no cluster or Sentinel has granted one.
 
     Attributes:
         numbers: The config epoch and the epoch.
@@ -89,9 +89,12 @@ class DataEpoch:
             )
             self.ancestors = [(name, _parse(offset)) for name, offset in re.findall(rb",(\w*):(\d*)", ancestors)]
 
+    def entry(self) -> list[bytes]:
+        return [b"REPLCONF", b"GETACK", b"*", EPOCH, self._encode()]
+
     def entries(self) -> list[list[bytes]]:
         """Return the journal entries that recreate the state."""
-        return [[b"REPLCONF", b"GETACK", b"*", EPOCH, self._encode()]] if self.shard_id else []
+        return [self.entry()] if self.shard_id else []
 
     def to_aux(self) -> dict[bytes, bytes]:
         return {_AUX_FIELD: self._encode()} if self.shard_id else {}

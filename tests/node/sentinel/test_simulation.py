@@ -8,7 +8,7 @@ from math import inf
 
 import pytest
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
-from pyredis_cluster.node.replication.restart_guard import HELLO_CHANNEL
+from pyredis_cluster.node.replication.leadership import HELLO_CHANNEL
 from pyredis_cluster.node.sentinel.core.messages import Address, Hello
 from pyredis_cluster.node.sentinel.core.signatures import sign
 

@@ -11,6 +11,7 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.checks import check_history, describe
 from pyredis_cluster.chaos.history import Event, History
 from pyredis_cluster.diagnostics.check import check_cluster
+from pyredis_cluster.node.replication.leadership import LeaderState
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
 
 from .load import SEARCH
@@ -42,7 +43,7 @@ def _list_problems(node: Node, shard: list[Node]) -> Iterator[str]:
     problems = {
         "is shutting down": data.state.is_shutting_down or data.state.is_stopping,
         "has no link to its primary": data.state.is_replica and not data.replication.link_up,
-        "is behind a replica": data.replication.restart_guard.ahead,
+        "waits for Sentinel": data.replication.leadership.state in (LeaderState.WAITING, LeaderState.BEHIND),
         "has no working AOF": data.config.appendonly and (aof.error or not aof.is_on),
         "cannot save": data.persistence.rejects_writes,
         "is paused": data.blocking.pauses.active,

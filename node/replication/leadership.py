@@ -1,0 +1,193 @@
+"""Whether a standalone primary may serve, and under which epoch. docs/guides/sentinel.md describes the rule.
+
+A primary that restarts may have lost data, or have been replaced. So our Sentinel compares the copies and grants it an
+epoch, as the voters of a cluster do. Replicas also report their positions to the primary itself, which protects them
+when the Sentinels are Redis's, or are late.
+"""
+
+from __future__ import annotations
+
+import enum
+import logging
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import PurePath
+from typing import Final
+
+from pyredis_cluster.gossip.model.position import Position
+
+from ..execution.admission import Admission
+from ..execution.client import Client
+from ..execution.command import CHECK_ANY, Command
+from ..execution.context import NodeContext
+from ..execution.pubsub.channels import PubSub
+from ..host.files import sync_path
+from ..host.system import HOST
+from ..protocol.errors import CommandError
+
+log = logging.getLogger("pyredis")
+
+HELLO_CHANNEL: Final = "__sentinel__:hello"
+"""Every Sentinel subscribes to this on the servers that it monitors."""
+WAIT: Final = "wait"
+LEAD: Final = "lead"
+"""Our Sentinel's orders. It publishes them on that channel, so that it needs no other permissions than Redis's."""
+AHEAD: Final = "ahead"
+"""The state in INFO of the replica that has more."""
+BEHIND: Final = "BEHIND"
+"""The error code for PING. Sentinels take MASTERDOWN, which other commands get, as a sign of life."""
+DEADLINE_MS: Final = 10_000
+"""After this long without a word from them, a node concludes that it has no Sentinels."""
+
+_GROUP_ID: Final = "0" * 40
+"""The shard ID of the epochs that Sentinels grant."""
+_GRANT: Final = re.compile(LEAD.encode() + rb" (\d{1,19}) (\d{1,19})")
+_WAITING: Final = CommandError("This master has restarted, and waits for Sentinel to confirm it", "LOADING")
+_BEHIND_TEXT: Final = (
+    "This master has restarted with less data than a replica, and waits for Sentinel to replace it. "
+    "To keep its data instead, run REPLICAOF NO ONE."
+)
+
+
+class LeaderState(enum.StrEnum):
+    """The values of `leader_state` in INFO."""
+
+    STARTING = "starting"
+    """It has just started and knows of no Sentinel. It serves, but yields to a monitored replica with later data."""
+    WAITING = "waiting"
+    """It has restarted under Sentinel, and serves neither clients nor replicas."""
+    BEHIND = "behind"
+    """Like WAITING, but a replica has later data. Any Sentinel sees it as down, and there is no deadline."""
+    NONE = "none"
+    """It has no epoch of its own. It is a replica, has just been promoted, or has none of our Sentinels."""
+    LEADING = "leading"
+
+
+class Leadership:
+    """The state of a standalone server. In a cluster it stays NONE.
+
+    Attributes:
+        ahead: While BEHIND, the host, port and offset of that replica. INFO lists it, so that every Sentinel knows it.
+    """
+
+    def __init__(self, context: NodeContext, pubsub: PubSub, open_backlog: Callable[[], None]) -> None:
+        self.state = LeaderState.NONE
+        self.ahead = "", 0, 0
+        self._context = context
+        self._clock = context.clock
+        self._journal = context.journal
+        self._pubsub = pubsub
+        self._open_backlog = open_backlog
+        self._monitored_until_ms = self._deadline_ms = 0
+        self._loaded: Position | None = None
+        self._marker = PurePath(f"monitored-by-sentinel-{context.config.port or context.config.tls_port}")
+        """An empty file. Unlike the epoch, it survives without persistence, and is not copied with a snapshot."""
+
+    @property
+    def has_epoch(self) -> bool:
+        return self._journal.epoch.shard_id == _GROUP_ID
+
+    @property
+    def position(self) -> Position:
+        journal = self._journal
+        return Position(*journal.epoch.position(journal.offset)[1:] if self.has_epoch else (0, 0, journal.offset))
+
+    @property
+    def is_monitored(self) -> bool:
+        """Whether a Sentinel of any kind may promote this node."""
+        self._look_for_sentinels()
+        return self.has_epoch or self._clock.monotonic_ms < self._monitored_until_ms
+
+    def _look_for_sentinels(self) -> None:
+        if self._pubsub.channels.count(HELLO_CHANNEL.encode()):
+            self._monitored_until_ms = self._clock.monotonic_ms + DEADLINE_MS
+
+    @property
+    def _is_undecided(self) -> bool:
+        return self.state in (LeaderState.STARTING, LeaderState.WAITING)
+
+    def _become(self, state: LeaderState) -> None:
+        self.state, self._deadline_ms = state, self._clock.monotonic_ms + DEADLINE_MS
+        if state in (LeaderState.WAITING, LeaderState.BEHIND):
+            self._context.admission.add(Admission.RESTARTED_PRIMARY, CHECK_ANY, self._reject)
+        else:
+            self._context.admission.remove(Admission.RESTARTED_PRIMARY)
+
+    def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        uses_data = command.is_data_command and command.group not in ("pubsub", "transactions")  # Sentinels need these.
+        is_rejected = uses_data or command.name == "sync"
+        if self.state is LeaderState.WAITING:
+            return _WAITING if is_rejected else None
+        if command.name == "ping":
+            return CommandError(_BEHIND_TEXT, BEHIND)
+        return CommandError(_BEHIND_TEXT, "MASTERDOWN") if is_rejected else None
+
+    def on_restart(self, loaded_offset: int | None) -> None:
+        """Handle the start as a primary. The offset is None if there is data that was saved without one."""
+        self._end_epoch()
+        self._loaded = None if loaded_offset is None else self.position._replace(offset=loaded_offset)
+        if self.has_epoch:
+            self._loaded = self.position
+        self._become(LeaderState.WAITING if HOST.exists(self._marker) else LeaderState.STARTING)
+
+    def on_role_assigned(self) -> None:
+        """Handle REPLICAOF, by which a Sentinel or an operator overrides any wait."""
+        self._end_epoch()
+        self._become(LeaderState.NONE)
+
+    def _end_epoch(self) -> None:
+        # 1. B is promoted, but that failover is aborted. 2. A goes on writing, and restarts. If the offset that B has
+        # gained meanwhile counted, B could replace A.
+        if self.has_epoch and not self._context.state.is_replica:
+            self._journal.epoch.end(self._journal.offset)
+            self._journal.append_control(self._journal.epoch.entry())
+
+    def admit_replica(self, address: tuple[str, int], position: Position | None) -> None:
+        """Check a replica that asks for a sync, and raise CommandError if it must keep its data for now."""
+        if self._is_undecided and position and (position > self._loaded if self._loaded else position.epoch):
+            self.ahead = (*address, position.offset)
+            log.warning("%s Replica %s:%d is at %s, not %s.", _BEHIND_TEXT, *address, position, self._loaded)
+            self._become(LeaderState.BEHIND)
+        if self.state is LeaderState.BEHIND:
+            raise CommandError(_BEHIND_TEXT, "MASTERDOWN")
+        if self.state is LeaderState.WAITING:
+            raise CommandError(_WAITING.message, "LOADING")
+
+    def obey(self, message: bytes) -> bool:
+        """Act on a Sentinel's message, and return whether it was an order rather than a hello."""
+        if message == WAIT.encode():
+            if self._is_undecided:
+                self._become(LeaderState.WAITING)
+            return True
+        context, grant = self._context, _GRANT.fullmatch(message)
+        can_lead = not (context.state.is_replica or context.state.is_loading or context.config.cluster_enabled)
+        if grant and can_lead and self.state not in (LeaderState.BEHIND, LeaderState.LEADING):
+            self._lead(int(grant[1]), int(grant[2]))
+        return grant is not None
+
+    def _lead(self, config_epoch: int, epoch: int) -> None:
+        try:
+            if not HOST.exists(self._marker):
+                HOST.touch(self._marker)
+                sync_path(self._marker.parent)
+        except OSError as error:
+            log.warning("Cannot create %s: %s. A restart will not wait for Sentinel.", self._marker, error.strerror)
+        self._open_backlog()
+        self._journal.epoch.start(_GROUP_ID, config_epoch, epoch, may_drop_tail=False)
+        self._journal.append_control(self._journal.epoch.entry())
+        self._become(LeaderState.LEADING)
+        log.info("Sentinel has confirmed this master at %s.", self.position)
+
+    def cron(self) -> None:
+        self._look_for_sentinels()
+        if not self._is_undecided or self._clock.monotonic_ms < self._deadline_ms:
+            return
+        if self.state is LeaderState.WAITING:
+            log.warning("No pyredis-sentinel has been in touch since the restart. Serving without its confirmation.")
+            with suppress(OSError):
+                HOST.unlink(self._marker)
+        if self.has_epoch:  # Otherwise the position would never advance again.
+            self._journal.epoch.clear()
+            self._journal.append_control(self._journal.epoch.entry())
+        self._become(LeaderState.NONE)
