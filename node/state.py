@@ -11,6 +11,8 @@ class NodeState:
     is_synchronous: bool = False
     """Whether the cluster has `cluster-durability sync`."""
     is_loading: bool = False
+    is_damaged: bool = False
+    """Whether the data files could not be loaded. Until they are set aside, nothing is served or saved."""
     is_shutting_down: bool = False
     """Whether a shutdown has begun. It may still fail or be aborted."""
     is_stopping: bool = False

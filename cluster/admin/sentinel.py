@@ -89,7 +89,7 @@ def _read_process(address: Address, access: Access, expected: Sequence[Address])
             return ProcessStatus(address, "unknown", problem=f"is unavailable: {error}")
     offset = int(info["master_repl_offset"])
     if info["role"] == "master":
-        code = find_write_error(info)
+        code = "LOADING" if info.get("leader_state") == "waiting" else find_write_error(info)
         return ProcessStatus(address, "primary", address, offset=offset, problem=code and f"rejects writes with {code}")
     upstream = Address(info["master_host"], int(info["master_port"]))
     problem = None if info["master_link_status"] == "up" else "is not in sync"

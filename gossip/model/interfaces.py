@@ -55,6 +55,14 @@ class LocalReplication(ABC):
         """Return whether this replica has applied only part of a transaction."""
         return False
 
+    def is_damaged(self) -> bool:
+        """Return whether this node has no data because its files are damaged."""
+        return False
+
+    def is_persistent(self) -> bool:
+        """Return whether this node is configured to keep its data across a restart."""
+        return False
+
     def has_disk_error(self) -> bool:
         """Return whether this node would reject writes as a primary, because it cannot save them."""
         return False

@@ -3,7 +3,8 @@
 State that Redis's format has no field for goes into the `vars` line, where Redis skips unknown variables: `versions`,
 `witnesses`, `learners`, `zones`, `promotions` and `finalPositions` (see `NodeRecord`), `offers` (see
 `slot_handoff`), `durability`, `inSyncSets` and `promises` (see `state.registry`), `cededEpoch`
-(`Voter.granted_epoch`) and `wholeDatabases` (the epoch and bitmap of the unsharded databases).
+(`Voter.granted_epoch`) and `wholeDatabases` (the epoch and bitmap of the unsharded databases). The last one,
+`checksum`, is the CRC-32 of everything before it.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from typing import Any
+from zlib import crc32
 
 from . import slot_set
 from .errors import CorruptedConfig, Dropped
@@ -30,6 +32,7 @@ from .sync_set import SyncSet, unpack_sync_set
 from .view import ClusterView
 
 BUS_PORT_OFFSET = 10_000
+_CHECKSUM = " checksum "
 _FLAGS_IN_VARS = {"witnesses": WITNESS, "learners": LEARNER}
 _FIELDS_IN_VARS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "zones": ("zone", str),
@@ -153,7 +156,11 @@ def _render(lines: list[SavedLine], moves: str, current_epoch: int, last_vote_ep
     for name, (attribute, _) in _FIELDS_IN_VARS.items():
         if marked := [record for record in records if getattr(record, attribute) != getattr(_DEFAULTS, attribute)]:
             text += f" {name} " + ",".join(f"{record.id}:{getattr(record, attribute)}" for record in marked)
-    return text + optional_vars + "\n"
+    return _append_checksum(text + optional_vars)
+
+
+def _append_checksum(text: str) -> str:
+    return f"{text}{_CHECKSUM}{crc32(text.encode()):08x}\n"
 
 
 def _saved_line(view: ClusterView, node: ClusterNode, owned: int) -> SavedLine:
@@ -204,11 +211,13 @@ def load(text: str) -> SavedState:
     """Parse nodes.conf.
 
     Raises:
-        CorruptedConfig: If a line is invalid, or the final `vars` line with the last vote is missing.
+        CorruptedConfig: If a line or the checksum is invalid, or the final `vars` line with the last vote is missing.
     """
     lines = text.splitlines()
     if not text.endswith("\n") or not lines[-1].startswith("vars "):
         raise CorruptedConfig(lines[-1][:200] if lines else "")
+    if _CHECKSUM in text and text != _append_checksum(text.rpartition(_CHECKSUM)[0]):
+        raise CorruptedConfig("wrong checksum")
     state = SavedState("", {})
     versions: Mapping[str, int] = {}
     for line in lines:
@@ -269,6 +278,8 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif name.lower() == "versions":
             pairs = (entry.split(":") for entry in value.split(","))
             versions = {node_id: int(version) for node_id, version in pairs}
+        elif words[-2] != _CHECKSUM.strip():
+            raise ValueError("an unknown variable may be what is left of the checksum")
     return versions
 
 

@@ -32,6 +32,7 @@ INTACT: Final = 2
 UNHEALTHY: Final = 4
 CAN_LEAD: Final = 8
 LEADING: Final = 16
+DAMAGED: Final = 32
 """The flags of a `CopyStatus`. The position of a copy that is LOADING or LEADING may still rise.
 
 See `recovery.rule.Copy` for the others.
@@ -42,6 +43,7 @@ FLAG_NAMES: Final = {
     UNHEALTHY: "unhealthy",
     CAN_LEAD: "can-lead",
     LEADING: "leading",
+    DAMAGED: "damaged",
 }
 
 

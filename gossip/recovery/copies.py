@@ -13,7 +13,18 @@ from ..model.config import ClusterConfig
 from ..model.interfaces import LocalReplication, Rng
 from ..model.member import NEVER, ClusterNode
 from ..model.messages import Kind
-from ..model.position import CAN_LEAD, INTACT, LEADING, LOADING, NO_DATA, UNHEALTHY, CopyStatus, Position, shard_tag
+from ..model.position import (
+    CAN_LEAD,
+    DAMAGED,
+    INTACT,
+    LEADING,
+    LOADING,
+    NO_DATA,
+    UNHEALTHY,
+    CopyStatus,
+    Position,
+    shard_tag,
+)
 from ..model.sync_set import SyncSet
 from ..model.view import ClusterView
 from ..state.broadcast import EAGER_ALL_MAX
@@ -60,13 +71,15 @@ class Copies:
         data = self._replication
         if data.loading():
             return CopyStatus(0, 0, 0, 0, LOADING)
-        is_damaged = data.has_partial_transaction()
-        flags = UNHEALTHY if is_damaged or data.has_disk_error() else 0
+        if data.is_damaged():  # An operator may yet save a part of it, so it outranks an empty copy.
+            return CopyStatus(shard_tag(self._myself.record.shard_id), 0, 0, 1, DAMAGED | UNHEALTHY)
+        is_partial = data.has_partial_transaction()
+        flags = UNHEALTHY if is_partial or data.has_disk_error() else 0
         if self._myself.is_primary:
             flags |= LEADING if self._may_be_leading() else CAN_LEAD
         else:
             flags |= CAN_LEAD if self._may_stand() else 0
-            flags |= INTACT if not is_damaged and self._is_intact() else 0
+            flags |= INTACT if not is_partial and self._is_intact() else 0
         shard_id, config_epoch, epoch, offset = data.position()
         return CopyStatus(shard_tag(shard_id), config_epoch, epoch, offset, flags)
 
@@ -171,6 +184,10 @@ class Copies:
     def _is_in_time(self, node: ClusterNode, asked_at_ms: float) -> bool:
         return self._clock.now_ms < max(asked_at_ms, node.heard_at_ms) + self._config.rejoin_delay_ms
 
+    def _has_lost_its_files(self) -> bool:
+        # 1. A shard with persistence crashes. 2. Its primary returns first, on a new disk. It must not lead empty.
+        return self._replication.is_persistent() and self._myself.owned != 0 and self.position() == NO_DATA
+
     # Sync mode: a member of the in-sync set is intact until it restarts.
 
     def _sync_after_failure(self, reports: _Reports, primary: ClusterNode, known: SyncSet) -> Iterator[Copy]:
@@ -184,7 +201,8 @@ class Copies:
     ) -> Iterator[Copy]:
         """Require the members of the set, and the other nodes until a deadline."""
         # Replicas leave the set when the whole shard shuts down, and may have what this node has lost since.
-        has_lost_data = self.position() < self._myself.record.final_position
+        final = self._myself.record.final_position
+        has_lost_data = self.position() < final or self._has_lost_its_files()
         for node, copy in reports.items():
             is_in_time = self._is_in_time(node, asked_at_ms)
             is_expected = is_in_time and not node.is_down
@@ -194,7 +212,12 @@ class Copies:
                 yield replace(copy, position=position, is_required=True, is_expected=is_expected)
             else:
                 is_required = node is self._myself or is_in_time or has_lost_data
-                yield replace(copy, is_intact=False, is_required=is_required, is_expected=is_expected)
+                can_lead = copy.can_lead and (
+                    not self._replication.is_damaged() or NO_DATA < final <= (copy.position or NO_DATA)
+                )
+                yield replace(
+                    copy, can_lead=can_lead, is_intact=False, is_required=is_required, is_expected=is_expected
+                )
 
     # Async mode: a replica is intact if it has recently followed the primary.
 
@@ -206,14 +229,14 @@ class Copies:
             yield replace(copy, can_lead=can_lead, is_intact=node in intact, is_required=node is primary)
 
     def _async_before_leading(self, reports: _Reports, asked_at_ms: float) -> Iterator[Copy]:
-        """Require every node until a deadline."""
+        """Require every node until a deadline, or for good if this one has lost its files."""
         intact = self._find_intact(reports, self._myself, reported_since_ms=NEVER)
         for node, copy in reports.items():
             is_in_time = self._is_in_time(node, asked_at_ms)
             is_expected = is_in_time and not node.is_down
             # Silence is no reason to give up what may be the only copy, until a majority has marked it FAIL.
             may_be_needed = not node.failed and (copy.position is not None or not self.offset_of(self._myself))
-            is_required = node is self._myself or is_in_time or may_be_needed
+            is_required = node is self._myself or is_in_time or may_be_needed or self._has_lost_its_files()
             yield replace(copy, is_intact=node in intact, is_required=is_required, is_expected=is_expected)
 
     def _find_intact(self, reports: _Reports, primary: ClusterNode, reported_since_ms: float) -> list[ClusterNode]:

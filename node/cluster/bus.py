@@ -47,6 +47,7 @@ from ..scripting.scripting import Scripting
 from .bus_report import FirstWrite, failover_text
 from .critical import CORE_INPUT, CORE_SECTION
 from .datagrams import BusSockets
+from .duplicates import is_running_elsewhere
 from .durability import Durability
 from .event_log import EventLog
 from .fence import Fence
@@ -171,6 +172,11 @@ class Bus(LocalReplication):
         else:
             record = saved.records[saved.my_id]
             log.info("Node configuration loaded, I'm %s", record.id)
+            if len(saved.records) > 1 and is_running_elsewhere(record, self._sockets, self.keyring):
+                raise ListenError(
+                    f"Node {record.id} is already running at {record.ip}:{record.port}, so this directory is a "
+                    "duplicate. To move that node, stop it first. To add a node, use an empty directory."
+                )
         if config.cluster_witness and (record.slots or record.primary_id):
             raise ListenError("cluster-witness yes: this node owns slots or is a replica; run CLUSTER RESET first")
         self.events = EventLog()
@@ -227,6 +233,12 @@ class Bus(LocalReplication):
 
     def open_slots(self) -> dict[int, OpenSlot]:
         return self._journal.open_slots.by_slot
+
+    def is_damaged(self) -> bool:
+        return self.context.state.is_damaged
+
+    def is_persistent(self) -> bool:
+        return bool(self._config.appendonly or self._config.save)
 
     def has_disk_error(self) -> bool:
         return self.replication.append_only.error is not None or self.replication.persistence.rejects_writes
@@ -651,7 +663,7 @@ class Bus(LocalReplication):
     def on_data_loaded(self) -> None:
         self._has_loaded = True
         core = self.core
-        core.on_data_loaded(self.now_ms(), is_from_journal=self._config.appendonly)
+        core.on_data_loaded(self.now_ms(), is_from_journal=self._config.appendonly and not self.is_damaged())
         self.durability.set_aside_if_misplaced()
         if core.myself.is_primary:
             if self.context.state.is_replica:

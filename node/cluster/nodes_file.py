@@ -50,19 +50,24 @@ class NodesFile:
         self._spare_fds = [HOST.dup(self._lock)]
 
     def load(self) -> SavedState | None:
-        """Return the saved state, or None if the file is missing or empty. Raises NodesFileError."""
+        """Return the saved state, or None if the file has never been saved. Raises NodesFileError."""
         try:
-            text = HOST.read_file(self._path.locate()).decode()
+            text = HOST.read_file(self._path.locate()).decode(errors="replace")
         except FileNotFoundError:
             return None
-        except (OSError, UnicodeDecodeError) as error:
+        except OSError as error:
             raise NodesFileError(f"Loading the cluster node config from {self._path.locate()}: {error}") from None
-        if not text.strip():
+        if not text.strip() and not HOST.stat(self._lock).st_size:  # Otherwise this node has saved it before.
             return None
         try:
             return load(text)
         except CorruptedConfig as error:
-            raise NodesFileError(f'Unrecoverable error: corrupted cluster config file "{error}".') from None
+            raise NodesFileError(
+                f'Unrecoverable error: corrupted cluster config file "{error}". Without its record of votes, this node '
+                f"needs a new ID. Move {self._path.locate()} and the data files away, start the node, and run "
+                "`pyredis-cluster add-node`, and `del-node` for the old ID. If you have edited the file, remove its "
+                "checksum instead."
+            ) from None
 
     def save(self, text: str, *, durable: bool = True) -> None:
         """Replace the file atomically. A power cut may undo that unless it is `durable`. Raises OSError."""

@@ -246,6 +246,7 @@ PERSISTENCE: tuple[Directive, ...] = (
     Int("auto-aof-rewrite-percentage", 100, 0, INT_MAX),
     Memory("auto-aof-rewrite-min-size", 64 << 20, 0, LONG_MAX),
     Bool("aof-load-truncated", True),
+    Bool("aof-checksum", True),
     Bool("aof-skip-failed-commands", False, HIDDEN),
     Bool("aof-use-rdb-preamble", True),
     Bool("aof-timestamp-enabled", False),

@@ -34,6 +34,7 @@ class Admission(IntEnum):
     REPLICA_LIBRARIES = auto()  # ERR
     READ_ONLY = auto()  # READONLY
     STALE_REPLICA = auto()  # MASTERDOWN
+    DAMAGED = auto()  # MASTERDOWN
     RESTARTED_PRIMARY = auto()  # LOADING, MASTERDOWN, or BEHIND for PING
     LOADING = auto()  # LOADING
     ASYNC_LOADING = auto()  # LOADING
@@ -49,6 +50,7 @@ WRITE_ERRORS = {
     Admission.AOF_ERROR: "MISCONF",
     Admission.MIN_REPLICAS: "NOREPLICAS",
     Admission.MIN_SYNC_REPLICAS: "NOREPLICAS",
+    Admission.DAMAGED: "MASTERDOWN",
     Admission.RESTARTED_PRIMARY: "MASTERDOWN",
     Admission.SYNC_HALTED: "CLUSTERDOWN",
 }

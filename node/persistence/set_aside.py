@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
 from typing import Final
 
-from ..host.files import temporary_rdb_path, write_snapshot_file
+from ..host.files import sync_path, temporary_rdb_path, write_snapshot_file
 from ..host.system import HOST
 from .fork import Child
 from .snapshots import Persistence
@@ -66,6 +67,18 @@ class SetAsideFiles:
                 raise
         return False
 
+    def move(self, label: str, files: Iterable[PurePath]) -> None:
+        """Move files into a directory, which has the layout of the node's. Raises OSError."""
+        aside = self._locate(label)
+        for path in files:
+            for directory in (aside, aside / path.parent):
+                with suppress(FileExistsError):
+                    HOST.mkdir(directory)
+            HOST.rename(path, aside / path)
+            for directory in (aside / path.parent, aside, aside.parent, path.parent):
+                sync_path(directory)
+        self._add(aside)
+
     def _on_exit(self, path: PurePath, child: Child) -> None:
         self._child, self.error, self._has_child_failed = None, child.error or "", bool(child.error)
         if child.error:
@@ -79,6 +92,7 @@ class SetAsideFiles:
         self._paths.append(path)
         while len(self._paths) > FILES_MAX:
             log.warning("Deleting the oldest set-aside copy, %s.", oldest := self._paths.pop(0))
+            HOST.rmtree(oldest, ignore_errors=True)
             with suppress(OSError):
                 HOST.unlink(oldest)
 

@@ -7,6 +7,7 @@ one. With stop-writes-on-bgsave-error and save points, writes are rejected from 
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -196,6 +197,7 @@ class Persistence:
         self.saves += 1
         try:
             fsync = self._config.rdb_save_incremental_fsync
+            self._protect_damaged_files()
             self.lock.acquire(self.rdb_path)
             chunks = self.snapshot(self._new_progress(), more_aux=self.hooks.append_only.position_aux())
             write_snapshot_file(self.rdb_path, chunks, incremental_fsync=fsync)
@@ -205,6 +207,10 @@ class Persistence:
         log.info("DB saved on disk")
         self._record_success(self._keyspace.dirty)
         return True
+
+    def _protect_damaged_files(self) -> None:
+        if self.context.state.is_damaged:
+            raise OSError(errno.EIO, "this node's data files are damaged, and it has no data to replace them with")
 
     def _record_success(self, dirty: int) -> None:
         self._saved_dirty = dirty
@@ -283,6 +289,7 @@ class Persistence:
         """
         if self.child is not None:
             raise ChildActiveError("a child process is already running")
+        self._protect_damaged_files()
 
         def on_end(child: Child) -> None:
             self.child = None
@@ -386,13 +393,15 @@ class Persistence:
 
     def has_saved_everything(self) -> bool:
         """Return whether the RDB file contains the current dataset."""
-        return not (self.context.state.is_loading or self.changes or self._is_file_obsolete) and HOST.exists(
-            self.rdb_path
-        )
+        return self._has_dataset and not (self.changes or self._is_file_obsolete) and HOST.exists(self.rdb_path)
+
+    @property
+    def _has_dataset(self) -> bool:
+        return not (self.context.state.is_loading or self.context.state.is_damaged)
 
     def saves_on_shutdown(self, save: bool | None) -> bool:
         """Return whether `prepare_shutdown` would take a snapshot."""
-        return not self.context.state.is_loading and (bool(self._config.save) if save is None else save)
+        return self._has_dataset and (bool(self._config.save) if save is None else save)
 
     def prepare_shutdown(self, save: bool | None = None) -> bool:
         """Kill the child and take the final snapshot. Return False if that save fails.

@@ -22,6 +22,7 @@ from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
 from ..persistence.aof.manager import AppendOnlyFile
+from ..persistence.aof.manifest import Manifest
 from ..persistence.set_aside import SetAsideFiles
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import READONLY, CommandError
@@ -37,6 +38,11 @@ log = logging.getLogger("pyredis")
 
 _STALE = CommandError("Link with MASTER is down and replica-serve-stale-data is set to 'no'.", "MASTERDOWN")
 _INCONSISTENT = CommandError("This replica failed to apply a transaction and needs a full sync.", "MASTERDOWN")
+DAMAGED = CommandError(
+    "This node's data files are damaged. It waits for a good copy. If there is none, stop it and run "
+    "`pyredis-cluster inspect --repair` on its directory.",
+    "MASTERDOWN",
+)
 _LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
 _DEMOTED = CommandError(
     "force unblock from blocking operation, instance state changed (master -> replica?)", "UNBLOCKED"
@@ -279,8 +285,8 @@ class Replication:
         else:
             if self._journal.has_local_writes:  # A full sync discards them, as a restart does in Redis.
                 self.primary.close_backlog()
-            self.update_admission_checks()
             self.link.connect()
+        self.update_admission_checks()
 
     def record_origin(self, replid: str) -> None:
         self._origin = _Origin(replid, self.offset, self.context.keyspace.dirty)
@@ -316,6 +322,7 @@ class Replication:
 
     def set_aside_if_overridden(self, transfer: Transfer) -> bool:
         """Save the data if the snapshot may erase its last copy. Return False while that goes on. Raises OSError."""
+        self._set_damaged_files_aside()
         if self.hooks.shard:
             return self.hooks.shard.set_aside_if_overridden(transfer.aux)
         # Redis grants no epochs, so outside a cluster the replication IDs are the timelines.
@@ -331,6 +338,13 @@ class Replication:
             log.warning("Discarding the data of this node, which has no persistence: %s", error)
             return True
 
+    def _set_damaged_files_aside(self) -> None:
+        if self._state.is_damaged:
+            files, snapshots = self.append_only.files, self.persistence
+            paths = [snapshots.rdb_path] * snapshots.has_file + (files.list_paths() if files.has_own_data else [])
+            self.set_aside.move(f"damaged-{snapshots.last_save.unix_ms}", paths)
+            files.manifest, files.has_own_data = Manifest(), False
+
     def on_snapshot_loaded(self, transfer: Transfer) -> None:
         """Replace the keys with the primary's snapshot."""
         keyspace = self.context.keyspace
@@ -338,7 +352,7 @@ class Replication:
             ours.swap_contents(theirs)
         keyspace.locally_expiring.clear()
         transfer.drop()
-        self._origin = None
+        self._origin, self._state.is_damaged = None, False
         self._journal.load_aux(transfer.aux)
         self.identity.replid = transfer.replid
         self.identity.clear_secondary()
@@ -373,10 +387,19 @@ class Replication:
             self.context.admission.add(Admission.STALE_REPLICA, CHECK_ANY, self._reject_data_command)
         else:
             self.context.admission.remove(Admission.STALE_REPLICA)
+        if self._state.is_damaged:
+            self.context.admission.add(Admission.DAMAGED, CHECK_ANY, self._reject_while_damaged)
+        else:
+            self.context.admission.remove(Admission.DAMAGED)
         if self.async_loading:
             self.context.admission.add(Admission.ASYNC_LOADING, CHECK_ANY, self._reject_while_loading)
         else:
             self.context.admission.remove(Admission.ASYNC_LOADING)
+
+    @staticmethod
+    def _reject_while_damaged(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        uses_data = command.is_data_command and command.group not in ("pubsub", "transactions")  # Sentinels need these.
+        return DAMAGED if uses_data or command.name == "cluster|failover" else None
 
     @staticmethod
     def _reject_while_loading(client: Client, command: Command, args: list[bytes]) -> CommandError | None:

@@ -22,6 +22,7 @@ from ..execution.pubsub.peers import Peers
 from ..host import logging as log_format
 from ..host.allocated import LibraryMemory
 from ..host.platform import IS_FORK_SAFE
+from ..host.system import HOST
 from ..modules.builtin import BUILT_IN_MODULES
 from ..modules.listeners import KeyspaceListeners
 from ..modules.loader import Modules
@@ -36,6 +37,7 @@ from ..protocol.errors import CommandError
 from ..replication.replication import Replication, Shard
 from ..scripting.running import ScriptRunner
 from ..scripting.scripting import Scripting
+from ..storage.codecs.errors import DamageError, LoadError
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.metadata import Changes, Entries
 from .base import Server
@@ -374,7 +376,14 @@ class DataNode(Server):
     # Running
 
     async def load(self) -> None:
-        await self.loader.load()
+        try:
+            await self.loader.load()
+        except DamageError as error:
+            core = self._cluster and self._cluster.core
+            if not (core.copies.holders(core.myself)[1:] if core else self.state.is_replica):
+                remedy = f"To see what can be saved, run `pyredis-cluster inspect --repair {HOST.getcwd()}`"
+                raise LoadError(f"{str(error).rstrip('.')}. {remedy}. Exiting.") from error
+            self.loader.discard_damaged(error)
         self.append_only.open()
         self.on_data_loaded()
 

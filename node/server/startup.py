@@ -26,7 +26,7 @@ from ..persistence.snapshots import Persistence
 from ..protocol.errors import CommandError
 from ..replication.replication import Replication
 from ..scripting.functions import Functions
-from ..storage.codecs.errors import LoadError, RdbFormatError
+from ..storage.codecs.errors import DamageError, LoadError, RdbFormatError
 from ..storage.keyspace import metadata
 
 log = logging.getLogger("pyredis")
@@ -134,7 +134,8 @@ class Loader:
             await self._run(load)
         except (OSError, RdbFormatError) as error:
             log.warning("%s: %s. Terminating server after rdb file reading failure.", self.persistence.rdb_path, error)
-            raise LoadError("Fatal error loading the DB, check server logs. Exiting.") from error
+            message = "Fatal error loading the DB, check server logs."
+            raise (load.explain(error, message) if isinstance(load, FileLoad) else LoadError(message)) from error
         if isinstance(load, FileLoad):
             self.context.journal.load_aux(load.aux)
             self._finish_rdb_load(load)
@@ -144,6 +145,21 @@ class Loader:
         source = "append only file" if isinstance(load, AofLoad) else "disk"
         log.info("DB loaded from %s: %.3f seconds", source, (HOST.monotonic_ns() - started_ns) / 1e9)
         self._restore_history(load)
+
+    def discard_damaged(self, error: DamageError) -> None:
+        """Go on without any data. The files stay until a full sync, so that a restart finds the damage again."""
+        log.warning("%s. This node serves nothing until it has a good copy from another.", str(error).rstrip("."))
+        self.context.state.is_damaged = True
+        self.append_only.files.has_own_data |= isinstance(self.loading, AofLoad)
+        self._clear()
+        self.context.journal.load_aux({})
+        self.persistence.reset_changes(0)
+        self._set_loading(None)
+
+    def _clear(self) -> None:
+        self.context.keyspace.flush()
+        self.functions.flush()
+        metadata.load_aux(self.context.keyspace, {})
 
     async def _run(self, load: FileLoad | AofLoad) -> None:
         with self.reactor.without_lingering():
@@ -231,9 +247,7 @@ class Loader:
             journal.unsubscribe(subscriber)
         self._set_loading(load := self._aof_load())
         try:
-            self.context.keyspace.flush()
-            self.functions.flush()
-            metadata.load_aux(self.context.keyspace, {})
+            self._clear()
             for _ in load.steps():
                 pass
         except LoadError as error:

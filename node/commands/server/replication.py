@@ -21,6 +21,7 @@ from ...protocol.reply import NO_REPLY, OK, array, bulk, integer, simple
 from ...replication.failover import FailoverState
 from ...replication.primary_link import LACKS, NEW_SAVE, POSITION, SAVING, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
+from ...replication.replication import DAMAGED
 from ...server.data_node import DataNode
 from ..components import node_command
 
@@ -41,6 +42,8 @@ def _replicaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if replication.failover.state is not FailoverState.NONE:
         raise CommandError("REPLICAOF not allowed while failing over.")
     if args[1].lower() == b"no" and args[2].lower() == b"one":
+        if server.state.is_damaged:
+            raise DAMAGED
         replication.promote()
         return OK
     if client.flags & CLIENT_REPLICA:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import glob
 import logging
 from pathlib import PurePath
 
 from ...config.config import Config
 from ...host.files import sync_path, write_atomically
 from ...host.system import HOST
-from ...storage.codecs.errors import LoadError
+from ...storage.codecs.errors import DamageError, LoadError
 from ..lock import FileLock
+from . import inventory
 from .manifest import BASE, FileEntry, Manifest, ManifestError
 
 log = logging.getLogger("pyredis")
@@ -52,9 +54,11 @@ class AofFiles:
         """Read the manifest, if any, and upgrade a single-file AOF if `upgrade` is set. Raises LoadError."""
         path = self.manifest_path
         try:
-            self.manifest = Manifest.parse(HOST.read_file(path))
-        except FileNotFoundError:
             self.manifest = Manifest()
+            with contextlib.suppress(FileNotFoundError):
+                self.manifest = Manifest.parse(HOST.read_file(path))
+            if self._config.aof_checksum:
+                inventory.check(path, self.manifest)
         except OSError as error:
             raise LoadError(
                 f"Fatal error: can't open the AOF manifest file {path} for reading: {error.strerror}"
@@ -64,7 +68,7 @@ class AofFiles:
             if error.line:
                 log.warning("Reading the manifest file, at line %d", error.line)
                 log.warning(">>> '%s'", error.text)
-            raise LoadError(error.reason) from None
+            raise DamageError(path, 0, error.reason) from None
         if upgrade:
             self._upgrade()
 
@@ -101,6 +105,8 @@ class AofFiles:
         aside, old = self.directory / f"set-aside-{self.name}", self.manifest
         HOST.rmtree(aside, ignore_errors=True)
         HOST.mkdir(aside)
+        with contextlib.suppress(FileNotFoundError):
+            HOST.unlink(inventory.locate(self.manifest_path))
         # The manifest goes first. Without it, a restart loads the RDB file.
         HOST.rename(self.manifest_path, aside / self.manifest_path.name)
         sync_path(self.directory)
@@ -112,8 +118,16 @@ class AofFiles:
     def put(self, manifest: Manifest) -> None:
         """Replace the manifest atomically and durably. After an OSError, a restart may find either one."""
         write_atomically(self.manifest_path, [manifest.text()], durable=False)
-        self.manifest, self.has_own_data = manifest, True  # Its file names must not be used again.
+        old, self.manifest, self.has_own_data = self.manifest, manifest, True  # Its file names must not be used again.
         sync_path(self.directory)
+        if manifest.files != old.files:
+            inventory.save(self.manifest_path, manifest)
+
+    def list_paths(self) -> list[PurePath]:
+        """Return all files of this AOF, whatever the manifest says. That comes last."""
+        patterns = ["", ".*.base.*", ".*.incr.aof", ".inventory", ".manifest"]
+        prefix = glob.escape(str(self.directory / self.name))
+        return [PurePath(name) for pattern in patterns for name in HOST.glob(prefix + pattern)]
 
     def delete_history(self) -> None:
         """Delete the files that a rewrite has made obsolete. Raises OSError."""

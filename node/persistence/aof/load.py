@@ -1,7 +1,7 @@
 """Load the AOF in bounded steps: the base file, then the incremental files (Redis: loadAppendOnlyFiles).
 
 An incomplete transaction is never applied. Only the last file may end early; it is then truncated to its valid prefix.
-Corruption elsewhere aborts startup with an error that gives the offset.
+Anything else that is invalid raises DamageError.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ from ...host.logging import user_data
 from ...host.system import HOST, monotonic
 from ...protocol.errors import is_internal_error, is_missing_dependency
 from ...protocol.parser import RequestParser
-from ...storage.codecs.errors import LoadError, RdbFormatError
+from ...storage.codecs.errors import DamageError, LoadError, RdbFormatError
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
+from .blocks import BlockReader, is_damaged_header
 from .directory import AofFiles
 from .manifest import BASE, FileEntry
 from .writer import HISTORY_MARK
@@ -63,7 +64,9 @@ class AofLoad:
             try:
                 self.bytes_total += HOST.stat(self._files.path(entry)).st_size
             except OSError as error:
-                raise LoadError(f"Unable to obtain the AOF file {entry.name} length. stat: {error.strerror}") from None
+                reason = f"Unable to obtain the AOF file {entry.name} length. stat: {error.strerror}"
+                is_missing = isinstance(error, FileNotFoundError)
+                raise (DamageError(self._files.path(entry), 0, reason) if is_missing else LoadError(reason)) from None
         if not self.bytes_total:
             return
         for index, entry in enumerate(files):
@@ -86,15 +89,31 @@ class AofLoad:
                 else:
                     file.seek(0)
                 commands = _CommandReader(self._create_client(), entry.name, file.tell() - len(rest))
-                while rest or (rest := file.read(READ_BYTES)):
-                    self.bytes_loaded += len(rest)
-                    yield commands.feed(rest)
-                    rest = b""
+                reader = BlockReader(file, commands.applied)
+                yield from self._replay(reader, commands)
+                is_invalid = commands.is_malformed or reader.offset < reader.end
+                if is_invalid and not reader.is_torn(commands.end):
+                    reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
+                    valid_size = _find_valid_size(path, commands)
+                    raise DamageError(path, valid_size, f"{reason} reading the append only file {entry.name}")
         except OSError as error:
             log.warning("Unrecoverable error reading the append only file %s: %s", entry.name, error.strerror)
             raise LoadError("Fatal error reading the append-only file, check server logs.") from error
-        self._handle_truncation(path, commands, is_last)
+        if commands.applied < reader.size:
+            self._handle_truncation(path, commands, is_last)
         self._adopt_history(commands)
+
+    def _replay(self, reader: BlockReader, commands: _CommandReader) -> Iterator[int]:
+        """Replay up to the end of the file, or to its first invalid part."""
+        while reader.offset < reader.end and not commands.is_malformed:
+            start = reader.offset
+            is_block = self._context.config.aof_checksum and commands.end == start and reader.is_at_block()
+            if not (data := reader.read_blocks() if is_block else reader.read_unchecked()):
+                return
+            self.bytes_loaded += reader.offset - start
+            commands.skip_headers(reader.offset - start - len(data))
+            for index in range(0, len(data), READ_BYTES):
+                yield commands.feed(data[index : index + READ_BYTES])
 
     def _adopt_history(self, commands: _CommandReader) -> None:
         """Adopt the file's last history annotation.
@@ -131,7 +150,7 @@ class AofLoad:
                 yield keys
         except RdbFormatError as error:
             log.warning("Error reading the RDB base file %s, AOF loading aborted: %s", name, error)
-            raise LoadError("Fatal error loading the append-only file's base, check server logs.") from error
+            raise load.explain(error, "Fatal error loading the append-only file's base, check server logs.") from error
         self.aux = load.reader.aux
         self._context.journal.load_aux(load.aux)
         self.keys_loaded += load.keys_loaded
@@ -140,19 +159,15 @@ class AofLoad:
 
     def _handle_truncation(self, path: PurePath, commands: _CommandReader, is_last: bool) -> None:
         """Truncate an incomplete tail if that is allowed, and raise LoadError otherwise."""
-        if not commands.unfinished_bytes:
-            return
         name = path.name
         if commands.in_transaction:
             log.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", name)
-            commands.applied = _transaction_start(path, commands.applied)
-        valid_size = commands.applied
+        valid_size = commands.applied = _find_valid_size(path, commands)
         if self._context.config.aof_load_truncated:
             log.warning("!!! Warning: short read while loading the AOF file %s!!!", name)
             log.warning("!!! Truncating the AOF %s at offset %d !!!", name, valid_size)
             if not is_last:
-                log.warning("Fatal error: the truncated file is not the last file")
-                raise LoadError("Fatal error loading the append-only file, check server logs.")
+                raise DamageError(path, valid_size, "Fatal error: the truncated file is not the last file")
             try:
                 HOST.truncate(path, valid_size)
             except OSError as error:
@@ -161,9 +176,8 @@ class AofLoad:
                 log.warning("AOF %s loaded anyway because aof-load-truncated is enabled", name)
                 return
         raise LoadError(
-            f"Unexpected end of file reading the append only file {name}. You can: 1) Make a backup of your AOF file, "
-            "then use redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set the 'aof-load-truncated' "
-            "configuration option to yes and restart the server."
+            f"Unexpected end of file reading the append only file {name}. Run `pyredis-cluster inspect --repair` on "
+            "this node's directory, or set the 'aof-load-truncated' configuration option to yes."
         )
 
 
@@ -179,7 +193,7 @@ class _CommandReader:
         self._read_offset = start
         self.applied = start
         """The file offset up to which commands were applied. While a transaction is open, only a lower bound."""
-        self.has_skipped = False
+        self.has_skipped = self.is_malformed = False
         self.count = 0
         self._history_mark: tuple[bytes, int, int] | None = None
         """From the last history annotation: the history, its journal offset and the file offset after it."""
@@ -190,32 +204,42 @@ class _CommandReader:
         commands = self._parser.feed(data)
         self._read_offset += len(data)
         self.count += len(commands)
-        if self._parser.annotations:
-            self._read_annotations()
+        if self._parser.annotations and not self._read_annotations():
+            self.is_malformed, self._read_offset = True, self.applied + self._parser.tail_bytes
+            return 0
         try:
             self._stream.apply(commands)
         except ReplayError as error:
             raise LoadError(str(error)) from None
-        if self._parser.error is not None:
-            raise LoadError(
-                f"Bad file format reading the append only file {self._name}, after offset {self.end}: make a backup of "
-                "your AOF file, then use redis-check-aof --fix <filename.manifest>"
-            )
+        self.is_malformed = self._parser.error is not None
         if not self.in_transaction:
             self.applied = self.end
         return len(commands)
 
-    def _read_annotations(self) -> None:
+    def skip_headers(self, size: int) -> None:
+        """Account for the block headers that have been removed from the next data."""
+        self._read_offset += size
+        self._shift_history_mark(size)
+
+    def _shift_history_mark(self, size: int) -> None:
+        """Annotations do not advance the journal offset."""
+        if self._history_mark is not None:
+            history, journal_offset, start = self._history_mark
+            self._history_mark = history, journal_offset, start + size
+
+    def _read_annotations(self) -> bool:
+        """Follow the annotations, and return whether they are valid."""
         for line, after in self._parser.annotations:
+            if self._client.config.aof_checksum and is_damaged_header(line):
+                return False
             self._annotated_to = position = self._read_offset - after
             if line.startswith(HISTORY_MARK):
                 offset, _, history = line.removeprefix(HISTORY_MARK).partition(b" ")
                 self._history_mark = (history, int(offset[:19]), position) if offset.isdigit() else None
-            elif self._history_mark is not None:
-                history, journal_offset, start = self._history_mark
-                # Annotations do not advance the journal offset.
-                self._history_mark = history, journal_offset, start + len(line) + 2
+            else:
+                self._shift_history_mark(len(line) + 2)
         self._parser.annotations.clear()
+        return True
 
     @property
     def history(self) -> tuple[bytes, int] | None:
@@ -240,11 +264,6 @@ class _CommandReader:
         """Whether a MULTI is waiting for its EXEC."""
         return bool(self._stream.held_bytes)
 
-    @property
-    def unfinished_bytes(self) -> int:
-        """The size of the incomplete command or transaction at the end of the input."""
-        return self._parser.tail_bytes + self._stream.held_bytes
-
     def _on_command_error(self, reply: bytes, name: str) -> None:
         """Skip a failed command, as Redis does, unless the cause may lie with this node rather than the file."""
         if name == UNKNOWN and b"unknown command" in reply:
@@ -264,7 +283,11 @@ class _CommandReader:
             log.warning("A command in the AOF file %s failed and was skipped: %s: %s", self._name, name, reason)
 
 
-def _transaction_start(path: PurePath, offset: int) -> int:
+def _find_valid_size(path: PurePath, commands: _CommandReader) -> int:
+    return _transaction_start(path, commands.applied, commands.end) if commands.in_transaction else commands.applied
+
+
+def _transaction_start(path: PurePath, offset: int, end: int) -> int:
     """Return the file offset of the MULTI that opens the incomplete transaction.
 
     Parses commands from `offset` instead of searching, because a value may look like a MULTI command.
@@ -272,7 +295,7 @@ def _transaction_start(path: PurePath, offset: int) -> int:
     found = offset
     with HOST.open_reader(path) as file, contextlib.suppress(ValueError):  # The last command may be truncated too.
         file.seek(offset)
-        while line := file.readline():
+        while file.tell() < end and (line := file.readline()):
             start = file.tell() - len(line)
             if line.startswith(b"*"):
                 args = [file.read(int(file.readline()[1:]) + 2)[:-2].upper() for _ in range(int(line[1:]))]

@@ -33,6 +33,7 @@ from ...storage.journal.backlog import Backlog
 from ..fsync_thread import Disk
 from ..latest import position_aux
 from ..snapshots import Persistence, ReplicationHistory
+from . import inventory
 from .directory import AofFiles
 from .rewrite import AofRewriter
 from .writer import AofWriter
@@ -116,7 +117,7 @@ class AppendOnlyFile:
 
     def open(self) -> None:
         """Start appending after the dataset has been loaded, if `appendonly` is set. Raises LoadError."""
-        if not self._config.appendonly:
+        if not self._config.appendonly or self.context.state.is_damaged:
             return
         files = self.files
         manifest = files.manifest
@@ -135,6 +136,8 @@ class AppendOnlyFile:
             self._write_to(files.path(manifest.increments[-1]))
             if manifest != files.manifest:
                 files.put(manifest)
+            else:
+                inventory.save(files.manifest_path, manifest)  # It may be missing, damaged or out of date.
         except OSError as error:
             raise LoadError(f"Can't open the append-only file: {error}") from None
         log.info("%s AOF incr file %s on server start", verb, manifest.increments[-1].name)
@@ -376,7 +379,7 @@ class AppendOnlyFile:
 
     def data_replaced(self) -> None:
         """Rebuild the AOF after a full sync. The files contain the old dataset until the rewrite finishes."""
-        if self.state is not State.OFF:
+        if self._config.appendonly:
             self.rewriting.abandon()
             self.discard()
             self.state = State.FIRST_REWRITE

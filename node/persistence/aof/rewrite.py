@@ -19,6 +19,7 @@ from ...storage.types.rewrite import rewrite_key
 from ..fork import Child
 from ..latest import RDB_NAME_AUX
 from ..rdb.writer import Progress
+from .blocks import encode_header
 
 if TYPE_CHECKING:
     from .manager import AppendOnlyFile
@@ -72,12 +73,18 @@ class AofRewriter:
         if self._config.aof_use_rdb_preamble or has_marks or has_metadata:
             aux = {b"aof-base": b"1", RDB_NAME_AUX: bytes(self._file.persistence.rdb_path)}
             return self._file.persistence.snapshot(progress, more_aux=aux)
-        return self._commands(progress or Progress())
+        return self._annotate(self._commands(progress or Progress()))
+
+    def _annotate(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        timestamp = b"#TS:%d\r\n" % (self._clock.unix_ms // 1000) if self._config.aof_timestamp_enabled else b""
+        yield timestamp
+        offset = len(timestamp)
+        for chunk in filter(None, chunks):
+            yield (block := encode_header([chunk], offset, 0) + chunk if self._config.aof_checksum else chunk)
+            offset += len(block)
 
     def _commands(self, progress: Progress) -> Iterator[bytes]:
         chunk = bytearray()
-        if self._config.aof_timestamp_enabled:
-            chunk += b"#TS:%d\r\n" % (self._clock.unix_ms // 1000)
         for code in self._file.persistence.functions.codes:
             chunk += encode_command([b"FUNCTION", b"LOAD", code])
         chunk += b"".join(map(encode_command, self._context.journal.state_entries()))

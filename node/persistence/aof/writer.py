@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Iterable, Iterator
 from functools import partial
+from itertools import chain
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
 from ...host.system import HOST
+from ...storage.journal.backlog import Backlog
 from ..fsync_thread import Disk, DiskJob
+from .blocks import encode_header
 
 if TYPE_CHECKING:
     from .manager import AppendOnlyFile
@@ -53,45 +57,40 @@ class AofWriter:
         self.offset = self.synced_offset = self._journal.offset
 
     def write(self) -> None:
-        """Append the journal data after `offset`. O(bytes)."""
-        backlog, end = self._source.backlog, self._journal.offset
+        """Append the journal data after `offset`, as one block. O(bytes)."""
+        backlog, end, history = self._source.backlog, self._journal.offset, self._replication.history()
         assert backlog is not None
         before = self.size, self.offset, self._history
+        first = b"" if self.size else self._header
+        if history != self._history:  # Redis skips lines that start with `#`.
+            self._history = history
+            first += HISTORY_MARK + b"%d %b\r\n" % (self.offset, history)
+        data = backlog.read(self.offset + 1, WRITE_MAX_BYTES) if self.offset < end else b""
+        first, rest, self.offset = first + data, self.offset + len(data), end
         try:
-            prefix = self._annotation()
-            while self.offset < end:
-                data = backlog.read(self.offset + 1, WRITE_MAX_BYTES)
-                self._append((prefix if self.size else self._header + prefix) + data)
-                self.offset += len(data)
-                prefix = b""
+            self._append(self._annotate(chain([first], _read(backlog, rest, end)) if rest < end else [first]) + first)
+            for data in _read(backlog, rest, end) if rest < end else ():
+                self._append(data)
         except OSError:
-            self._roll_back(*before)  # Otherwise the retry could put an annotation inside a command, or leave one out.
+            self._roll_back(*before)
             raise
 
     def write_history(self) -> None:
         """Record a change of replication history that no write has followed, as after a failover."""
         if self.offset == self._journal.offset and self._replication.history() != self._history:
-            before = self.size, self.offset, self._history
-            try:
-                self._append((b"" if self.size else self._header) + self._annotation())
-            except OSError:
-                self._roll_back(*before)
-                raise
+            self.write()
 
-    def _annotation(self) -> bytes:
-        """Return the annotations to write before the next commands. Redis skips lines that start with `#`.
-
-        These are the replication history, if it changed, and with aof-timestamp-enabled one timestamp per second.
-        """
-        lines = b""
-        history = self._replication.history()
-        if history != self._history:
-            self._history = history
-            lines = HISTORY_MARK + b"%d %b\r\n" % (self.offset, history)
-        if self._context.config.aof_timestamp_enabled:
+    def _annotate(self, chunks: Iterable[bytes]) -> bytes:
+        """Return the lines that precede a block: one timestamp per second, and its checksum, as configured."""
+        config, lines = self._context.config, b""
+        if config.aof_timestamp_enabled:
             before, self._timestamp = self._timestamp, self._context.clock.unix_ms // 1000
             if self._timestamp > before:
-                lines += b"#TS:%d\r\n" % self._timestamp
+                lines = b"#TS:%d\r\n" % self._timestamp
+        if config.aof_checksum:
+            offset = self.size + len(lines)
+            # Without syncs, zeros anywhere in the file would pass for a torn tail.
+            lines += encode_header(chunks, offset, 0 if config.appendfsync == "no" else offset - self.synced_size)
         return lines
 
     def _append(self, data: bytes) -> None:
@@ -155,3 +154,9 @@ class AofWriter:
                 HOST.close(fd)
 
         self._disk.begin(finish)
+
+
+def _read(backlog: Backlog, offset: int, end: int) -> Iterator[bytes]:
+    while offset < end:
+        yield (data := backlog.read(offset + 1, WRITE_MAX_BYTES))
+        offset += len(data)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import PurePath
 from typing import BinaryIO, Final
 
 from ...host.logging import user_data
 from ...host.system import HOST
 from ...native.binding import native
-from ...storage.codecs.errors import RdbFormatError
+from ...storage.codecs.crc64 import crc64
+from ...storage.codecs.errors import DamageError, LoadError, RdbFormatError
 from ...storage.keyspace import metadata
 from ...storage.keyspace.keyspace import Keyspace
 from ...storage.types.base import Limits
@@ -108,6 +110,16 @@ class FileLoad:
             self.expired += expired
             yield len(entries)
         metadata.load_aux(self._keyspace, self.aux)
+
+    def explain(self, error: Exception, message: str) -> LoadError:
+        """Return the error for a failed load: a file with a valid checksum only has something that this node lacks."""
+        with suppress(OSError), HOST.open_reader(self._path) as file:
+            crc = crc64(first := file.read(1), 0)
+            while data := file.read(READ_BYTES):
+                crc = crc64(data, crc)
+            if isinstance(error, RdbFormatError) and (crc or not any(first)):  # Data plus its CRC has the CRC 0.
+                return DamageError(self._path, 0, f"{error}. {message}")
+        return LoadError(message)
 
     def run(self) -> None:
         """Load the whole file at once."""

@@ -77,7 +77,7 @@ def _link_fields(server: DataNode, link: PrimaryLink) -> Fields:
         down_s = (now_ms - link.down_since_ms) // 1000
         fields["master_link_down_since_seconds"] = down_s if server.replication.has_synced else -1
     return fields | {
-        "slave_priority": config.replica_priority,
+        "slave_priority": 0 if server.state.is_damaged else config.replica_priority,
         "slave_read_only": int(config.replica_read_only),
         "replica_announced": int(config.replica_announced),
     }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import PurePath
+
 
 class RdbFormatError(Exception):
     """Invalid RDB data, with the `reason` and the `offset` of the invalid element."""
@@ -14,3 +16,12 @@ class RdbFormatError(Exception):
 
 class LoadError(Exception):
     """The dataset cannot be loaded at start-up. The node logs the message and exits."""
+
+
+class DamageError(LoadError):
+    """A file is not what was written. Its bytes before `offset` are valid, as far as they have checksums."""
+
+    def __init__(self, path: PurePath, offset: int, reason: str) -> None:
+        self.path = path
+        self.offset = offset
+        super().__init__(f"{path} is damaged{f' at offset {offset}' if offset else ''}: {reason}")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate, product
 from math import inf
 
 import pytest
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
+from pyredis_cluster.errors import NodeUnreachable
 from pyredis_cluster.node.replication.leadership import HELLO_CHANNEL
 from pyredis_cluster.node.sentinel.core.messages import Address, Hello
 from pyredis_cluster.node.sentinel.core.signatures import sign
@@ -25,7 +27,7 @@ from tests.node.sentinel.group import (
     request_failover,
     simulated_group,
 )
-from tests.simulator.nodes.script import wait_for
+from tests.simulator.nodes.script import partitioned, wait_for
 from tests.simulator.nodes.world import CONFIG_FILE, Node, World
 
 exhaustive = pytest.mark.exhaustive
@@ -188,13 +190,74 @@ def test_replicated_writes_survive_an_empty_restart_of_the_primary_at_any_time(w
 def test_failover_waits_for_the_stalled_replica_that_is_ahead(world: World) -> None:
     group = Group(world)
     primary, replica = group.servers
-    group.restart(primary)
-    assert world.timeline.wait_for_line("restarted with less data", 10)
-    replica.process.freeze()
+    with partitioned(world, [primary], group.sentinels):
+        group.restart(primary)
+        assert world.timeline.wait_for_line("restarted with less data", 10)
+        replica.process.freeze()
     group.sleep(7)
     replica.process.thaw()
     group.sleep(2)
     assert is_writable(replica)
+
+
+@with_seeds(1, 6, 60)
+@simulated_group(replicas=1, persistence="rdb")
+def test_planned_restart_loses_no_write_wherever_it_meets_a_failover(world: World, seed: int) -> None:
+    group = Group(world)
+    group.vary_latency()
+    primary = group.servers[0]
+    primary.is_supervised = False
+    with suppress(NodeUnreachable):
+        primary.call("SHUTDOWN", timeout_ms=20_000)
+    group.wait_for_event(["+selected-slave", "+elected-leader", "+odown"][seed % 3])
+    primary.start()
+    assert not group.find_lost_writes()
+
+
+@exhaustive
+@pytest.mark.parametrize("is_forced", [False, True])
+@simulated_group(persistence="always")
+def test_empty_replica_that_returns_first_erases_no_copy(world: World, is_forced: bool) -> None:
+    group = Group(world)
+    primary, empty, _ = group.servers
+    for server in group.servers:
+        kill(server)
+    empty.machine.disk.remove("/data/appendonlydir")
+    empty.start()
+    group.sleep(4 * DOWN_AFTER_S)
+    assert group.count("-failover-abort-no-good-slave") and not is_writable(empty)
+    if is_forced:
+        request_failover(group.sentinels[0])
+        group.wait_for_event("+promoted-slave")
+    for server in group.servers:
+        server.start()
+    assert bool(group.find_lost_writes()) == bool(primary.data.replication.set_aside.paths()) == is_forced
+
+
+@exhaustive
+@simulated_group(replicas=1)
+def test_sentinels_that_start_long_after_the_primary_died_promote_its_replica(world: World) -> None:
+    group = Group(world)
+    primary, replica = group.servers
+    for node in (*group.sentinels, primary):
+        kill(node)
+    group.sleep(30 * DOWN_AFTER_S)
+    for sentinel in group.sentinels:
+        sentinel.start()
+    assert group.wait_until_stable() is replica
+
+
+@exhaustive
+@simulated_group(replicas=1, persistence="always")
+def test_primary_waits_only_once_for_sentinels_that_are_gone(world: World) -> None:
+    group = Group(world)
+    for sentinel in group.sentinels:
+        kill(sentinel)
+    group.restart(primary := group.servers[0])
+    assert not is_writable(primary)
+    wait_for(world, lambda: is_writable(primary))
+    group.restart(primary)
+    assert is_writable(primary)
 
 
 @pytest.mark.parametrize("has_old_file", [False, pytest.param(True, marks=exhaustive)])

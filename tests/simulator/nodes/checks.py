@@ -45,6 +45,7 @@ def _list_problems(node: Node, shard: list[Node]) -> Iterator[str]:
         "has no link to its primary": data.state.is_replica and not data.replication.link_up,
         "waits for Sentinel": data.replication.leadership.state in (LeaderState.WAITING, LeaderState.BEHIND),
         "has no working AOF": data.config.appendonly and (aof.error or not aof.is_on),
+        "is damaged": data.state.is_damaged,
         "cannot save": data.persistence.rejects_writes,
         "is paused": data.blocking.pauses.active,
         "runs a script": data.scripting.running,

@@ -18,8 +18,6 @@ from math import inf
 
 from pyredis_cluster.chaos.history import LossWindow
 
-from .machine.process import Process
-from .timeline import Timeline
 from .world import Node, World
 
 NOTHING_LOST = inf
@@ -47,9 +45,7 @@ class Losses:
         self.saved_s = dict.fromkeys(world.data_nodes, 0.0)
         self._world = world
         self._slots = {*slots}
-        self._serving_at_election: dict[Node, dict[int, Process]] = {}
         world.on_exit.append(self._on_exit)
-        world.timeline.watchers[self] = None
         self.begin_episode()
 
     def begin_episode(self) -> None:
@@ -72,17 +68,6 @@ class Losses:
         for shard in self._shards:
             shard.faults += len(affected.intersection([*shard.members, *self._world.sentinels]))
             shard.has_unplanned_fault |= bool(shard.faults) and not is_planned
-
-    def on_change(self, timeline: Timeline) -> None:
-        """Count a failover as unplanned if its Sentinel could not ask the primary, because that was restarting."""
-        world, line = self._world, timeline.lines[-1]
-        for sentinel in (each for each in world.sentinels if each.machine is timeline.last_writer):
-            if "+elected-leader" in line:
-                serving = {node.address.port: node.process for node in world.data_nodes if node.is_ready}
-                self._serving_at_election[sentinel] = serving
-            elif "+selected-slave" in line and not (primary := sentinel.monitor.group.primary).is_fresh:
-                process = self._serving_at_election[sentinel].get(primary.address.port)
-                self._shards[0].has_unplanned_fault |= process is None or not process.is_alive
 
     def on_migration(self, slots: Iterable[int], *, is_atomic: bool) -> None:
         (self._moved if is_atomic else self._moved_by_key).update(slots)
@@ -157,7 +142,5 @@ class Losses:
             return on_disk_s
         if settings.directives.get("min-sync-replicas") and len(shard.restarted) < 2:
             return NOTHING_LOST
-        # Under Sentinel, a restarted primary serves at once.
-        is_unplanned = shard.has_unplanned_fault or (not settings.is_cluster and shard.restarted)
-        tail_s = self._start_s if is_unplanned and not settings.is_sync else NOTHING_LOST
+        tail_s = self._start_s if shard.has_unplanned_fault and not settings.is_sync else NOTHING_LOST
         return min(tail_s, on_disk_s) if shard.faults > 1 else tail_s

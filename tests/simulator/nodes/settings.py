@@ -68,6 +68,7 @@ _SMALL_LIMITS = {
     "execution.connection.TIME_SLICE_NS": 10_000,
     "networking.reactor.EVENTS_PER_POLL": 4,
     "networking.resolver.LOOKUPS_MAX": 2,
+    "persistence.aof.blocks.READ_BYTES": 100,
     "persistence.aof.load.READ_BYTES": 500,
     "persistence.aof.rewrite.CHUNK_BYTES": 500,
     "persistence.aof.writer.WRITE_MAX_BYTES": 50,

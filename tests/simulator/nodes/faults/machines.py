@@ -9,6 +9,8 @@ from functools import partial
 from itertools import count, product
 from math import inf
 
+from pyredis_cluster.chaos.damage import DAMAGES
+
 from ..machine.disk import Directory, File
 from ..machine.network import StreamSocket
 from ..machine.process import CALL_COST_NS, MEMORY_BYTES, Machine
@@ -231,3 +233,39 @@ def empty_disk(run: Injection) -> Steps:
 def old_disk(run: Injection) -> Steps:
     node = run.hit_one([*run.backups])
     return _replace_files(run, node, *run.backups[node])
+
+
+@fault(2, applies=_has_files)
+def damage_file(run: Injection) -> Steps:
+    """Restart with a damaged file. Unless the node recovers by itself, an operator then restores that file."""
+    world, node = run.world, run.hit_one([each for each in run.world.data_nodes if not each.may_exit])
+    node.machine.cut_power()
+    node.may_exit = True
+    if not (files := _list_files_in_use(node)):
+        node.start()
+        return
+    name, file = run.rng.choice(files)
+    original, kind = file.synced, run.rng.choice([*DAMAGES])
+    file.synced = damaged = DAMAGES[kind](original, run.rng)
+    file.data = bytearray(damaged)
+    world.timeline.note("", f"[{kind} in {name}]")
+    is_log = name.endswith("incr.aof")
+    if world.settings.replicas or (is_log and kind in ("zeros", "truncation")):  # These may pass for a torn tail.
+        run.losses.on_disk_replaced(node, 0)
+    node.start()
+    yield
+    if file.data == damaged and not (node.is_ready and not node.data.state.is_damaged):
+        run.hit(node, detail="is undone")
+        node.machine.cut_power()
+    if file.data == damaged and not (is_log and node.is_running):
+        file.data, file.synced = bytearray(original), original
+    node.start()
+
+
+def _list_files_in_use(node: Node) -> list[tuple[str, File]]:
+    data = node.machine.disk.find(DATA_DIRECTORY)
+    assert isinstance(data, Directory)
+    aof = data.entries.get("appendonlydir")
+    entries = (data.entries | (aof.entries if isinstance(aof, Directory) else {})).items()
+    files = [(name, file) for name, file in entries if isinstance(file, File) and file.data]
+    return [each for each in files if each[0] in ("nodes.conf", "dump.rdb") or each[0].startswith("appendonly.aof")]

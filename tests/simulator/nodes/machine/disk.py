@@ -1,7 +1,7 @@
 """A file system that promises no more than POSIX does.
 
 A file's data is durable once the file has been synced, and its name once its directory has. A power cut keeps a random
-prefix of each file's later data, and of each directory's later changes.
+prefix of each file's later data, perhaps followed by zeros, and of each directory's later changes.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class File:
         if self.data != self.synced:
             common = len([*takewhile(bool, map(eq, self.synced, self.data))])
             torn = self.data[: rng.randint(common, len(self.data))]
-            self.data = bytearray(rng.choice([self.synced, torn, torn, self.data]))
+            self.data = bytearray(rng.choice([self.synced, torn, torn.ljust(len(self.data), b"\0"), self.data]))
             self.synced = bytes(self.data)
 
 
