@@ -9,6 +9,7 @@ State that Redis's format has no field for goes into the `vars` line, where Redi
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
@@ -33,6 +34,7 @@ from .view import ClusterView
 
 BUS_PORT_OFFSET = 10_000
 _CHECKSUM = " checksum "
+_CHECKSUM_REMAINS = re.compile(r" [0-9a-f]{8}$|[^ -~]")
 _FLAGS_IN_VARS = {"witnesses": WITNESS, "learners": LEARNER}
 _FIELDS_IN_VARS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "zones": ("zone", str),
@@ -278,8 +280,8 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif name.lower() == "versions":
             pairs = (entry.split(":") for entry in value.split(","))
             versions = {node_id: int(version) for node_id, version in pairs}
-        elif words[-2] != _CHECKSUM.strip():
-            raise ValueError("an unknown variable may be what is left of the checksum")
+        elif words[-2] != _CHECKSUM.strip() and _CHECKSUM_REMAINS.search(f"{name} {value}"):
+            raise ValueError("the checksum itself is damaged")
     return versions
 
 

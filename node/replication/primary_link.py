@@ -303,8 +303,7 @@ class PrimaryLink(Owner):
         assert transfer is not None
         started, keys = transfer.started, transfer.keys_loaded
         try:
-            transfer.feed(data)
-            if (rest := transfer.rest) is not None:
+            if (rest := transfer.feed(data)) is not None:
                 is_replaceable = self._replication.set_aside_if_overridden(transfer)
                 self._set_reading(is_replaceable)
                 if not is_replaceable:

@@ -71,9 +71,10 @@ class Transfer:
         is_inherited = parent == replid.encode() and offset < (integer_or_none(left_at) or 0)
         return is_inherited or (replid == self.replid and offset <= self.offset)
 
-    def feed(self, data: bytes) -> None:
-        """Load more data. Raises TransferError."""
+    def feed(self, data: bytes) -> bytes | None:
+        """Load more data, and return `rest`. Raises TransferError."""
         self.rest = self._feed_payload(data) if self.rest is None else self.rest + data
+        return self.rest
 
     def _feed_payload(self, data: bytes) -> bytes | None:
         if not self.started:

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from functools import partial
 from itertools import chain
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
 from ...host.system import HOST
-from ...storage.journal.backlog import Backlog
 from ..fsync_thread import Disk, DiskJob
 from .blocks import encode_header
 
@@ -58,22 +57,33 @@ class AofWriter:
 
     def write(self) -> None:
         """Append the journal data after `offset`, as one block. O(bytes)."""
-        backlog, end, history = self._source.backlog, self._journal.offset, self._replication.history()
-        assert backlog is not None
+        end, history = self._journal.offset, self._replication.history()
         before = self.size, self.offset, self._history
         first = b"" if self.size else self._header
         if history != self._history:  # Redis skips lines that start with `#`.
             self._history = history
             first += HISTORY_MARK + b"%d %b\r\n" % (self.offset, history)
-        data = backlog.read(self.offset + 1, WRITE_MAX_BYTES) if self.offset < end else b""
-        first, rest, self.offset = first + data, self.offset + len(data), end
+        first += self._read_next()
         try:
-            self._append(self._annotate(chain([first], _read(backlog, rest, end)) if rest < end else [first]) + first)
-            for data in _read(backlog, rest, end) if rest < end else ():
-                self._append(data)
+            if self.offset == end:
+                self._append(self._annotate([first]) + first)
+            else:  # Read the rest twice rather than copy it as a whole.
+                rest = self.offset
+                self._append(self._annotate(chain([first], iter(self._read_next, b""))) + first)
+                self.offset = rest
+                while data := self._read_next():
+                    self._append(data)
         except OSError:
             self._roll_back(*before)
             raise
+
+    def _read_next(self) -> bytes:
+        if self.offset == self._journal.offset:
+            return b""
+        assert self._source.backlog is not None
+        data = self._source.backlog.read(self.offset + 1, WRITE_MAX_BYTES)
+        self.offset += len(data)
+        return data
 
     def write_history(self) -> None:
         """Record a change of replication history that no write has followed, as after a failover."""
@@ -154,9 +164,3 @@ class AofWriter:
                 HOST.close(fd)
 
         self._disk.begin(finish)
-
-
-def _read(backlog: Backlog, offset: int, end: int) -> Iterator[bytes]:
-    while offset < end:
-        yield (data := backlog.read(offset + 1, WRITE_MAX_BYTES))
-        offset += len(data)

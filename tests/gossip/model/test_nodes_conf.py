@@ -153,4 +153,13 @@ def test_fields_that_redis_lacks_survive_a_restart() -> None:
 
 def test_file_with_sentinel_shard_names_loads() -> None:
     text = Bench(record(1, slots=1)).core.dump()
-    assert load(f"{text.rstrip()} sentinelFlags {record(1).id}:1670b0000\n").records == load(text).records
+    assert (
+        load(f"{text.partition(' checksum')[0]} sentinelFlags {record(1).id}:1670b0000\n").records == load(text).records
+    )
+
+
+def test_no_flipped_bit_goes_unnoticed() -> None:
+    data = Bench(record(1, slots=0b1110)).core.dump().encode()
+    for bit in range(8 * len(data)):
+        with pytest.raises(CorruptedConfig):
+            load((int.from_bytes(data) ^ 1 << bit).to_bytes(len(data)).decode(errors="replace"))

@@ -179,6 +179,7 @@ def test_expiry_does_not_hide_that_a_restarted_primary_is_behind(
     primary.kill()
     # A peer's record is saved lazily, so nodes.conf may not list a new replica. The primary learns of it late.
     [saved] = primary.read_files("nodes.conf").values()
+    saved = saved.partition(b" checksum")[0] + b"\n"
     lines, replica_id = saved.splitlines(keepends=True), shard.replica.call("CLUSTER", "MYID")
     primary.write_files(old_files | {"nodes.conf": b"".join(line for line in lines if not line.startswith(replica_id))})
     for node in (shard.replica, shard.voter):

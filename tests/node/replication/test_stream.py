@@ -262,7 +262,8 @@ def test_full_sync_fails_if_a_library_cannot_be_loaded(make_node: Any) -> None:
     library = b"#!lua name=old\nredis.register_function('f', function() end)"
     link._on_received(encode_commands([[b"SET", b"k", b"old"], [b"FUNCTION", b"LOAD", library]]))
     link.disconnect("")
-    link._on_received(b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (b"a" * 40, len(snapshot), snapshot))
+    replid = node.server.replication.identity.replid.encode()
+    link._on_received(b"+FULLRESYNC %b 9999\r\n$%d\r\n%b" % (replid, len(snapshot), snapshot))
     assert link.state is LinkState.DOWN
     assert (node.ask("GET", "k"), node.server.scripting.functions.codes) == (b"old", [library])
 

@@ -231,7 +231,7 @@ def test_empty_replica_that_returns_first_erases_no_copy(world: World, is_forced
         group.wait_for_event("+promoted-slave")
     for server in group.servers:
         server.start()
-    assert bool(group.find_lost_writes()) == bool(primary.data.replication.set_aside.paths()) == is_forced
+    assert bool(group.find_lost_writes()) == (b"set_aside_files" in primary.call("INFO")) == is_forced
 
 
 @exhaustive

@@ -245,7 +245,7 @@ def test_corruption_in_the_middle_fails_startup_and_reports_the_offset(start: St
     write(start(), "SET", "a", "1")
     whole = INCREMENT.read_bytes()
     INCREMENT.write_bytes(whole + damage + whole)
-    with pytest.raises(LoadError, match=f"Bad file format .* after offset {len(whole)}.*redis-check-aof --fix"):
+    with pytest.raises(LoadError, match=f"damaged at offset {len(whole)}: Bad file format"):
         start()
     assert INCREMENT.read_bytes() == whole + damage + whole
 
@@ -325,6 +325,7 @@ def test_rewrite_replaces_the_earlier_files(start: Start, preamble: str) -> None
     assert sorted(path.name for path in DIRECTORY.iterdir()) == [
         f"appendonly.aof.2.base.{suffix}",
         "appendonly.aof.2.incr.aof",
+        "appendonly.aof.inventory",
         "appendonly.aof.manifest",
         "appendonly.aof.manifest.lock",
     ]
@@ -433,7 +434,7 @@ def test_data_is_written_again_after_a_failed_fsync(start: Start, monkeypatch: p
         assert INCREMENT.read_bytes() == before
         assert node.error("SET", "c", "3").startswith("MISCONF")
     node.server.append_only.cron()
-    assert INCREMENT.read_bytes() == before + encode_command([b"SET", b"b", b"2"])
+    assert INCREMENT.read_bytes().removeprefix(before).partition(b"\n")[2] == encode_command([b"SET", b"b", b"2"])
 
 
 class Peer:
@@ -525,7 +526,7 @@ def test_slow_fsync_that_fails_during_a_write_is_reported(start: Start, monkeypa
 
 
 def test_timestamp_precedes_the_first_command_of_each_second(start: Start) -> None:
-    node = start(aof_timestamp_enabled="yes")
+    node = start(aof_timestamp_enabled="yes", aof_checksum="no")
     write(node, "SET", "a", "1")
     write(node, "SET", "a", "2")
     node.advance(1000)

@@ -1,0 +1,107 @@
+"""Damage to any file of an AOF is detected, and a torn tail is trimmed. The oracle is the list that was written."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.node.persistence.aof import blocks
+from pyredis_cluster.node.storage.codecs.errors import DamageError
+
+from .test_manager import DIRECTORY, INCREMENT, MANIFEST, Start, rewrite, start, write
+
+__all__ = ["start"]
+
+VALUES = [b"1000000", bytes(20), b"\r\n#CRC:1:1:0:00000000\r\n", b"last"]
+
+
+@pytest.fixture(autouse=True, params=[pytest.param(60, marks=pytest.mark.exhaustive), 1 << 18])
+def read_size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(blocks, "READ_BYTES", request.param)
+
+
+def push_all(node: Any, values: list[bytes] = VALUES) -> list[int]:
+    """Return the size of the file after each write."""
+    return [write(node, "RPUSH", "list", value) and node.server.append_only.size for value in values]
+
+
+def load(node: Any) -> list[bytes] | None:
+    """Load the files again, and return the list, or None if they are found to be damaged."""
+    node.server.keyspace.flush()
+    try:
+        for _ in node.server.loader._aof_load().steps():
+            pass
+    except DamageError:
+        return None
+    return node.ask("LRANGE", "list", 0, -1)
+
+
+@contextmanager
+def replaced(path: Path, data: bytes) -> Iterator[None]:
+    original = path.read_bytes()
+    path.write_bytes(data)
+    yield
+    path.write_bytes(original)
+
+
+@pytest.mark.parametrize("stride", [13, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("preamble", ["yes", "no"])
+def test_no_flipped_bit_or_shortened_file_changes_the_data(start: Start, preamble: str, stride: int) -> None:
+    node = start(aof_use_rdb_preamble=preamble, appendfsync="always")
+    push_all(node, VALUES[:1])
+    rewrite(node)
+    push_all(node, VALUES[1:])
+    node.server.append_only.stop()
+    for path in DIRECTORY.iterdir():
+        data = path.read_bytes()
+        variants = [(int.from_bytes(data) ^ 1 << bit).to_bytes(len(data)) for bit in range(0, 8 * len(data), stride)]
+        variants += [data[:size] for size in range(0, len(data), stride) if "incr" not in path.name]
+        for variant in variants:
+            with replaced(path, variant):
+                assert load(node) in (None, VALUES), variant
+                assert path.read_bytes() == variant
+    assert load(node) == VALUES
+
+
+@pytest.mark.parametrize("zeros", [0, 4096])
+@pytest.mark.parametrize("checksum", ["yes", "no"])
+def test_tail_that_is_torn_anywhere_is_trimmed(start: Start, checksum: str, zeros: int) -> None:
+    sizes = push_all(node := start(aof_checksum=checksum))
+    node.server.append_only.stop()
+    node.ask("CONFIG", "SET", "aof-checksum", "yes")
+    data = INCREMENT.read_bytes()
+    for size in range(len(data) + 1):
+        with replaced(INCREMENT, data[:size] + bytes(zeros)):
+            assert load(node) == VALUES[: sum(end <= size for end in sizes)]
+            assert data.startswith(INCREMENT.read_bytes())
+
+
+@pytest.mark.parametrize(("policy", "expected"), [("everysec", VALUES[:1]), ("always", None), ("no", None)])
+def test_hole_is_a_torn_tail_only_if_it_was_not_synced(start: Start, policy: str, expected: object) -> None:
+    node = start(appendfsync=policy)
+    [first] = push_all(node, VALUES[:1])
+    node.server.append_only.sync()
+    second, *_ = push_all(node, VALUES[1:])
+    node.server.append_only.stop()
+    data = INCREMENT.read_bytes()
+    for hole in range(first, second):
+        with replaced(INCREMENT, data[:hole].ljust(second + 1, b"\0") + data[second + 1 :]):
+            assert load(node) == expected
+
+
+def test_redis_and_this_node_can_take_turns_at_one_file(start: Start) -> None:
+    for value in VALUES:
+        push_all(node := start(), [value])
+        node.server.append_only.close()
+        INCREMENT.write_bytes(INCREMENT.read_bytes() + encode_command([b"RPUSH", b"list", value]))
+    assert load(node) == [value for value in VALUES for _ in range(2)]
+
+
+def test_missing_manifest_is_damage(start: Start) -> None:
+    push_all(node := start())
+    MANIFEST.unlink()
+    assert load(node) is None
