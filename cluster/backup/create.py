@@ -11,7 +11,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -21,11 +21,12 @@ from pyredis_cluster.node.host.platform import sync_file
 
 from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.plan import Address
-from ..admin.topology import ClusterIdentity, Member, Topology, parse_info, read_member, read_topology
+from ..admin.topology import ClusterIdentity, Member, Topology, read_member, read_topology
 from ..errors import OperatorError
 from ..resharding.slot_keys import describe_stray_keys, unsharded_databases
 from .fetch_rdb import ReplicationConnection
 from .layout import reject_unfinished_import
+from .pause import wait_for_replica, writes_paused
 
 MANIFEST = "manifest.json"
 _UNSHARDED_FIELD = "whole_databases"  # The name in format 1.
@@ -34,7 +35,6 @@ PAUSE_MAX_MS = 2_000
 """The write pause ends after this long, even if this process dies."""
 ATTEMPTS_MAX = 30
 RETRY_S = 1.0
-_POLL_S = 0.002
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,12 +202,13 @@ def _try_start_snapshots(
     primaries = [member for member in topology.primaries if topology.owned.get(member.node_id)]
     sources = [_choose_source(topology, primary) for primary in primaries]
     snapshots = [connections.enter_context(ReplicationConnection(source.connection)) for source in sources]
-    with _writes_paused(primaries) as deadline:
-        if not _wait_for_replicas(primaries, sources, deadline):
+    with writes_paused(primaries, PAUSE_MAX_MS) as deadline:
+        pairs = zip(primaries, sources, strict=True)
+        if not all(source is primary or wait_for_replica(primary, source, deadline) for primary, source in pairs):
             return [], "a replica did not catch up in time"
         began = in_parallel(lambda snapshot: snapshot.begin(deadline - time.monotonic(), diskless=diskless), snapshots)
         if not all(began) or time.monotonic() > deadline:
-            hint = ", or its repl-diskless-sync-delay is not 0" if diskless else ""
+            hint = ", or its repl-diskless-sync-delay is not 0" if diskless and not sources[0].is_pyredis else ""
             return [], f"a node was busy with another snapshot{hint}"
         # A slot may have moved since the topology was read.
         for primary in primaries:
@@ -220,45 +221,6 @@ def _try_start_snapshots(
 def _choose_source(topology: Topology, primary: Member) -> Member:
     """Return the node to take a shard's snapshot from: a synced replica, or else the primary."""
     return next((replica for replica in topology.replicas_of(primary.node_id) if replica.link_up), primary)
-
-
-@contextmanager
-def _writes_paused(primaries: Sequence[Member]) -> Iterator[float]:
-    """Pause writes on the primaries. Yield the monotonic time at which the first pause expires."""
-    # CLIENT UNPAUSE would also end an operator's pause, whether that began before this one or during it.
-    were_paused = in_parallel(_read_pause_ms, primaries)
-    not_paused = [primary for primary, was_paused in zip(primaries, were_paused, strict=True) if not was_paused]
-    deadline = time.monotonic() + PAUSE_MAX_MS / 1000
-    try:
-        in_parallel(lambda primary: primary.connection.call("CLIENT", "PAUSE", PAUSE_MAX_MS, "WRITE"), primaries)
-        yield deadline
-    finally:
-        with suppress(OperatorError):
-            in_parallel(_end_own_pause, not_paused)
-
-
-def _end_own_pause(primary: Member) -> None:
-    if _read_pause_ms(primary) <= PAUSE_MAX_MS:
-        primary.connection.call("CLIENT", "UNPAUSE")
-
-
-def _read_pause_ms(primary: Member) -> int:
-    """Return how much longer CLIENT PAUSE lasts on a node. Redis does not report that, so there it is 0."""
-    info = parse_info(primary.connection.call("INFO", "clients").decode())
-    return int(info["paused_timeout_milliseconds"]) if info.get("paused_reason") == "client_pause" else 0
-
-
-def _wait_for_replicas(primaries: Sequence[Member], sources: Sequence[Member], deadline: float) -> bool:
-    """Wait until each replica reaches its primary's offset. Return False at the deadline."""
-    for primary, source in zip(primaries, sources, strict=True):
-        if source is primary:
-            continue
-        wanted = read_member(primary.connection).replication_offset
-        while read_member(source.connection).replication_offset < wanted:
-            if time.monotonic() > deadline:
-                return False
-            time.sleep(_POLL_S)
-    return True
 
 
 def _save(started: Sequence[ShardSnapshot], directory: Path, on_progress: ProgressCallback) -> tuple[ShardFile, ...]:

@@ -36,8 +36,11 @@ class ReplicationConnection(Closeable):
         self._connection = node.access.connect(node.address)
         self._received = b""
 
-    def begin(self, timeout_s: float, *, diskless: bool = False) -> bool:
-        """Start the snapshot. Return False on timeout, which happens when the node is busy with another fork."""
+    def begin(self, timeout_s: float, *, diskless: bool = False) -> str | None:
+        """Start the snapshot, and return the reply with its replication ID and offset.
+
+        Return None on timeout, which happens when the node is busy with another fork.
+        """
         deadline = time.monotonic() + timeout_s
         try:
             # Redis before 7.0 rejects this option, and sends a replication stream that we never read.
@@ -45,10 +48,9 @@ class ReplicationConnection(Closeable):
                 self._request(deadline, "REPLCONF", "rdb-only", 1)
             if diskless:
                 self._request(deadline, "REPLCONF", "capa", "eof")
-            self._request(deadline, "PSYNC", "?", -1)
+            return self._request(deadline, "PSYNC", "?", -1)
         except TimeoutError:
-            return False
-        return True
+            return None
 
     def psync(self, replid: str, offset: int) -> tuple[str, int | None]:
         """Ask for the stream after `offset`, or for a full sync if `replid` is "?".

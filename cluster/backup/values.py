@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Collection
+from typing import Any
 
 from pyredis_cluster.node.modules.builtin import BUILT_IN_MODULES
 from pyredis_cluster.node.native.binding import bind
 from pyredis_cluster.node.storage.codecs import rdb
 from pyredis_cluster.node.storage.keyspace.database import Value
 from pyredis_cluster.node.storage.keyspace.sizes import value_bytes
-from pyredis_cluster.node.storage.types.base import Limits, encode_value
-from pyredis_cluster.node.storage.types.module import Box, OpaqueValue, PassThroughLimits
-from pyredis_cluster.node.storage.types.packed import Packed, kind_of
+from pyredis_cluster.node.storage.types.array.value import Array
+from pyredis_cluster.node.storage.types.base import Limits, encode_value, type_of
+from pyredis_cluster.node.storage.types.hash.value import Hash
+from pyredis_cluster.node.storage.types.module import Box, OpaqueValue, PassThroughLimits, describe_type_id, read_parts
+from pyredis_cluster.node.storage.types.packed import Packed, has_field_ttls, kind_of, unpacked
 from pyredis_cluster.node.storage.types.payload import dump_value, seal
 from pyredis_cluster.node.storage.types.sizes import entry_bytes
 from pyredis_cluster.node.storage.types.stream.value import Stream
@@ -58,3 +61,36 @@ def estimate_bytes(key: bytes, value: AnyValue) -> int:
     if type(value) is bytes or type(value) is Packed:
         return entry_bytes(key, value)
     return value_bytes(key, value.encoded if isinstance(value, OpaqueValue) else value, _SIZE_SAMPLES)
+
+
+def name_type(value: Any) -> str:
+    return describe_type_id(value.type_id) if isinstance(value, OpaqueValue) else type_of(value).name.decode()
+
+
+def contents_of(value: Any, now_ms: int) -> object:
+    """Return what must be equal in two values of one type, whatever their encodings. So is its `repr`."""
+    value = unpacked(value)
+    if isinstance(value, OpaqueValue):  # Only one side may have compressed its strings.
+        return read_parts(value.encoded, rdb.read_length(value.encoded, 0)[1])[0]
+    if isinstance(value, Hash):
+        fields = ((name, data, value.expiry_ms(name)) for name, data in value.fields.items())
+        return sorted(field for field in fields if not 0 <= field[2] <= now_ms)
+    if isinstance(value, Array):
+        return [*value.items()], value.cursor
+    digest = type_of(value).digest(value, 0)
+    if not isinstance(value, Stream):
+        return digest
+    # Redis does not replicate all changes to delivery counts, idle times, read counters and idle consumers.
+    groups = {
+        name: (group.last_id, sorted((entry_id, delivery[0].name) for entry_id, delivery in group.pending.items()))
+        for name, group in sorted(value.groups.items())
+    }
+    return digest, value.last_id, value.entries_added, value.max_deleted_id, groups
+
+
+def has_expired(value: AnyValue, expiry_ms: int | None, now_ms: int) -> bool:
+    """Return whether a key's TTL has ended, or those of all its fields."""
+    if expiry_ms is not None and expiry_ms <= now_ms:
+        return True
+    has_ttls = has_field_ttls(value) if type(value) is Packed else isinstance(value, Hash) and bool(value.expiries)
+    return has_ttls and not contents_of(value, now_ms)

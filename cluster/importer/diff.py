@@ -11,20 +11,13 @@ from typing import Any
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX, parse_shebang
-from pyredis_cluster.node.storage.codecs import rdb
 from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
-from pyredis_cluster.node.storage.types.array.value import Array
-from pyredis_cluster.node.storage.types.base import type_of
-from pyredis_cluster.node.storage.types.hash.value import Hash
-from pyredis_cluster.node.storage.types.module import OpaqueValue, describe_type_id, read_parts
-from pyredis_cluster.node.storage.types.packed import unpacked
 from pyredis_cluster.node.storage.types.payload import load_value
-from pyredis_cluster.node.storage.types.stream.value import Stream
 
 from ..admin.connections import AdminConnection
 from ..backup.layout import Layout
 from ..backup.records import DatabaseMap, Snapshot
-from ..backup.values import prepare_decoding, to_payload
+from ..backup.values import contents_of, has_expired, name_type, prepare_decoding, to_payload
 from ..errors import NodeRefused
 from ..resharding.slot_keys import each_database
 from .libraries import merge_libraries, read_libraries
@@ -157,17 +150,13 @@ def _describe(source: Dump | None, target: Dump | None, now_ms: int) -> str | No
     if ours is None or theirs is None:
         return None if ours is theirs else "is missing in the target" if ours is None else "is only in the target"
     assert source is not None and target is not None
-    if _name_type(ours) != _name_type(theirs):
-        return f"is a {_name_type(theirs)} in the source and a {_name_type(ours)} in the target"
-    if _contents(ours, now_ms) != _contents(theirs, now_ms):
+    if name_type(ours) != name_type(theirs):
+        return f"is a {name_type(theirs)} in the source and a {name_type(ours)} in the target"
+    if contents_of(ours, now_ms) != contents_of(theirs, now_ms):
         return "has a different value"
     if source.expiry_ms != target.expiry_ms:
         return f"expires {_format_expiry(source)} in the source and {_format_expiry(target)} in the target"
     return None
-
-
-def _name_type(value: Any) -> str:
-    return describe_type_id(value.type_id) if isinstance(value, OpaqueValue) else type_of(value).name.decode()
 
 
 def _format_expiry(dump: Dump) -> str:
@@ -175,27 +164,7 @@ def _format_expiry(dump: Dump) -> str:
 
 
 def _load(dump: Dump | None, now_ms: int) -> Any:
-    if dump is None or (dump.expiry_ms is not None and dump.expiry_ms <= now_ms):
+    if dump is None:
         return None
-    value = unpacked(load_value(dump.payload, prepare_decoding()))
-    return None if isinstance(value, Hash) and value.expiries and not _contents(value, now_ms) else value
-
-
-def _contents(value: Any, now_ms: int) -> object:
-    """Return what must be equal in two values of one type, whatever their encodings."""
-    if isinstance(value, OpaqueValue):  # Only one side may have compressed its strings.
-        return read_parts(value.encoded, rdb.read_length(value.encoded, 0)[1])[0]
-    if isinstance(value, Hash):
-        fields = ((name, data, value.expiry_ms(name)) for name, data in value.fields.items())
-        return {field for field in fields if not 0 <= field[2] <= now_ms}
-    if isinstance(value, Array):
-        return [*value.items()], value.cursor
-    digest = type_of(value).digest(value, 0)
-    if not isinstance(value, Stream):
-        return digest
-    # Redis does not replicate all changes to delivery counts, idle times, read counters and idle consumers.
-    groups = {
-        name: (group.last_id, {entry_id: delivery[0].name for entry_id, delivery in group.pending.items()})
-        for name, group in value.groups.items()
-    }
-    return digest, value.last_id, value.entries_added, value.max_deleted_id, groups
+    value = load_value(dump.payload, prepare_decoding())
+    return None if has_expired(value, dump.expiry_ms, now_ms) else value

@@ -288,6 +288,7 @@ class PrimarySide:
         enough = config.repl_diskless_sync_max_replicas
         takes_stream = all(link.accepts_eof for link in waiting)
         may_wait = config.repl_diskless_sync and takes_stream and not (enough and len(waiting) >= enough)
+        may_wait &= not all(link.snapshot_only for link in waiting)  # Our tools pause writes until the fork.
         waited_ms = self._clock.monotonic_ms - self._waiting_since_ms
         if may_wait and waited_ms < config.repl_diskless_sync_delay * 1000:
             return

@@ -45,7 +45,7 @@ def _bar(operator: Operator, what: str) -> Iterator[tuple[Progress, TaskID]]:
 @click.argument("path", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--every", "period_s", type=period_value, metavar="1h", help="Repeat at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(1), help="With --every, keep only this many backups.")
-@click.option("--diskless", is_flag=True, help="Do not use the nodes' disks. Needs repl-diskless-sync without a delay.")
+@click.option("--diskless", is_flag=True, help="Do not use the nodes' disks. Needs repl-diskless-sync.")
 @with_target
 def backup(
     operator: Operator, target: Target, path: Path, period_s: int | None, keep: int | None, diskless: bool

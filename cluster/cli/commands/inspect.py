@@ -13,7 +13,9 @@ from rich.live import Live
 from rich.text import Text
 
 from ..._util.invocation import format_command
+from ..._util.terminal import counted
 from ...admin.topology import on_each
+from ...backup.replicas import compare_replicas
 from ...diagnostics.check import check_cluster
 from ...diagnostics.events import merge_events, read_events
 from ...diagnostics.hot_keys import find_hot_keys
@@ -99,14 +101,19 @@ def _render_frame(target: Target, hot_keys: bool) -> RenderableType:
 
 
 @click.command()
+@click.option("--data", "with_data", is_flag=True, help="Also compare each replica's data with its primary's.")
 @with_named_target
-def check(operator: Operator, target: Target) -> None:
+def check(operator: Operator, target: Target, with_data: bool) -> None:
     """Check the cluster for problems. Exits with 1 if there are any."""
     with target.read() as topology, operator.console.status("checking all slots"):
         findings = check_cluster(topology)
+        equal, differences = compare_replicas(topology) if with_data else (0, [])
+    findings.problems += differences
     if target.local is not None and (problem := target.local.describe_lost_directories()):
         findings.problems.append(problem)
     operator.console.print(render_findings(findings))
+    if with_data:
+        operator.console.print(f"{counted(equal, 'replica')} with the same data as the primary")
     if findings.repairs:
         operator.console.print(f"Run `{format_command('fix', *target.where)}` to repair the slots.", soft_wrap=True)
     if not findings.ok:
