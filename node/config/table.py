@@ -248,7 +248,7 @@ PERSISTENCE: tuple[Directive, ...] = (
     Bool("aof-load-truncated", True),
     Bool("aof-skip-failed-commands", False, HIDDEN),
     Bool("aof-use-rdb-preamble", True),
-    Bool("aof-timestamp-enabled", False),
+    Bool("aof-timestamp-enabled", True),
     Bool("aof-rewrite-incremental-fsync", True),
     Bool("aof-disable-auto-gc", False, HIDDEN),
 )

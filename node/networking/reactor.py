@@ -432,8 +432,12 @@ class Reactor:
                 await self._serve()
         finally:
             self._nursery = None
-            self._poller.close()
-            self._resume_queue.close()
+            self.close()
+
+    def close(self) -> None:
+        """Release the descriptors. Only a reactor that never runs needs this call."""
+        self._poller.close()
+        self._resume_queue.close()
 
     async def _serve(self) -> None:
         slice_ends_ns = yielded_ns = HOST.monotonic_ns()

@@ -45,6 +45,7 @@ class RequestParser:
         bulk_max_bytes: The value of proto-max-bulk-len.
         authenticated: If False, Redis's tighter limits for unauthenticated clients apply.
         allows_inline: False for append-only files, in which a line outside a command must be a `#` annotation.
+        returns_annotations: Whether each annotation is also returned among the commands, as a single argument.
     """
 
     __slots__ = (
@@ -59,6 +60,7 @@ class RequestParser:
         "bulk_max_bytes",
         "error",
         "pending_bytes",
+        "returns_annotations",
         "tail_bytes",
     )  # fmt: skip
 
@@ -66,6 +68,7 @@ class RequestParser:
         self.bulk_max_bytes = bulk_max_bytes
         self.authenticated = True
         self.allows_inline = True
+        self.returns_annotations = False
         self.annotations: list[tuple[bytes, int]] = []
         """Each annotation with the number of bytes fed after it. The caller clears the list."""
         self.error: ProtocolError | None = None
@@ -200,6 +203,8 @@ class RequestParser:
         line = bytes(buffer[position:end]).removesuffix(b"\r")
         if not self.allows_inline:
             self.annotations.append((line, len(buffer) - end - 1))
+            if self.returns_annotations:
+                commands.append([line])
         elif (words := split_args(line)) is None:
             raise ProtocolError("unbalanced quotes in request")
         elif words:

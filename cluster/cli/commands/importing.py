@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
@@ -40,15 +41,25 @@ DIFFERENCES_SHOWN = 100
 
 
 def source_value(text: str) -> Path | Endpoint:
-    """Parse the path of an existing file, or else a server's URL or address."""
-    if "://" not in text and Path(text).is_file():
+    """Parse the path of an existing file or directory, or else a server's URL or address."""
+    if "://" not in text and (Path(text).is_file() or (Path(text).is_dir() and not text.isdecimal())):
         return Path(text)
     if ":" not in text and not text.isdecimal():
-        raise click.BadParameter("expected an existing RDB file, HOST:PORT or a redis:// URL")
+        raise click.BadParameter("expected an existing path, HOST:PORT or a redis:// URL")
     endpoint = endpoint_value(text)
     if endpoint.database:
         raise click.BadParameter("all databases are used, so remove the database from the URL")
     return endpoint
+
+
+def time_value(text: str) -> int:
+    """Parse Unix time in seconds, or an ISO 8601 time, which is local unless it has an offset."""
+    if match := re.fullmatch(r"(\d{1,11})(\.\d*)?", text):
+        return int(match[1])
+    try:
+        return int(datetime.fromisoformat(text).astimezone(UTC).timestamp())
+    except (ValueError, OverflowError):
+        raise click.BadParameter("expected a time such as 2026-05-17T09:30:00Z, or Unix time in seconds") from None
 
 
 def _parse_databases(_context: click.Context, _parameter: click.Parameter, texts: Sequence[str]) -> DatabaseMap:
@@ -89,7 +100,7 @@ def _open_snapshot(path: Path, databases: DatabaseMap, stack: ExitStack) -> Snap
 
 
 @click.command("import")
-@click.argument("source", type=source_value, required=False)
+@click.argument("sources", metavar="[SOURCE]...", type=source_value, nargs=-1)
 @click.option("--follow", is_flag=True, help="Keep applying the source's writes until interrupted.")
 @click.option("--cutover", is_flag=True, help="Catch up, pause the source's writes, and say when to switch.")
 @click.option(
@@ -101,37 +112,62 @@ def _open_snapshot(path: Path, databases: DatabaseMap, stack: ExitStack) -> Snap
     metavar="SECONDS",
     help="How long the source stays paused after --cutover.",
 )
-@click.option("--replace", is_flag=True, help="Let an RDB file overwrite existing keys. Other keys are kept.")
+@click.option(
+    "--until",
+    "until_s",
+    type=time_value,
+    metavar="TIME",
+    help="Replay AOFs through this second, but stop before a FLUSHALL or FLUSHDB in it. ISO 8601 or Unix time.",
+)
+@click.option(
+    "--module", "modules", multiple=True, help="A module's file or import path that the AOFs need. Repeatable."
+)
+@click.option("--replace", is_flag=True, help="Let an RDB file or AOF overwrite existing keys. Other keys are kept.")
 @click.option("--abandon", "abandons", is_flag=True, help="End an unfinished import, and keep the keys that it wrote.")
 @_source_options
 @with_target
 def import_command(
     operator: Operator,
     target: Target,
-    source: Path | Endpoint | None,
+    sources: Sequence[Path | Endpoint],
     follow: bool,
     cutover: bool,
     pause_s: int,
+    until_s: int | None,
+    modules: Sequence[str],
     replace: bool,
     abandons: bool,
     source_password: str | None,
     databases: DatabaseMap,
 ) -> None:
-    """Copy SOURCE into the cluster: an RDB file, or the URL of a Redis or Valkey server or cluster.
+    """Copy SOURCE into the cluster: a Redis or Valkey server or cluster, an RDB file, or AOFs.
 
-    To resume an interrupted import of a server, run the command again.
+    Name a server by its URL, and AOFs by one directory for each shard. To resume an interrupted import of a server, run
+    the command again.
     """
+    source = sources[0] if sources else None
+    directories = [each for each in sources if isinstance(each, Path) and each.is_dir()]
+    if len(sources) > max(1, len(directories)):
+        raise click.UsageError("only AOF directories can be imported together")
+    if (until_s is not None or modules) and not directories:
+        raise click.UsageError("--until and --module need AOF directories as SOURCE")
     if abandons == (source is not None):
         raise click.UsageError("give either SOURCE or --abandon")
     if (follow or cutover) and not isinstance(source, Endpoint):
         raise click.UsageError("--follow and --cutover need a server as SOURCE")
     if replace and not isinstance(source, Path):
-        raise click.UsageError("--replace needs an RDB file as SOURCE")
+        raise click.UsageError("--replace needs an RDB file or AOF directories as SOURCE")
     bind()  # The C extension reads snapshots more than twice as fast.
     cluster = Servers(target.running_seeds(), target.access)
     if source is None:
         abandon(cluster)
         operator.console.print("The import has ended. The cluster may lack keys and writes of its source.")
+    elif directories:
+        from ...importer.aof import replay_directories  # It loads the whole server, which other commands do not need.
+
+        with ExitStack() as stack:
+            snapshots = replay_directories(directories, until_s, modules, databases, stack, click.echo)
+            _load(operator, snapshots, cluster, replace=replace)
     elif isinstance(source, Path):
         with ExitStack() as stack:
             _load(operator, [_open_snapshot(source, databases, stack)], cluster, replace=replace)

@@ -31,6 +31,9 @@ RDB_MARK: Final = b"REDIS"
 BULK_MAX_BYTES: Final = 1 << 40
 """Effectively unlimited: a value that was once accepted must load, whatever proto-max-bulk-len is now."""
 
+CommandFilter = Callable[[list[list[bytes]]], list[list[bytes]]]
+"""Takes the next commands and annotations in the file's order, and returns the commands to replay."""
+
 
 class AofLoad:
     """An AOF load, driven by iterating over `steps()`."""
@@ -41,7 +44,9 @@ class AofLoad:
         files: AofFiles,
         create_client: Callable[[], Client],
         load_functions: Callable[[list[bytes]], None],
+        select: CommandFilter | None = None,
     ) -> None:
+        self._select = select
         self._create_client = create_client
         self._load_functions = load_functions
         self._context = context
@@ -85,7 +90,7 @@ class AofLoad:
                     rest = load.reader.leftover
                 else:
                     file.seek(0)
-                commands = _CommandReader(self._create_client(), entry.name, file.tell() - len(rest))
+                commands = _CommandReader(self._create_client(), entry.name, file.tell() - len(rest), self._select)
                 while rest or (rest := file.read(READ_BYTES)):
                     self.bytes_loaded += len(rest)
                     yield commands.feed(rest)
@@ -170,10 +175,12 @@ class AofLoad:
 class _CommandReader:
     """Parses and replays the commands of one file."""
 
-    def __init__(self, client: Client, name: str, start: int) -> None:
+    def __init__(self, client: Client, name: str, start: int, select: CommandFilter | None) -> None:
+        self._select = select
         self._name = name
         self._parser = RequestParser(BULK_MAX_BYTES)
         self._parser.allows_inline = False
+        self._parser.returns_annotations = select is not None
         self._client = client
         self._stream = Replayer(self._client, self._on_command_error)
         self._read_offset = start
@@ -193,7 +200,7 @@ class _CommandReader:
         if self._parser.annotations:
             self._read_annotations()
         try:
-            self._stream.apply(commands)
+            self._stream.apply(commands if self._select is None else self._select(commands))
         except ReplayError as error:
             raise LoadError(str(error)) from None
         if self._parser.error is not None:

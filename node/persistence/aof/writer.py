@@ -103,6 +103,7 @@ class AofWriter:
 
     def _roll_back(self, size: int, offset: int, history: bytes) -> None:
         self.size, self.offset, self._history, self._has_stale_tail = size, offset, history, True
+        self._timestamp = 0  # Its annotation may be among the removed bytes.
         with contextlib.suppress(OSError):
             self._trim()
 

@@ -433,7 +433,7 @@ def test_data_is_written_again_after_a_failed_fsync(start: Start, monkeypatch: p
         assert INCREMENT.read_bytes() == before
         assert node.error("SET", "c", "3").startswith("MISCONF")
     node.server.append_only.cron()
-    assert INCREMENT.read_bytes() == before + encode_command([b"SET", b"b", b"2"])
+    assert INCREMENT.read_bytes() == before + b"#TS:1700000000\r\n" + encode_command([b"SET", b"b", b"2"])
 
 
 class Peer:

@@ -1,0 +1,209 @@
+"""Turn AOF directories into snapshots of the data at some time, by replaying them on a node that serves no clients."""
+
+from __future__ import annotations
+
+import gc
+import re
+import shutil
+import tempfile
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from datetime import UTC, datetime
+from itertools import combinations
+from pathlib import Path
+from typing import IO, NamedTuple
+
+from pyredis_cluster.node.commands.table import discover
+from pyredis_cluster.node.config.config import Config, ConfigFileError
+from pyredis_cluster.node.persistence.aof.directory import AofFiles
+from pyredis_cluster.node.persistence.aof.load import AofLoad
+from pyredis_cluster.node.persistence.aof.manifest import Manifest, ManifestError
+from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
+from pyredis_cluster.node.server.data_node import DataNode
+from pyredis_cluster.node.storage.codecs.errors import LoadError
+from pyredis_cluster.node.storage.keyspace import metadata
+from pyredis_cluster.node.storage.keyspace.slots import key_slot
+
+from ..backup.records import DATABASES_MAX, DatabaseMap, Snapshot
+from ..errors import OperatorError
+
+FLUSHES_SHOWN = 5
+DATABASES = 256
+"""The databases that an AOF may use, unless --map-db names a higher one. Each takes 128 KB."""
+_TIMESTAMP = re.compile(rb"#TS:(\d{1,11})")
+
+
+def format_time(unix_s: int) -> str:
+    return datetime.fromtimestamp(unix_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+class Cutoff:
+    """Selects an AOF's commands up to the end of the second `until_s`, or up to a flush within that second.
+
+    Attributes:
+        first_s: The earliest time to which the AOF can be replayed, or None if it records no times.
+        last_s: The last time that it records.
+        flushes: A description of each of the latest FLUSHALL and FLUSHDB commands.
+    """
+
+    def __init__(self, until_s: int | None) -> None:
+        self.first_s: int | None = None
+        self.last_s = 0
+        self.flushes: deque[str] = deque(maxlen=FLUSHES_SHOWN)
+        self._until_s = until_s
+        self._is_reached = False
+        self._has_untimed_commands = False
+        self._transaction: list[list[bytes]] | None = None
+
+    def select(self, entries: list[list[bytes]]) -> list[list[bytes]]:
+        """Return the commands to apply. A transaction that does not end before the cutoff is emptied."""
+        selected = []
+        for args in entries:
+            name = args[0].upper()
+            if name.startswith(b"#"):
+                if found := _TIMESTAMP.fullmatch(name):
+                    self._advance(int(found[1]))
+            elif name == b"MULTI":
+                self._transaction = []
+                selected.append(args)
+            elif name == b"EXEC":
+                selected += [args] if self._is_reached else [*(self._transaction or ()), args]
+                self._transaction = None
+            else:
+                self._observe(name)
+                if not self._is_reached:
+                    (selected if self._transaction is None else self._transaction).append(args)
+        return selected
+
+    def add_base(self, taken_s: int) -> None:
+        """Take the time of the base snapshot into account, once all commands have been seen."""
+        if not self._has_untimed_commands:
+            self.first_s, self.last_s = taken_s, max(self.last_s, taken_s)
+
+    def _advance(self, unix_s: int) -> None:
+        self.first_s, self.last_s = self.first_s or unix_s, max(self.last_s, unix_s)
+        self._is_reached |= self._until_s is not None and unix_s > self._until_s
+
+    def _observe(self, name: bytes) -> None:
+        if self.first_s is None:
+            self._has_untimed_commands |= name != b"SELECT"  # A replica starts each file with that.
+        elif name in (b"FLUSHALL", b"FLUSHDB"):
+            self.flushes.append(f"{name.decode()} at {format_time(self.last_s)}")
+            self._is_reached |= self.last_s == self._until_s
+
+    def describe(self) -> str:
+        if self.first_s is None:
+            return "has no timestamps, because aof-timestamp-enabled was off"
+        return ", ".join([f"reaches from {format_time(self.first_s)} to {format_time(self.last_s)}", *self.flushes])
+
+
+class _Shard(NamedTuple):
+    """What an AOF held at the cutoff. `shard_id` is "" if unknown, and `slots` has each key's database and slot."""
+
+    directory: Path
+    cutoff: Cutoff
+    shard_id: str
+    slots: set[tuple[int, int]]
+
+
+def replay_directories(
+    directories: Sequence[Path],
+    until_s: int | None,
+    modules: Sequence[str],
+    databases: DatabaseMap,
+    stack: ExitStack,
+    report: Callable[[str], None],
+) -> list[Snapshot]:
+    """Return a temporary snapshot for each shard's directory, and report the times that each one covers.
+
+    Raises:
+        OperatorError: If an AOF cannot be loaded, `until_s` is out of reach, or two of the AOFs overlap.
+    """
+    shards, snapshots = [], []
+    for directory in directories:
+        cutoff, file = Cutoff(until_s), stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        try:
+            shards.append(_replay(directory, cutoff, _configure(modules, databases), file))
+        except (ConfigFileError, LoadError, ManifestError, OSError) as error:
+            raise OperatorError(f"cannot load the AOF in {directory}: {error}") from error
+        gc.collect()  # A node has reference cycles, and holds the whole shard.
+        report(f"{directory} {cutoff.describe()}")
+        snapshots.append(Snapshot(str(directory), file, databases))
+    if until_s is not None:
+        _check_reach(shards, until_s)
+    for first, second in combinations(shards, 2):
+        _reject_overlap(first, second)
+    return snapshots
+
+
+def _check_reach(shards: Sequence[_Shard], until_s: int) -> None:
+    for shard in shards:
+        if shard.cutoff.first_s is None or until_s < shard.cutoff.first_s:
+            raise OperatorError(
+                f"{shard.directory} does not reach back to {format_time(until_s)}. Nothing was written. "
+                "Choose a later time, try another node of its shard, or restore a backup."
+            )
+    last_s = max(shard.cutoff.last_s for shard in shards)  # The AOF of an idle shard ends earlier than the others.
+    if until_s > last_s:
+        raise OperatorError(
+            f"{format_time(until_s)} is after the last recorded time, {format_time(last_s)}. Nothing was written. "
+            "Omit --until to import every write."
+        )
+
+
+def _reject_overlap(first: _Shard, second: _Shard) -> None:
+    """Raise OperatorError if one AOF may have outdated keys of the other. An AOF does not record who owns a slot."""
+    names = f"{first.directory} and {second.directory}"
+    if first.shard_id and first.shard_id == second.shard_id:
+        raise OperatorError(f"{names} are of the same shard. Nothing was written. Name only its primary at that time.")
+    if common := first.slots & second.slots:
+        raise OperatorError(
+            f"{names} both have keys in slot {min(common)[1]}. Nothing was written. Name one directory per shard, "
+            "and a time at which no slot was being migrated."
+        )
+
+
+def _configure(modules: Sequence[str], databases: DatabaseMap) -> Config:
+    count = max(DATABASES, 1 + max(databases.pairs, default=0))
+    config = Config(save="", databases=str(min(count, DATABASES_MAX)))
+    config.modules = dict.fromkeys(modules)
+    return config
+
+
+def _replay(directory: Path, cutoff: Cutoff, config: Config, output: IO[bytes]) -> _Shard:
+    """Load an AOF up to the cutoff, and write the result as an RDB file."""
+    node = DataNode(config, discover())
+    node.state.is_loading = True
+    with closing(node.reactor), _copy_files(directory) as manifest:
+        config.appenddirname, config.appendfilename = str(manifest.parent), manifest.stem
+        load = AofLoad(
+            node.context, AofFiles(config), node.create_replay_client, node.loader.load_functions, cutoff.select
+        )
+        for _ in load.steps():
+            pass
+        if re.fullmatch(rb"\d{1,11}", taken_s := load.aux.get(b"ctime", b"")):
+            cutoff.add_base(int(taken_s))
+        keyspace, functions = node.keyspace, node.scripting.functions.codes
+        output.writelines(write_snapshot(keyspace, aux=metadata.to_aux(keyspace), functions=functions))
+        slots = {(each.index, key_slot(key)) for each in filter(len, keyspace.databases) for key in each.keys()}  # noqa: SIM118
+        return _Shard(directory, cutoff, node.journal.epoch.shard_id, slots)
+
+
+@contextmanager
+def _copy_files(directory: Path) -> Iterator[Path]:
+    """Yield the manifest of a copy of an AOF. Loading may trim it, and its node may still be running."""
+    manifests = [*directory.glob("*.manifest")] or [*directory.glob("*/*.manifest")]
+    if len(manifests) != 1:
+        raise OperatorError(
+            f"{directory} has {len(manifests)} AOF manifests instead of one. "
+            "Name the directory of a node with `appendonly yes`. For a backup, use `restore`."
+        )
+    (manifest,) = manifests
+    with tempfile.TemporaryDirectory() as copy:
+        files = Manifest.parse(Path(shutil.copy(manifest, copy)).read_bytes()).files
+        if not files:
+            raise ManifestError("its manifest names no files")
+        for entry in files:
+            shutil.copyfile(manifest.with_name(entry.name), Path(copy, entry.name))
+        yield Path(copy, manifest.name)

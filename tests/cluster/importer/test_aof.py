@@ -1,0 +1,157 @@
+"""`import` replays AOF directories up to a time."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from random import Random
+
+import pytest
+from pyredis_cluster.backup.records import DatabaseMap
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.client.sync.client import ClusterClient
+from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.importer.aof import replay_directories
+from pyredis_cluster.node.persistence.aof import load
+from pyredis_cluster.testing import LocalCluster
+
+from tests.cluster.backup.test_replicas import for_key
+from tests.node.modules.conftest import SAMPLE
+from tests.support.processes import Processes, wait_until
+from tests.support.value_types import CREATE, GROW
+
+from .support import LIBRARY, SOURCE_OPTIONS, command, contents, fill, ports_of
+
+
+def write_aof(directory: Path, *files: str) -> Path:
+    """Write incremental files, each from commands and annotations that are separated by commas."""
+    directory.mkdir()
+    with open(directory / "a.manifest", "w") as manifest:
+        for number, text in enumerate(files, 1):
+            lines = text.encode().split(b", ")
+            encoded = (line + b"\r\n" if line.startswith(b"#") else encode_command(line.split()) for line in lines)
+            (directory / f"a.{number}").write_bytes(b"".join(encoded))
+            manifest.write(f"file a.{number} seq {number} type i\n")
+    return directory
+
+
+def replay(until_s: int | None, *directories: Path) -> dict[bytes, object]:
+    with ExitStack() as stack:
+        snapshots = replay_directories(directories, until_s, (), DatabaseMap(), stack, print)
+        groups = [group for snapshot in snapshots for chunk in snapshot.read() for group in chunk.groups]
+    return {key: value for group in groups for _, key, value, _ in group.entries}
+
+
+def pass_second() -> int:
+    """Return the current second once it has ended."""
+    now_s = int(time.time())
+    wait_until(lambda: time.time() > now_s + 1.1, "the next second")
+    return now_s
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("seed", range(3))
+def test_replay_ends_with_the_last_whole_transaction_before_the_cutoff(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    rng, now_s, data = Random(seed), 100, dict[bytes, bytes]()
+    monkeypatch.setattr(load, "READ_BYTES", 7 * 20**seed)
+    files, expected = [["#TS:100"]], {}
+    while now_s < 106:
+        before = dict(data)
+        lines = rng.choices(["APPEND", "FLUSHALL", "#TS"], [12, 1, 2], k=rng.randint(1, 4))
+        for index, name in enumerate(lines):
+            if name == "APPEND":
+                key = b"%d" % rng.randrange(3)
+                lines[index], data[key] = f"APPEND {key.decode()} #TS:999", data.get(key, b"") + b"#TS:999"
+                continue
+            expected.setdefault(now_s, before)
+            if name == "FLUSHALL":
+                data.clear()
+            else:
+                now_s += 1
+                lines[index] = f"#TS:{now_s}"
+        if rng.random() < 0.2:
+            files.append([])
+        files[-1] += lines if len(lines) == 1 else ["MULTI", *lines, "EXEC"]
+    files[-1] += ["MULTI", "SET torn 1"]
+    directory = write_aof(tmp_path / "aof", *map(", ".join, files))
+    original = {path: path.read_bytes() for path in directory.iterdir()}
+
+    assert {until_s: replay(until_s, directory) for until_s in expected} == expected
+    assert replay(None, directory) == data
+    assert {path: path.read_bytes() for path in directory.iterdir()} == original
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize(
+    ("shards", "reason"),
+    [
+        (["#TS:90, SET a 1", "#TS:101, SET b 1"], "does not reach back"),
+        (["SET a 1"], "does not reach back"),
+        (["SET a 1, #TS:101, SET b 1"], "does not reach back"),
+        (["#TS:90, SET a 1", "#TS:99, SET b 1"], "after the last recorded time"),
+        (["#TS:100, SET {a}1 1", "#TS:100, SET {a}2 1"], "both have keys in slot 15495"),
+        (["#TS:100, NONSENSE"], "Unknown command 'NONSENSE'"),
+    ],
+)
+def test_unreachable_time_or_unusable_aof_is_rejected(tmp_path: Path, shards: list[str], reason: str) -> None:
+    with pytest.raises(OperatorError, match=reason):
+        replay(100, *(write_aof(tmp_path / str(index), text) for index, text in enumerate(shards)))
+
+
+@pytest.fixture
+def cluster(starts_processes: None) -> Iterator[LocalCluster]:
+    """Yield a cluster in which no slow fsync postpones a write into the next second."""
+    with LocalCluster(2, 0, settings={"appendonly": "yes", "appendfsync": "no"}, modules=[SAMPLE]) as cluster:
+        yield cluster
+
+
+def test_flushall_is_undone_across_a_rewrite_and_a_slot_migration(cluster: LocalCluster) -> None:
+    directories = [node.call("CONFIG", "GET", "dir")[1].decode() for node in cluster.nodes]
+    sources = [*directories, "--module", SAMPLE]
+    with ClusterClient("127.0.0.1", cluster.nodes[0].port) as client:
+        fill(client, 100)
+        cluster.nodes[0].call("BGREWRITEAOF")
+        wait_until(lambda: b"aof_rewrite_in_progress:0" in cluster.nodes[0].call("INFO"), "the rewrite ends")
+        client.function_load(LIBRARY)
+        cluster.nodes[0].call("FT.CREATE", "index", "PREFIX", 1, "hash", "SCHEMA", "field-1", "TEXT")
+        for kind, text in [*CREATE.items(), *GROW.items()]:
+            client.execute_command(*for_key(text, kind, 1))
+        client.set("kept", 1, px=900)
+        client.persist("kept")
+        early, early_s = contents(*ports_of(cluster)), pass_second()
+        former = cluster.primary_for("string")
+        cluster.move_slot("string", next(node for node in cluster.nodes if node.port != former.port))
+        slot = former.call("CLUSTER", "KEYSLOT", "string")
+        wait_until(lambda: not former.call("CLUSTER", "COUNTKEYSINSLOT", slot), "the slot is purged")
+        client.append("string", "moved")
+        late = contents(*ports_of(cluster))
+        client.set("expired", 1, px=100)
+        client.flushall()
+        client.function_flush()
+        pass_second()
+
+        times = re.findall(r"FLUSHALL at (\S+Z)", command("import", cluster, *sources, "--until", 0, exit_code=1))
+        command("import", cluster, *sources, "--until", min(times))
+        assert contents(*ports_of(cluster)) == late
+        assert client.execute_command("FCALL", "f", 0) == 1
+        assert cluster.nodes[1].call("FT.SEARCH", "index", "element", "NOCONTENT") == [1, b"hash"]
+        command("import", cluster, *sources, "--until", early_s, "--replace")
+        assert contents(*ports_of(cluster)) == early
+        assert "of the same shard" in command("import", cluster, directories[0], *sources, exit_code=1)
+
+
+@pytest.mark.requires("redis-8")
+def test_aof_of_redis_is_imported(processes: Processes, target: LocalCluster) -> None:
+    redis = processes.redis_8(appendonly="yes", appendfsync="always", aof_timestamp_enabled="yes", **SOURCE_OPTIONS)
+    with ClusterClient("127.0.0.1", redis.port) as client:
+        fill(client, 100)
+    redis.call("RENAME", "key:1", "other slot")
+    wanted, until_s = contents(redis.port), pass_second()
+    redis.call("DEL", "key:2")
+    command("import", target, redis.call("CONFIG", "GET", "dir")[1].decode(), "--until", until_s)
+    assert contents(*ports_of(target)) == wanted
