@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 unexport PYTHONPATH
 
 .PHONY: help cluster stop test test-fast test-system test-interop test-long coverage check format sanitize docs
-.PHONY: redis-8 valkey-9 lock bench pictures profile soak simulate simulate-coverage simulate-cores measure release pythons clean
+.PHONY: redis-8 valkey-9 seaweedfs lock bench pictures profile soak simulate simulate-coverage simulate-cores measure release pythons clean
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -71,6 +71,8 @@ docs: $(BIN)/.docs $(PACKAGE_LINKS) ## Build the documentation into build/site
 redis-8: build/redis-8/bin/redis-server ## Install Redis 8 from conda-forge, for the tests that compare with it
 
 valkey-9: build/valkey-9/bin/valkey-server ## Install Valkey 9 from conda-forge, for its fuzzer, `bench` and some long tests
+
+seaweedfs: build/seaweedfs/bin/weed ## Install SeaweedFS from conda-forge, for the tests of backups in S3
 
 lock: ## Update the pinned development dependencies in constraints.txt
 	scripts/lock $(PYTHON)
@@ -169,6 +171,9 @@ build/redis-8/bin/redis-server:
 
 build/valkey-9/bin/valkey-server:
 	micromamba create --yes --quiet --prefix build/valkey-9 --channel conda-forge 'valkey-server=9'
+
+build/seaweedfs/bin/weed:
+	micromamba create --yes --quiet --prefix "$$PWD/build/seaweedfs" --channel conda-forge 'seaweedfs=4.18'
 
 build/pythons/%/bin/python:
 	micromamba create --yes --quiet --prefix "$$PWD/build/pythons/$*" --channel conda-forge 'python=$*' python-gil pip

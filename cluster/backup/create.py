@@ -6,18 +6,14 @@ comes from a replica if it has one, after the replica has caught up.
 
 from __future__ import annotations
 
+import hashlib
 import json
-import os
-import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import asdict, dataclass
-from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.node.host.files import sync_path
-from pyredis_cluster.node.host.platform import sync_file
 
 from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.plan import Address
@@ -27,8 +23,9 @@ from ..resharding.slot_keys import describe_stray_keys, unsharded_databases
 from .fetch_rdb import ReplicationConnection
 from .layout import reject_unfinished_import
 from .pause import wait_for_replica, writes_paused
+from .s3 import S3Error
+from .storage import MANIFEST, Location, Writer, find_backups, open_writer
 
-MANIFEST = "manifest.json"
 _UNSHARDED_FIELD = "whole_databases"  # The name in format 1.
 FORMAT = 1
 PAUSE_MAX_MS = 2_000
@@ -66,10 +63,10 @@ class Manifest:
         return json.dumps({"format": FORMAT, **fields}, indent=2) + "\n"
 
 
-def read_manifest(directory: Path) -> Manifest:
+def read_manifest(directory: Location) -> Manifest:
     """Read a backup's manifest, or raise OperatorError if it is missing, damaged or in an unknown format."""
     try:
-        fields = json.loads((directory / MANIFEST).read_text())
+        fields = json.loads((directory / MANIFEST).read_bytes())
         if fields["format"] != FORMAT:
             raise OperatorError(
                 f"{directory} has format {fields['format']}, but this version reads only format {FORMAT}"
@@ -86,19 +83,18 @@ def read_manifest(directory: Path) -> Manifest:
         raise OperatorError(f"cannot read {directory / MANIFEST}: {error}") from error
 
 
-def list_backups(directory: Path) -> list[Path]:
+def list_backups(directory: Location) -> list[Location]:
     """Return the complete backups in a directory, in the order in which they were taken."""
-    return sorted(_find_backups(directory), key=lambda path: (_read_sequence(path), path.name))
+    return sorted(find_backups(directory), key=lambda path: (_read_sequence(path), path.name))
 
 
-def _find_backups(directory: Path) -> Iterator[Path]:
-    return (path for path in directory.glob("[!.]*") if os.path.exists(path / MANIFEST))
-
-
-def _read_sequence(backup: Path) -> int:
-    with suppress(OperatorError):
+def _read_sequence(backup: Location) -> int:
+    try:
         return read_manifest(backup).sequence
-    return 0
+    except S3Error:
+        raise  # Otherwise --keep could take the newest backup for the oldest.
+    except OperatorError:
+        return 0
 
 
 ProgressCallback = Callable[[int, int], None]
@@ -108,13 +104,13 @@ ProgressCallback = Callable[[int, int], None]
 def take_backup(
     seeds: Sequence[Address],
     access: Access,
-    directory: Path,
+    directory: Location,
     on_progress: ProgressCallback,
     *,
     diskless: bool = False,
     identity: ClusterIdentity | None = None,
 ) -> Manifest:
-    """Write a backup. The directory appears atomically once the backup is complete.
+    """Write a backup. Its manifest appears only once it is complete.
 
     With `diskless`, the nodes send their snapshots without writing them to disk first. A caller that takes several
     backups passes the same `identity`, as for `read_topology`.
@@ -123,29 +119,16 @@ def take_backup(
         OperatorError: If the directory is not empty, a shard is unreachable, a primary holds keys of a slot that it
             does not own, an import is unfinished, or the snapshots cannot be started together.
     """
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
-        raise OperatorError(f"{directory} is not empty")
-    unfinished = directory.with_name(f".{directory.name}.unfinished")
-    shutil.rmtree(unfinished, ignore_errors=True)
     try:
-        unfinished.mkdir(parents=True)
-        with ExitStack() as connections:
+        with open_writer(directory) as writer, ExitStack() as connections:
+            sequence = 1 + max(map(_read_sequence, find_backups(directory.parent)), default=0)
             started = _start_snapshots(seeds, access, identity or ClusterIdentity(), connections, diskless=diskless)
             with AdminConnection(started[0][0].address, access) as connection:
                 unsharded = tuple(sorted(unsharded_databases(connection)))
-            sequence = 1 + max(map(_read_sequence, _find_backups(directory.parent)), default=0)
-            manifest = Manifest(time.time(), _save(started, unfinished, on_progress), unsharded, sequence)
-        with open(unfinished / MANIFEST, "x") as file:
-            file.write(manifest.render())
-            file.flush()
-            sync_file(file.fileno())
-        sync_path(unfinished)
-        unfinished.replace(directory)
-        sync_path(directory.parent)
+            manifest = Manifest(time.time(), _save(started, writer, on_progress), unsharded, sequence)
+            writer.commit(manifest.render().encode())
     except OSError as error:
         raise OperatorError(f"cannot write the backup: {error}") from error
-    finally:
-        shutil.rmtree(unfinished, ignore_errors=True)
     return manifest
 
 
@@ -223,17 +206,21 @@ def _choose_source(topology: Topology, primary: Member) -> Member:
     return next((replica for replica in topology.replicas_of(primary.node_id) if replica.link_up), primary)
 
 
-def _save(started: Sequence[ShardSnapshot], directory: Path, on_progress: ProgressCallback) -> tuple[ShardFile, ...]:
+def _save(started: Sequence[ShardSnapshot], writer: Writer, on_progress: ProgressCallback) -> tuple[ShardFile, ...]:
     progress = [(0, 0)] * len(started)
 
     def save(index: int) -> ShardFile:
-        def report_total(done: int, total: int) -> None:
-            progress[index] = done, total
-            on_progress(sum(each for each, _ in progress), sum(each for _, each in progress))
-
         primary, snapshot = started[index]
-        name = f"shard-{index}.rdb"
-        size, digest = snapshot.save(directory / name, report_total)
-        return ShardFile(name, primary.myself.ranges, primary.node_id, size, digest)
+        digest = hashlib.sha256()
+
+        def download() -> Iterator[bytes]:
+            for data, total in snapshot.download():
+                digest.update(data)
+                progress[index] = progress[index][0] + len(data), total
+                on_progress(sum(each for each, _ in progress), sum(each for _, each in progress))
+                yield data
+
+        name = writer.write_shard(index, download())
+        return ShardFile(name, primary.myself.ranges, primary.node_id, progress[index][0], digest.hexdigest())
 
     return tuple(in_parallel(save, range(len(started))))

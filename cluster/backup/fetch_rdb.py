@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 
 from pyredis_cluster.client.protocol.errors import TransportError
-from pyredis_cluster.node.host.platform import sync_file
 
 from .._util.closeable import Closeable
 from ..admin.connections import AdminConnection
@@ -27,7 +24,7 @@ _VALKEY_VERSION = "9.0.0"
 class ReplicationConnection(Closeable):
     """A replication connection.
 
-    For a snapshot alone, as `redis-cli --rdb` takes it, call `begin` and `save`. To follow the node, call `psync`,
+    For a snapshot alone, as `redis-cli --rdb` takes it, call `begin` and `download`. To follow the node, call `psync`,
     then `download` if it starts a full sync, and then `read` and `acknowledge`.
     """
 
@@ -142,18 +139,6 @@ class ReplicationConnection(Closeable):
                 yield data, total
         else:
             raise NodeRefused(self.address, "PSYNC", header.lstrip(b"-").decode(errors="replace"))
-
-    def save(self, path: Path, on_progress: Callable[[int, int], None]) -> tuple[int, str]:
-        """Write and fsync the snapshot, and return its size and SHA-256. `on_progress` gets (bytes written, total)."""
-        digest = hashlib.sha256()
-        with open(path, "xb") as file:
-            for data, total in self.download():
-                file.write(data)
-                digest.update(data)
-                on_progress(file.tell(), total)
-            file.flush()
-            sync_file(file.fileno())
-            return file.tell(), digest.hexdigest()
 
     def close(self) -> None:
         self._connection.close()

@@ -12,7 +12,6 @@ import secrets
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from pathlib import Path
 
 import msgpack
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -28,9 +27,10 @@ from ..admin.evictions import require_no_evictions
 from ..admin.plan import Address
 from ..admin.topology import Member
 from ..errors import NodeRefused, OperatorError
-from .create import MANIFEST, ShardFile, list_backups, read_manifest
+from .create import ShardFile, list_backups, read_manifest
 from .layout import Layout, Servers, reject_unfinished_import
 from .records import KeyGroup, Snapshot
+from .storage import MANIFEST, Location, is_backup
 from .values import AnyValue, estimate_bytes, linked_keys_of, to_payload
 
 CALL_TIMEOUT_MS = 60_000.0
@@ -39,24 +39,24 @@ ProgressCallback = Callable[[int, int], None]
 """Called with the additional bytes read and keys written."""
 
 
-def newest_backup(directory: Path) -> Path:
+def newest_backup(directory: Location) -> Location:
     """Return `directory` if it is a backup, or else the newest backup in it."""
-    if (directory / MANIFEST).exists():
+    if is_backup(directory):
         return directory
     inside = list_backups(directory)
     if not inside:
         raise OperatorError(f"{directory} contains no backup")
-    read_manifest(max(inside))  # If that is damaged, it may have been the newest.
+    read_manifest(max(inside, key=str))  # If that is damaged, it may have been the newest.
     return inside[-1]
 
 
-def check_files(directory: Path, shards: Sequence[ShardFile]) -> None:
+def check_files(directory: Location, shards: Sequence[ShardFile]) -> None:
     """Raise OperatorError if a shard's file is missing or has the wrong checksum."""
 
     def check(shard: ShardFile) -> None:
         path = directory / shard.file
         try:
-            with open(path, "rb") as file:
+            with path.open("rb") as file:
                 intact = hashlib.file_digest(file, "sha256").hexdigest() == shard.sha256
         except OSError as error:
             raise OperatorError(f"cannot read {path}: {error.strerror}") from error
@@ -67,7 +67,7 @@ def check_files(directory: Path, shards: Sequence[ShardFile]) -> None:
 
 
 def restore(
-    seeds: Sequence[Address], access: Access, directory: Path, *, replace: bool, on_progress: ProgressCallback
+    seeds: Sequence[Address], access: Access, directory: Location, *, replace: bool, on_progress: ProgressCallback
 ) -> list[str]:
     """Load a backup as `load_snapshots` does. Also raise OperatorError if a file is damaged."""
     manifest = read_manifest(directory)
@@ -76,7 +76,7 @@ def restore(
         snapshots = [
             Snapshot(
                 str(directory / shard.file),
-                stack.enter_context(open(directory / shard.file, "rb")),
+                stack.enter_context((directory / shard.file).open("rb")),
                 # Keys in other slots were being imported. Their owner's file has the complete slot.
                 slots=frozenset(slot for first, last in shard.slots for slot in range(first, last + 1)),
                 unsharded=manifest.unsharded_databases,

@@ -74,6 +74,9 @@ REQUIREMENTS = {
     "redis-8": Requirement(
         partial(shutil.which, str(ROOT / "build/redis-8/bin/redis-server")), "install micromamba, then make redis-8"
     ),
+    "seaweedfs": Requirement(
+        partial(shutil.which, str(ROOT / "build/seaweedfs/bin/weed")), "install micromamba, then make seaweedfs"
+    ),
     "valkey-9": Requirement(
         partial(shutil.which, str(ROOT / "build/valkey-9/bin/valkey-server")), "install micromamba, then make valkey-9"
     ),

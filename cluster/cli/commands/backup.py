@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import os
 import re
-import shutil
 import threading
 import time
 from collections.abc import Iterator
@@ -18,6 +18,8 @@ from ..._util.terminal import counted
 from ...backup.create import list_backups, read_manifest, take_backup
 from ...backup.restore import ProgressCallback, newest_backup
 from ...backup.restore import restore as restore_backup
+from ...backup.s3 import SCHEME, S3Path
+from ...backup.storage import Location, delete_backup
 from ...errors import OperatorError
 from ...local.target import Target
 from ..options import Operator, with_target
@@ -34,6 +36,15 @@ def period_value(text: str) -> int:
     return int(match[1]) * _UNITS_S[match[2]]
 
 
+def location_value(text: str) -> Location:
+    """Parse a directory's path or an s3:// URL."""
+    if text.startswith(SCHEME):
+        return S3Path.from_url(text)
+    if "://" in text or os.path.isfile(text):
+        raise click.BadParameter("expected a directory or an s3:// URL")
+    return Path(text)
+
+
 @contextmanager
 def _bar(operator: Operator, what: str) -> Iterator[tuple[Progress, TaskID]]:
     columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TransferSpeedColumn())
@@ -42,15 +53,15 @@ def _bar(operator: Operator, what: str) -> Iterator[tuple[Progress, TaskID]]:
 
 
 @click.command()
-@click.argument("path", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("path", metavar="DIRECTORY", type=location_value)
 @click.option("--every", "period_s", type=period_value, metavar="1h", help="Repeat at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(1), help="With --every, keep only this many backups.")
 @click.option("--diskless", is_flag=True, help="Do not use the nodes' disks. Needs repl-diskless-sync.")
 @with_target
 def backup(
-    operator: Operator, target: Target, path: Path, period_s: int | None, keep: int | None, diskless: bool
+    operator: Operator, target: Target, path: Location, period_s: int | None, keep: int | None, diskless: bool
 ) -> None:
-    """Write a consistent backup of all shards to DIRECTORY.
+    """Write a consistent backup of all shards to DIRECTORY, which may be s3://BUCKET/PREFIX.
 
     With --every, each backup goes into a subdirectory named after its time.
     """
@@ -73,7 +84,7 @@ def backup(
         time.sleep(max(0.0, due - time.monotonic()))
 
 
-def _back_up(operator: Operator, target: Target, directory: Path, *, diskless: bool) -> None:
+def _back_up(operator: Operator, target: Target, directory: Location, *, diskless: bool) -> None:
     with _bar(operator, "saving") as (bar, task):
         manifest = take_backup(
             target.running_seeds(),
@@ -87,21 +98,21 @@ def _back_up(operator: Operator, target: Target, directory: Path, *, diskless: b
     operator.console.print(f"{directory}: {counted(len(manifest.shards), 'shard')}, {size:,} bytes", soft_wrap=True)
 
 
-def delete_old(directory: Path, keep: int) -> None:
+def delete_old(directory: Location, keep: int) -> None:
     """Delete all but the newest `keep` backups. Only complete backups with timestamp names are considered."""
-    found = [path for path in list_backups(directory) if path.match("[0-9]*Z")]
+    found = [path for path in list_backups(directory) if re.fullmatch("[0-9].*Z", path.name)]
     for old in found[:-keep]:
-        shutil.rmtree(old, ignore_errors=True)
+        delete_backup(old)
 
 
 @click.command()
-@click.argument("path", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False, exists=True))
+@click.argument("path", metavar="DIRECTORY", type=location_value)
 @click.option("--replace", is_flag=True, help="Overwrite existing keys. Other keys are kept.")
 @with_target
-def restore(operator: Operator, target: Target, path: Path, replace: bool) -> None:
+def restore(operator: Operator, target: Target, path: Location, replace: bool) -> None:
     """Restore a backup. The cluster may have a different number of shards.
 
-    If DIRECTORY holds several backups, the newest is used.
+    DIRECTORY may be s3://BUCKET/PREFIX. If it holds several backups, the newest is used.
     """
     chosen = newest_backup(path)
     size = sum(shard.bytes for shard in read_manifest(chosen).shards)

@@ -1,0 +1,115 @@
+"""Write and delete backups in a directory or in S3. In both, only a complete backup has a manifest."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import shutil
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from pyredis_cluster.node.host.files import sync_path
+from pyredis_cluster.node.host.platform import sync_file
+
+from .._util.closeable import Closeable
+from ..errors import OperatorError
+from .s3 import S3Error, S3Path
+
+MANIFEST = "manifest.json"
+_SHARD_OBJECT = re.compile(r"shard-\d+-[0-9a-f]+\.rdb")
+
+Location = Path | S3Path
+
+
+class DirectoryWriter(Closeable):
+    """Writes a backup into a hidden directory, and then renames that. Closing it discards an unfinished backup."""
+
+    def __init__(self, directory: Path) -> None:
+        if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+            raise OperatorError(f"{directory} is not empty")
+        self._directory = directory
+        self._unfinished = directory.with_name(f".{directory.name}.unfinished")
+        self.close()
+        self._unfinished.mkdir(parents=True)
+
+    def write_shard(self, index: int, chunks: Iterable[bytes]) -> str:
+        """Store a shard's snapshot, and return its file name."""
+        name = f"shard-{index}.rdb"
+        self._write(name, chunks)
+        return name
+
+    def commit(self, manifest: bytes) -> None:
+        self._write(MANIFEST, [manifest])
+        sync_path(self._unfinished)
+        self._unfinished.replace(self._directory)
+        sync_path(self._directory.parent)
+
+    def _write(self, name: str, chunks: Iterable[bytes]) -> None:
+        with open(self._unfinished / name, "xb") as file:
+            file.writelines(chunks)
+            file.flush()
+            sync_file(file.fileno())
+
+    def close(self) -> None:
+        shutil.rmtree(self._unfinished, ignore_errors=True)
+
+
+class S3Writer(Closeable):
+    """Like `DirectoryWriter`, but in place, because S3 cannot rename.
+
+    Object names are unique, so that another attempt at the same URL cannot overwrite what a manifest names.
+    """
+
+    def __init__(self, directory: S3Path) -> None:
+        if not all(_SHARD_OBJECT.fullmatch(path.name) for path in directory.iterdir()):
+            raise OperatorError(f"{directory} is not empty")
+        self._directory = directory
+        self._unfinished: list[S3Path] = []
+
+    def write_shard(self, index: int, chunks: Iterable[bytes]) -> str:
+        path = self._directory / f"shard-{index}-{secrets.token_hex(4)}.rdb"
+        self._unfinished.append(path)
+        path.upload(chunks)
+        return path.name
+
+    def commit(self, manifest: bytes) -> None:
+        self._unfinished.clear()  # A request that fails may still have stored the manifest.
+        (self._directory / MANIFEST).write_bytes(manifest)
+
+    def close(self) -> None:
+        with suppress(S3Error):
+            for path in self._unfinished:
+                path.unlink()
+
+
+Writer = DirectoryWriter | S3Writer
+
+
+def open_writer(directory: Location) -> Writer:
+    """Begin a backup. Raise OperatorError if the directory has anything but the remains of an interrupted one."""
+    return DirectoryWriter(directory) if isinstance(directory, Path) else S3Writer(directory)
+
+
+def find_backups(directory: Location) -> list[Location]:
+    """Return the complete backups in a directory, in any order."""
+    inside: Iterable[Location] = directory.glob("[!.]*") if isinstance(directory, Path) else directory.iterdir()
+    return [*filter(is_backup, inside)]
+
+
+def is_backup(directory: Location) -> bool:
+    with suppress(OSError):
+        return (directory / MANIFEST).is_file()
+    return False
+
+
+def delete_backup(directory: Location) -> None:
+    """Delete the manifest first, so that an interruption leaves nothing that counts as a backup."""
+    if isinstance(directory, S3Path):
+        (directory / MANIFEST).unlink()
+        for path in [*directory.iterdir()]:
+            path.unlink()
+    elif not directory.is_symlink():
+        with suppress(OSError):
+            (directory / MANIFEST).unlink()
+            shutil.rmtree(directory)
