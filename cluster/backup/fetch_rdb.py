@@ -17,8 +17,8 @@ SILENCE_MAX_S = 60.0
 _READ_BYTES = 1 << 18
 _LINE_MAX = 1024
 _END_MARK_PREFIX = b"$EOF:"
-_VALKEY_VERSION = "9.0.0"
-"""The newest Valkey whose snapshots can be read."""
+_VALKEY_VERSION = "9.2.0"
+"""The newest Valkey whose records can be read or named."""
 
 
 class ReplicationConnection(Closeable):

@@ -168,6 +168,7 @@ def _configure(modules: Sequence[str], databases: DatabaseMap) -> Config:
     count = max(DATABASES, 1 + max(databases.pairs, default=0))
     config = Config(save="", databases=str(min(count, DATABASES_MAX)))
     config.modules = dict.fromkeys(modules)
+    config.rdb_version_check = "relaxed"
     return config
 
 

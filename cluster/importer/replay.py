@@ -10,10 +10,13 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.commands.generic.sort import SortOptions, pattern_slot
 from pyredis_cluster.node.execution.acl.database_rules import databases_used, names_databases
 from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
 from pyredis_cluster.node.storage.journal.open_slots import is_setslot
 from pyredis_cluster.node.storage.journal.optional import unwrap_optional
+from pyredis_cluster.node.storage.types.payload import has_newer_version, load_value
 
 from ..admin.connections import command_text
+from ..backup.values import prepare_decoding, to_payload
 from ..errors import OperatorError
 from ..resharding.slot_keys import slot_in
 from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys
@@ -105,6 +108,7 @@ class Replayer:
                     args = [b"UNLINK", key]
                 else:
                     args = [b"RESTORE", key, b"%d" % (dump.expiry_ms or 0), dump.payload, b"ABSTTL", b"REPLACE"]
+                    args = _convert_restore(args)
                 database = self._map_database(source_database)
                 destination.add(
                     database, slot_in(database, key, destination.unsharded), encode_command(args), self._offset
@@ -155,6 +159,8 @@ class Replayer:
                 "Load its module and run the import again. Or stop using it, delete such keys at the source, "
                 "run `import --abandon` and start again."
             )
+        if command.name in ("restore", "restore-asking"):
+            args = _convert_restore(args)
         database, unsharded = self._map_database(self._database), self._destination.unsharded
         keys = [args[position] for position in positions]
         reject_reserved_keys(keys)
@@ -198,6 +204,16 @@ class Replayer:
             if position:
                 mapped[position] = b"%d" % self._map_database(database)
         return mapped
+
+
+def _convert_restore(args: list[bytes]) -> list[bytes]:
+    """Return a RESTORE with a payload whose version the nodes accept, or raise OperatorError."""
+    if not has_newer_version(args[3]):
+        return args
+    try:
+        return [*args[:3], to_payload(load_value(args[3], prepare_decoding())), *args[4:]]
+    except RdbFormatError as error:
+        raise OperatorError(f"the source's `{command_text(args[:2])}` cannot be imported: {error.reason}") from error
 
 
 def _split(command: Command, args: list[bytes], positions: Sequence[int]) -> dict[int, list[bytes]]:

@@ -104,7 +104,8 @@ def _write_rdb(primary: Member, libraries: Sequence[bytes], file: IO[bytes]) -> 
                     continue
                 if dump.expiry_ms is not None:
                     file.write(b"%c%b" % (rdb.OPCODE_EXPIRETIME_MS, rdb.INT64.pack(dump.expiry_ms)))
-                body, version = unseal(dump.payload), max(version, payload_version(dump.payload))
+                body = unseal(dump.payload, accepts_newer=True)
+                version = max(version, payload_version(dump.payload))
                 file.writelines((body[:1], rdb.encode_string(key), memoryview(body)[1:]))
     file.write(b"%c%b" % (rdb.OPCODE_EOF, rdb.INT64.pack(0)))  # A checksum of 0 is not verified.
     # The version decides what the type codes mean, and only the payloads reveal it.
@@ -114,5 +115,5 @@ def _write_rdb(primary: Member, libraries: Sequence[bytes], file: IO[bytes]) -> 
 
 def _header(version: int) -> bytes:
     return (
-        b"%b%03d" % (rdb.MAGIC_VALKEY, version) if version == rdb.VERSION_VALKEY else b"%b%04d" % (rdb.MAGIC, version)
+        b"%b%03d" % (rdb.MAGIC_VALKEY, version) if version >= rdb.VERSION_VALKEY else b"%b%04d" % (rdb.MAGIC, version)
     )

@@ -217,7 +217,7 @@ PERSISTENCE: tuple[Directive, ...] = (
     ),
     Bool("rdbchecksum", True, IMMUTABLE),
     Bool("rdbcompression", True),
-    # From Valkey. A snapshot in an unknown format version is never loaded.
+    # From Valkey. Only the tools read snapshots in unknown format versions.
     Enum("rdb-version-check", "strict", ("strict", "relaxed"), HIDDEN | REJECTED),
     Bool("rdb-del-sync-files", False, IGNORED),
     Bool("rdb-save-incremental-fsync", True),

@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from ...host.logging import user_data
 from ...native.binding import overridden_in_c
 from ...storage.codecs import rdb
 from ...storage.codecs.crc64 import crc64
 from ...storage.codecs.errors import RdbFormatError
 from ...storage.keyspace.database import Value
 from ...storage.table import DICT_MAX_ENTRIES
-from ...storage.types.base import Limits, read_value
+from ...storage.types.base import LOADERS, Limits, read_value
+from ...storage.types.hash import templates
+from ...storage.types.hash.format import build_hash
 from ...storage.types.list.value import SAFETY_BYTES, size_class_bytes
 from ...storage.types.module import read_parts
 from ...storage.types.packed import PACKED_MAX_ELEMENTS
@@ -59,9 +62,9 @@ class SnapshotReader:
 
     __slots__ = (
         "_base", "_buffer", "_checked", "_collection", "_crc", "_database", "_database_count", "_expiry_ms",
-        "_is_valkey", "_key", "_limits", "_needed", "_position", "_state", "_thresholds", "_verify_checksum",
-        "_waiting", "_waiting_bytes", "aux", "empty_keys", "empty_keys_skipped", "finished", "functions",
-        "module_aux_skipped", "version",
+        "_is_valkey", "_key", "_limits", "_needed", "_position", "_state", "_templates", "_thresholds",
+        "_verify_checksum", "_waiting", "_waiting_bytes", "aux", "empty_keys", "empty_keys_skipped", "finished",
+        "functions", "module_aux_skipped", "version",
     )  # fmt: skip
 
     def __init__(self, limits: Limits, database_count: int, *, verify_checksum: bool = True) -> None:
@@ -93,6 +96,7 @@ class SnapshotReader:
         self._database = 0
         self._expiry_ms: int | None = None
         self._key = b""
+        self._templates: dict[int, list[bytes]] = {}
         self._collection: PartsReader | None = None
 
     @property
@@ -162,7 +166,8 @@ class SnapshotReader:
             raise RdbFormatError("wrong signature")
         version = self._buffer[len(rdb.MAGIC_VALKEY if self._is_valkey else rdb.MAGIC) : HEADER_BYTES]
         first, last = (rdb.VERSION_VALKEY, rdb.VERSION_VALKEY) if self._is_valkey else (1, rdb.VERSION_MAX)
-        if not version.isdigit() or not first <= int(version) <= last:
+        is_strict = self._limits.rdb_version_check == "strict"
+        if not version.isdigit() or int(version) < first or (is_strict and int(version) > last):
             raise RdbFormatError(f"can't handle RDB format version {version.decode('ascii', 'replace')}")
         self.version = int(version)
         self._position = HEADER_BYTES
@@ -175,11 +180,18 @@ class SnapshotReader:
         The C version reads many entries at once, and returns small collections packed.
         """
         (code,), position = rdb.read_bytes(self._buffer, self._position, 1)
-        if code >= rdb.OPCODE_SLOT_INFO:
+        if code >= rdb.OPCODE_MIN:
             self._read_opcode(code, position)
             return
         key, position = rdb.read_string(self._buffer, position)
         value_type = rdb.qualified_type(code, is_valkey=self._is_valkey)
+        if value_type in templates.TYPES_WITH_ID:
+            elements, self._position = templates.read_with_id(value_type, self._buffer, position, self._templates)
+            self._add(entries, key, build_hash(elements, self._limits))
+            return
+        if value_type not in LOADERS:
+            name = user_data(repr(key[:128])[1:])
+            raise RdbFormatError(f"key {name} has the {rdb.describe_unsupported(value_type)}", self._position)
         value, self._position = read_value(value_type, self._buffer, position, self._limits)
         if isinstance(value, PartsReader):
             self._key = key
@@ -220,7 +232,7 @@ class SnapshotReader:
             self._expiry_ms = seconds * 1000
         elif opcode == rdb.OPCODE_FREQ:
             _, position = self._read_integer(position, 1)
-        elif opcode == rdb.OPCODE_IDLE:
+        elif opcode == rdb.OPCODE_IDLE or (opcode in rdb.OPCODES_ENTERPRISE and not self._is_valkey):
             _, position = rdb.read_length(buffer, position)
         elif opcode == rdb.OPCODE_SELECTDB:
             database, position = rdb.read_length(buffer, position)
@@ -258,8 +270,13 @@ class SnapshotReader:
         elif opcode == rdb.OPCODE_MODULE_AUX:
             _, position = read_parts(buffer, rdb.read_length(buffer, position)[1])
             self.module_aux_skipped += 1
-        else:
+        elif opcode == rdb.OPCODE_HASH_TEMPLATE and not self._is_valkey:
+            position = templates.read_template(buffer, position, self._templates)
+        elif opcode == rdb.OPCODE_FUNCTION_PRE_GA:
             raise RdbFormatError("functions in a pre-release format can't be read", position)
+        else:
+            record = rdb.qualified_type(opcode, is_valkey=self._is_valkey)
+            raise RdbFormatError(rdb.describe_unsupported(record), self._position)
         return position
 
     def _read_checksum(self, entries: list[Entry]) -> None:

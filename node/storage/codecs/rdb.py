@@ -18,9 +18,9 @@ MAGIC: Final = b"REDIS"
 MAGIC_VALKEY: Final = b"VALKEY"
 """The signature of Valkey's files since `VERSION_VALKEY`."""
 VERSION_MAX: Final = 14
-"""The newest version that can be read: Redis 8.8's."""
+"""The newest version that a node reads: Redis 8.8's."""
 VERSION_VALKEY: Final = 80
-"""Valkey 9's version, which can also be read."""
+"""Valkey 9's version, which a node also reads. Higher numbers are Valkey's too."""
 VERSION_WRITTEN: Final = 10
 """The version that we write: Redis 7.0's. Only arrays and streams with newer features have newer type codes."""
 VERSION_WITH_FIELD_TTLS: Final = 12
@@ -56,6 +56,10 @@ TYPE_HASH_LISTPACK_EX: Final = 25
 TYPE_STREAM_LISTPACKS_4: Final = 26
 TYPE_STREAM_LISTPACKS_5: Final = 27
 TYPE_ARRAY: Final = 28
+TYPE_HASH_TMPL_LP: Final = 29
+TYPE_HASH_TMPL_LP_REF: Final = 30
+TYPE_HASH_TMPL_ARRAY: Final = 31
+TYPE_HASH_TMPL_ARRAY_REF: Final = 32
 TYPE_VALKEY_HASH_2: Final = 256 + 22
 """Valkey's type 22."""
 TYPE_FOREIGN_MIN: Final = 22
@@ -77,6 +81,11 @@ ENCODING_NAMES: Final = {
 }
 """The names that Redis uses in its log."""
 
+OPCODE_MIN: Final = 100
+"""Lower codes are types, which a key follows."""
+OPCODES_ENTERPRISE: Final = (107, 121)
+"""Redis Enterprise's RAM_LRU and SLOT_NUM, which are hints of one number each."""
+OPCODE_HASH_TEMPLATE: Final = 242
 OPCODE_SLOT_INFO: Final = 244
 OPCODE_FUNCTION2: Final = 245
 OPCODE_FUNCTION_PRE_GA: Final = 246
@@ -89,6 +98,18 @@ OPCODE_EXPIRETIME_MS: Final = 252
 OPCODE_EXPIRETIME: Final = 253
 OPCODE_SELECTDB: Final = 254
 OPCODE_EOF: Final = 255
+
+_UNSUPPORTED_RECORDS: Final = {
+    33: "BITMAP or GCRA",
+    34: "SET_LISTPACK_EX, a set with member TTLs",
+    35: "SET_METADATA, a set with member TTLs",
+    36: "GCRA",
+    241: "KEY_NOEVICT, from BLESS",
+    243: "KEY_META, a module's metadata of a key",
+    256 + 23: "PATH_HASH",
+    256 + 242: "UPDATE, from a forkless snapshot",
+    256 + 243: "SLOT_IMPORT, a slot migration in progress",
+}
 
 QUICKLIST_NODE_PLAIN: Final = 1
 QUICKLIST_NODE_PACKED: Final = 2
@@ -130,6 +151,14 @@ class NeedMoreData(Exception):
 def qualified_type(value_type: int, *, is_valkey: bool) -> int:
     """Return the type code, offset by 256 if it is specific to Valkey."""
     return value_type + 256 if is_valkey and value_type >= TYPE_FOREIGN_MIN else value_type
+
+
+def describe_unsupported(code: int) -> str:
+    """Name a type or an opcode that cannot be read, given its `qualified_type`."""
+    record = f"{'Valkey ' * (code >= 256)}RDB {'type' if code % 256 < OPCODE_MIN else 'opcode'} {code % 256}"
+    return (
+        f"unsupported {record} ({_UNSUPPORTED_RECORDS[code]})" if code in _UNSUPPORTED_RECORDS else f"unknown {record}"
+    )
 
 
 def _length(value: int) -> bytes:

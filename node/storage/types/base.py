@@ -29,11 +29,13 @@ Commands = Iterator[list[bytes]]
 
 
 class Limits(HashLimits, SetLimits, Protocol):
-    """The directives that choose between compact and large encodings. `Config` provides them."""
+    """The directives that govern decoding, such as the limits of the compact encodings. `Config` provides them."""
 
     list_max_listpack_size: int
     zset_max_listpack_entries: int
     zset_max_listpack_value: int
+    rdb_version_check: str
+    """The tools use "relaxed", which reads any newer RDB version up to its first unknown record."""
 
 
 class DefaultLimits:
@@ -47,6 +49,7 @@ class DefaultLimits:
     hash_max_listpack_value = 64
     zset_max_listpack_entries = 128
     zset_max_listpack_value = 64
+    rdb_version_check = "strict"
 
 
 class ValueType(ABC, Generic[V]):
@@ -172,5 +175,5 @@ def encode_entry(key: bytes | None, value: bytes | Packed, expiry_ms: int | None
 def read_value(rdb_type: int, buffer: bytes, position: int, limits: Limits) -> tuple[Any | PartsReader | None, int]:
     """Decode a value of any type. See `ValueType.load`."""
     if (load := LOADERS.get(rdb_type)) is None:
-        raise RdbFormatError(f"unknown type {rdb_type}", position)
+        raise RdbFormatError(rdb.describe_unsupported(rdb_type), position)
     return load(rdb_type, buffer, position, limits)

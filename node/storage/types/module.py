@@ -58,6 +58,8 @@ class OpaqueValue:
 class PassThroughLimits(DefaultLimits):
     """With these limits, a value whose module is not loaded is read as an `OpaqueValue`."""
 
+    rdb_version_check = "relaxed"
+
 
 def encode_type_id(name: str, encoding: int) -> int:
     """Return a type's ID: nine 6-bit characters, padded with `-`, and a 10-bit encoding version (Redis: module.c).

@@ -35,15 +35,16 @@ def seal(body: bytes, version: int = rdb.VERSION_WRITTEN) -> bytes:
     return sealed + crc64(sealed).to_bytes(8, "little")
 
 
-def unseal(payload: bytes, *, verify_checksum: bool = True) -> bytes:
+def unseal(payload: bytes, *, verify_checksum: bool = True, accepts_newer: bool = False) -> bytes:
     """Check and remove the footer. Raise `PayloadFooterError` if it is invalid."""
     body_bytes = len(payload) - _FOOTER_BYTES
     if body_bytes < 0:
         raise PayloadFooterError("payload has no footer")
-    version = payload_version(payload)
     checksum = int.from_bytes(payload[body_bytes + 2 :], "little")
     intact = not verify_checksum or checksum == crc64(memoryview(payload)[: body_bytes + 2])
-    if not (version <= rdb.VERSION_MAX or version == rdb.VERSION_VALKEY) or not intact:
+    if has_newer_version(payload):  # Redis 8.10 replicates HIMPORT as a RESTORE without a checksum.
+        intact = accepts_newer and (intact or not checksum)
+    if not intact:
         raise PayloadFooterError("payload has a wrong version or checksum", body_bytes)
     return payload[:body_bytes]
 
@@ -53,6 +54,11 @@ def payload_version(payload: bytes) -> int:
     return int.from_bytes(payload[-_FOOTER_BYTES : 2 - _FOOTER_BYTES], "little")
 
 
+def has_newer_version(payload: bytes) -> bool:
+    """Return whether a payload's version is too new for a node."""
+    return rdb.VERSION_MAX < payload_version(payload) != rdb.VERSION_VALKEY
+
+
 def load_value(payload: bytes, limits: Limits, *, verify_checksum: bool = True) -> Any:
     """Decode a DUMP payload, validating it as Redis does with `sanitize-dump-payload yes`. O(n).
 
@@ -60,11 +66,11 @@ def load_value(payload: bytes, limits: Limits, *, verify_checksum: bool = True) 
         PayloadFooterError: If the footer is invalid.
         RdbFormatError: If the value is invalid.
     """
-    body = unseal(payload, verify_checksum=verify_checksum)
+    body = unseal(payload, verify_checksum=verify_checksum, accepts_newer=limits.rdb_version_check == "relaxed")
     if not body:
         raise RdbFormatError("payload has no value")
     try:
-        rdb_type = rdb.qualified_type(body[0], is_valkey=payload_version(payload) == rdb.VERSION_VALKEY)
+        rdb_type = rdb.qualified_type(body[0], is_valkey=payload_version(payload) >= rdb.VERSION_VALKEY)
         value, position = read_value(rdb_type, body, 1, limits)
         if isinstance(value, PartsReader):
             while value.remaining:

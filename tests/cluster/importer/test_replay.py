@@ -27,6 +27,7 @@ from tests.support.processes import Processes
 
 from .support import SOURCE_OPTIONS, Importer, command, contents, ports_of, servers, url
 from .test_copy import write
+from .test_versions import HIMPORT_PAYLOAD
 
 SLOTS = range(SLOT_COUNT)
 MODULE_WRITES = """
@@ -271,3 +272,14 @@ def test_command_that_the_target_lacks_stops_the_import(
     write(source, "SET a 1", "EXTRA.DEL a")
     assert "`EXTRA.DEL a`, which this cluster does not support" in importer.wait_for_exit(1)
     command("import", target, "--abandon")
+
+
+def test_restore_of_a_newer_version_is_converted(replayer: Replayer, target: LocalCluster) -> None:
+    def apply(payload: bytes, offset: int) -> None:
+        args = [b"RESTORE", b"key", b"0", payload, b"REPLACE"]
+        replayer.apply([(args, encode_command(args), offset)])
+
+    apply(HIMPORT_PAYLOAD, 1)
+    assert target.primary_for("key").call("HGETALL", "key") == [b"f", b"v"]
+    with pytest.raises(OperatorError, match="`RESTORE key` cannot be imported: unknown RDB type 99"):
+        apply(b"%c%b" % (99, HIMPORT_PAYLOAD[1:]), 2)

@@ -20,6 +20,7 @@ from ..digest import hash_pair, mix_unordered
 from ..readers import CHUNK_ELEMENTS, PartsReader, StringsReader, read_blob, write_strings
 from ..rewrite import batched_commands, batches
 from ..sizes import extrapolate, mapping_bytes, ttl_bytes
+from . import templates
 from .value import LISTPACK, LISTPACK_EX, Hash
 
 TIME_MAX_MS: Final = (1 << 48) - 1
@@ -46,7 +47,7 @@ class HashType(ValueType[Hash]):
     classes = (Hash,)
     group = acl_category = "hash"
     event_class = "h"
-    rdb_types = (rdb.TYPE_HASH, *_BLOB_DECODERS, *_TYPES_WITH_TTLS)
+    rdb_types = (rdb.TYPE_HASH, *_BLOB_DECODERS, *_TYPES_WITH_TTLS, *templates.TYPES_WITH_NAMES)
     object_type = 4
 
     def encoding(self, value: Hash) -> bytes:
@@ -79,6 +80,9 @@ class HashType(ValueType[Hash]):
     def load(self, rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded:
         if rdb_type in _TYPES_WITH_TTLS:
             return _load_with_ttls(rdb_type, buffer, position, limits)
+        if rdb_type in templates.TYPES_WITH_NAMES:
+            elements, position = templates.read_with_names(rdb_type, buffer, position)
+            return build_hash(elements, limits), position
         if rdb_type in _BLOB_DECODERS:
             return read_blob(buffer, position, lambda blob: build_hash(_BLOB_DECODERS[rdb_type](blob), limits))
         count, position = rdb.read_length(buffer, position)
