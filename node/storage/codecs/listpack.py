@@ -1,7 +1,7 @@
 """The listpack encoding of small hashes, sets, sorted sets and lists (Redis: listpack.c).
 
 A u32 total size and a u16 count (65535 if unknown) are followed by the entries and 0xff. Each entry ends with its
-back-length, which can be read backwards. `decode` validates every entry, so Redis accepts whatever it accepts.
+back-length, which can be read backwards. `decode` validates every entry as Redis does.
 """
 
 from __future__ import annotations
@@ -21,6 +21,10 @@ _HEADER = struct.Struct("<IH")
 _U32 = struct.Struct("<I")
 
 _INTEGER_BYTES: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
+
+_PADDED_LENGTHS: Final = ((1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1)
+PADDED_BACK_LENGTH: Final = b"\x00\xff\xff"
+"""How the back-length of an entry of those sizes starts in Redis 7.0, which uses one byte more than it needs."""
 
 
 def _back_length(length: int) -> bytes:
@@ -107,6 +111,8 @@ def decode(blob: bytes) -> list[bytes]:
     while position < last:
         item, end = _decode_entry(blob, position)
         back_length = _back_length(end - position)
+        if end - position in _PADDED_LENGTHS and blob.startswith(PADDED_BACK_LENGTH, end):
+            back_length = b"\x00" + b"\xff" * len(back_length)
         if not blob.startswith(back_length, end, last):
             raise RdbFormatError("listpack entry has an invalid back length", end)
         items.append(item)

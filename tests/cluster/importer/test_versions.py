@@ -1,4 +1,4 @@
-"""The tools read newer RDB versions than nodes do. The files here are built by hand, not by a server."""
+"""The tools read newer RDB versions than nodes do. Such files are built by hand, not by a server."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.backup.records import Snapshot
-from pyredis_cluster.backup.values import prepare_decoding
+from pyredis_cluster.backup.values import prepare_decoding, to_payload
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
@@ -22,6 +22,8 @@ from pyredis_cluster.node.storage.codecs.rdb import encode_length, encode_string
 from pyredis_cluster.node.storage.types.base import DefaultLimits
 from pyredis_cluster.node.storage.types.payload import load_value, seal
 from pyredis_cluster.testing import LocalCluster
+
+from tests.support.processes import Processes
 
 from .support import command, contents, ports_of
 
@@ -110,3 +112,14 @@ def test_newer_file_or_aof_is_imported_whole_or_not_at_all(target: LocalCluster,
     (tmp_path / "a.manifest").write_text("file base seq 1 type b\nfile incr seq 1 type i\n")
     command("import", target, tmp_path, "--replace")
     assert [*contents(*ports_of(target)).values()] == [({(b"f", b"v", -1)}, -1)] * 7
+
+
+@pytest.mark.requires("redis-server", "redis-8")
+def test_padded_back_lengths_of_redis_7_are_read(processes: Processes) -> None:
+    old, new = processes.redis(), processes.redis_8(sanitize_dump_payload="yes")
+    for size in (16_377, 16_378, 16_379, 2_097_146):
+        old.call("RPUSH", "list", "x" * size)
+        old.call("XADD", "stream", "*", "a", "x" * size, "b", "y")
+    for args in (("LRANGE", "list", 0, -1), ("XRANGE", "stream", "-", "+")):
+        new.call("RESTORE", args[1], 0, to_payload(load_value(old.call("DUMP", args[1]), DefaultLimits())))
+        assert new.call(*args) == old.call(*args)

@@ -152,7 +152,8 @@ def validate_block(block_id: int, blob: bytes) -> tuple[bytes | None, list[int]]
         return None, ids
     head = blob[listpack.HEADER_BYTES : listpack.HEADER_BYTES + 5]
     has_canonical_header = head[0] == len(ids) < 128 and head[1:4] == b"\1\0\1"
-    return blob if has_canonical_header else OpenBlock(block_id, ids, entries).packed(), ids
+    is_canonical = has_canonical_header and listpack.PADDED_BACK_LENGTH not in blob
+    return blob if is_canonical else OpenBlock(block_id, ids, entries).packed(), ids
 
 
 def entry_count(block: bytes | OpenBlock) -> int:
