@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 
 from pyredis_cluster.client.protocol.errors import TransportError
-from pyredis_cluster.node.host.platform import sync_file
 
 from .._util.closeable import Closeable
 from ..admin.connections import AdminConnection
@@ -20,14 +17,14 @@ SILENCE_MAX_S = 60.0
 _READ_BYTES = 1 << 18
 _LINE_MAX = 1024
 _END_MARK_PREFIX = b"$EOF:"
-_VALKEY_VERSION = "9.0.0"
-"""The newest Valkey whose snapshots can be read."""
+_VALKEY_VERSION = "9.2.0"
+"""The newest Valkey whose records can be read or named."""
 
 
 class ReplicationConnection(Closeable):
     """A replication connection.
 
-    For a snapshot alone, as `redis-cli --rdb` takes it, call `begin` and `save`. To follow the node, call `psync`,
+    For a snapshot alone, as `redis-cli --rdb` takes it, call `begin` and `download`. To follow the node, call `psync`,
     then `download` if it starts a full sync, and then `read` and `acknowledge`.
     """
 
@@ -36,8 +33,11 @@ class ReplicationConnection(Closeable):
         self._connection = node.access.connect(node.address)
         self._received = b""
 
-    def begin(self, timeout_s: float, *, diskless: bool = False) -> bool:
-        """Start the snapshot. Return False on timeout, which happens when the node is busy with another fork."""
+    def begin(self, timeout_s: float, *, diskless: bool = False) -> str | None:
+        """Start the snapshot, and return the reply with its replication ID and offset.
+
+        Return None on timeout, which happens when the node is busy with another fork.
+        """
         deadline = time.monotonic() + timeout_s
         try:
             # Redis before 7.0 rejects this option, and sends a replication stream that we never read.
@@ -45,10 +45,9 @@ class ReplicationConnection(Closeable):
                 self._request(deadline, "REPLCONF", "rdb-only", 1)
             if diskless:
                 self._request(deadline, "REPLCONF", "capa", "eof")
-            self._request(deadline, "PSYNC", "?", -1)
+            return self._request(deadline, "PSYNC", "?", -1)
         except TimeoutError:
-            return False
-        return True
+            return None
 
     def psync(self, replid: str, offset: int) -> tuple[str, int | None]:
         """Ask for the stream after `offset`, or for a full sync if `replid` is "?".
@@ -140,18 +139,6 @@ class ReplicationConnection(Closeable):
                 yield data, total
         else:
             raise NodeRefused(self.address, "PSYNC", header.lstrip(b"-").decode(errors="replace"))
-
-    def save(self, path: Path, on_progress: Callable[[int, int], None]) -> tuple[int, str]:
-        """Write and fsync the snapshot, and return its size and SHA-256. `on_progress` gets (bytes written, total)."""
-        digest = hashlib.sha256()
-        with open(path, "xb") as file:
-            for data, total in self.download():
-                file.write(data)
-                digest.update(data)
-                on_progress(file.tell(), total)
-            file.flush()
-            sync_file(file.fileno())
-            return file.tell(), digest.hexdigest()
 
     def close(self) -> None:
         self._connection.close()

@@ -91,7 +91,7 @@ class BlockReader:
             return True
         # A value may have zeros, but a header or a block's last byte may not. One flipped bit makes no more than one.
         self._file.seek(stop - 1)
-        has_hole = self._file.read(1) == b"\0" if header else b"\0\0" in head
+        has_hole = self._file.read(1) == b"\0" if header else b"\0\0" in head and not head.startswith(b"*")
         return (
             has_hole
             and max(self._list_synced_sizes(offset), default=offset if self._has_blocks else self.end) <= offset

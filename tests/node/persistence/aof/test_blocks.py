@@ -85,7 +85,7 @@ def test_hole_is_a_torn_tail_only_if_it_was_not_synced(start: Start, policy: str
     node = start(appendfsync=policy)
     [first] = push_all(node, VALUES[:1])
     node.server.append_only.sync()
-    second, *_ = push_all(node, VALUES[1:])
+    second, *_ = push_all(node, [b"lost", b"later", b"last"])
     node.server.append_only.stop()
     data = INCREMENT.read_bytes()
     for hole in range(first, second):

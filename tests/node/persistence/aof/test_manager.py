@@ -434,7 +434,7 @@ def test_data_is_written_again_after_a_failed_fsync(start: Start, monkeypatch: p
         assert INCREMENT.read_bytes() == before
         assert node.error("SET", "c", "3").startswith("MISCONF")
     node.server.append_only.cron()
-    assert INCREMENT.read_bytes().removeprefix(before).partition(b"\n")[2] == encode_command([b"SET", b"b", b"2"])
+    assert INCREMENT.read_bytes().removeprefix(before).split(b"\n", 2)[2] == encode_command([b"SET", b"b", b"2"])
 
 
 class Peer:
