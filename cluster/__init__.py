@@ -1,6 +1,6 @@
 """A Redis-Cluster-compatible store in Python.
 
-This package exports the cluster clients. `pyredis_cluster.recipes` has caches and rate limiters,
+This package exports the clients and `EmbeddedServer`. `pyredis_cluster.recipes` has caches and rate limiters,
 `pyredis_cluster.testing` starts clusters for tests, and `pyredis_cluster.modules` extends the server. All other
 modules are internal.
 
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
     from pyredis_cluster.client.sync.pubsub import PubSub
     from pyredis_cluster.client.transport.options import ClientOptions, ReadFrom
 
+    from .embedded.server import EmbeddedServer
+    from .errors import LaunchError
+
     __version__: str
     """The version of this package."""
 
@@ -39,6 +42,8 @@ __all__ = [
     "AsyncioRingClient",
     "ClientOptions",
     "ClusterClient",
+    "EmbeddedServer",
+    "LaunchError",
     "Pipeline",
     "PubSub",
     "ReadFrom",
@@ -62,6 +67,8 @@ _LAZY_EXPORTS = {
     ".client.sync.client": ["ClusterClient", "RingClient", "Pipeline"],
     ".client.sync.pubsub": ["PubSub"],
     ".client.transport.options": ["ClientOptions", "ReadFrom"],
+    ".embedded.server": ["EmbeddedServer"],
+    ".errors": ["LaunchError"],
 }
 
 

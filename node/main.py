@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import sys
+from collections.abc import Callable
 
 import trio
 
@@ -98,8 +99,10 @@ def _configure_memory(node: DataNode) -> None:
         warn_of_container_limit()
 
 
-async def _serve(server: Server, supervision: Supervision) -> int:
+async def _serve(server: Server, supervision: Supervision, on_ready: Callable[[Server], None] | None) -> int:
     def ready() -> None:
+        if on_ready is not None:
+            on_ready(server)
         log.info("Ready to accept connections %s", "tcp" if server.config.port or not server.config.tls_port else "tls")
         supervision.ready()
 
@@ -122,6 +125,11 @@ def main(argv: list[str] | None = None) -> None:
     except ConfigFileError as error:
         print(error, file=sys.stderr)
         sys.exit(1)
+    run_node(config)
+
+
+def run_node(config: Config, on_ready: Callable[[Server], None] | None = None) -> None:
+    """Run a node and exit the process. `on_ready` is called once the data is loaded, and may raise LoadError."""
     supervision = Supervision(config)
     supervision.detach()
     configure_logging(config)
@@ -134,7 +142,7 @@ def main(argv: list[str] | None = None) -> None:
         watch_open_files(config)
         server = create_server(config)
         _configure_process(server, supervision)
-        status = trio.run(_serve, server, supervision, strict_exception_groups=True)
+        status = trio.run(_serve, server, supervision, on_ready, strict_exception_groups=True)
     except (ConfigFileError, ListenError, LoadError, OpenFilesError) as error:
         log.warning("%s", error)
         sys.exit(1)

@@ -80,7 +80,7 @@ SHUTDOWN_ATTEMPTS = 10
 _SHUTDOWN_REFUSED = "Errors trying to shut down the server"
 _SHUTDOWN_COMPLETE = "is now ready to exit"
 _LOG_TAIL_LINES = 12
-# The launcher sets these directives, so --set cannot.
+# The launcher sets these directives, so a user's settings cannot.
 RESERVED_DIRECTIVES = frozenset(
     {
         "port",
@@ -843,9 +843,14 @@ def remove_private_directory(directory: Path) -> None:
 
 
 def check_setting(name: str, value: str) -> None:
-    """Raise LaunchError if a `--set` option is malformed or reserved."""
+    """Raise LaunchError if a setting is malformed or reserved."""
+    if name.lower() == "dir":
+        raise LaunchError(
+            "cannot set 'dir': each node gets a new directory. To keep data in your own, "
+            "use `pyredis_cluster.EmbeddedServer(directory)`, or `create --dir` on the command line."
+        )
     if name.lower() in RESERVED_DIRECTIVES:
-        raise LaunchError(f"--set cannot change '{name}': the launcher sets it for each node")
+        raise LaunchError(f"cannot set '{name}': the launcher sets it for each node")
     if not re.fullmatch(r"[\w.-]+", name):
         raise LaunchError(f"'{name}' is not the name of a directive")
     if "\n" in value or "\r" in value:

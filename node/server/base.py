@@ -320,11 +320,10 @@ class Server(KeyspaceHooks, ABC):
     async def _load(self, on_ready: Callable[[], None]) -> None:
         try:
             await self.load()
+            on_ready()
         except LoadError as error:
             self._load_failure = error
             self.stop(1)
-            return
-        on_ready()
 
     async def run(self, on_ready: Callable[[], None] = lambda: None) -> int:
         """Serve until `stop` is called, and return the exit status.

@@ -1,0 +1,62 @@
+"""The files by which a server and its users find each other, relative to the database's directory."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import stat
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from ..errors import LaunchError
+
+PRIVATE = Path("embedded")
+USERS_LOCK = PRIVATE / "users.lock"
+SERVER_LOCK = PRIVATE / "server.lock"
+SETTINGS = PRIVATE / "settings.json"
+CHECKSUMS = PRIVATE / "checksums.json"
+SOCKET = PRIVATE / "redis.sock"
+LOG = PRIVATE / "server.log"
+PREVIOUS_LOG = PRIVATE / "previous.log"
+
+FORK_GUARD = threading.RLock()
+"""Delays forks by other threads. A child would keep a lock that its parent only meant to hold for a moment."""
+os.register_at_fork(before=FORK_GUARD.acquire, after_in_parent=FORK_GUARD.release, after_in_child=FORK_GUARD.release)
+
+
+def try_lock(fd: int, kind: int) -> bool:
+    """Take a LOCK_SH or LOCK_EX lock if that needs no waiting, and return whether it did."""
+    try:
+        fcntl.flock(fd, kind | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+@contextmanager
+def open_unshared(path: Path, flags: int = os.O_RDONLY) -> Iterator[int]:
+    """Yield a descriptor that no fork of this process inherits."""
+    with FORK_GUARD:
+        fd = os.open(path, flags, 0o600)
+        try:
+            yield fd
+        finally:
+            os.close(fd)
+
+
+def can_lock(path: Path, kind: int) -> bool:
+    """Return whether a lock is available, by taking it for a moment."""
+    with open_unshared(path, os.O_RDWR) as fd:
+        return try_lock(fd, kind)
+
+
+def make_owned_directory(path: Path) -> None:
+    """Ensure that only this user can enter a directory, or raise LaunchError."""
+    path.mkdir(mode=0o700, exist_ok=True)
+    found = path.lstat()
+    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid():
+        raise LaunchError(f"{path} is a link or belongs to another user. It must be a directory of user {os.geteuid()}")
+    if stat.S_IMODE(found.st_mode) != 0o700:  # A copy may have lost its permissions.
+        path.chmod(0o700)

@@ -1,0 +1,158 @@
+"""`EmbeddedServer`. Opening a running server must be quick, so all that it does not need is imported late."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import time
+import zlib
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from fcntl import LOCK_EX, LOCK_SH
+from pathlib import Path
+from typing import Self
+
+from .._util.closeable import Closeable
+from ..errors import LaunchError
+from . import files
+
+LOAD_TIMEOUT_S = 3600.0
+RESPONSE_TIMEOUT_S = 60.0
+_POLL_S = 0.005
+_USABLE_SOCKET_PATH = re.compile(r"[\w./-]{1,103}", re.ASCII)
+"""It fits in a socket address on macOS, and in a URL without quoting."""
+
+
+class EmbeddedServer(Closeable):
+    """Open the database in a directory, which is created if needed.
+
+    All processes that open a directory share one server, which exits when the last of them has closed it or ended.
+    A forked child has the directory open too, and so has a process that unpickles this object.
+
+    Args:
+        settings: redis.conf directives. They are stored in the directory, and can be changed only while no server runs.
+
+    Attributes:
+        directory: The absolute path of the directory.
+        socket_path: The server's Unix socket, which only this user can open.
+        url: The same as a `unix://` URL, for `redis.Redis.from_url`.
+
+    Raises:
+        LaunchError: If a setting is invalid or conflicts with the running server, or the files are damaged or unusable.
+    """
+
+    def __init__(self, directory: str | os.PathLike[str], settings: Mapping[str, str | int] | None = None) -> None:
+        self.directory = Path(os.path.realpath(directory))
+        self._users_lock: int | None = None
+        try:
+            if settings:
+                from .settings import normalize, require_same
+
+                self._open(wanted := normalize(settings))
+                require_same(self.directory, wanted)
+            else:
+                self._open({})
+        except BaseException as error:
+            self._release()
+            if isinstance(error, OSError):
+                raise LaunchError(f"cannot open {self.directory}: {error}") from error
+            raise
+        self.url = f"unix://{self.socket_path}"
+
+    def _open(self, settings: Mapping[str, str]) -> None:
+        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        files.make_owned_directory(self.directory / files.PRIVATE)
+        self._users_lock = os.open(self.directory / files.USERS_LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+        for _ in self._poll("exit"):
+            if files.try_lock(self._users_lock, LOCK_SH):
+                break
+        # TMPDIR may be long itself, and may differ between the users.
+        lock = os.fstat(self._users_lock)
+        name = f"{lock.st_dev:x}-{lock.st_ino:x}-{zlib.crc32(bytes(self.directory)):x}"
+        link = Path(f"/tmp/pyredis-embedded-{os.geteuid()}", name)
+        for _ in self._poll(
+            f"listen on {files.SOCKET}"
+        ):  # A server that has just been killed may still have its locks.
+            self._wait_until_loaded(settings, link)
+            self.socket_path = self._make_socket_path(link)
+            if self._is_responding():
+                break
+
+    def _wait_until_loaded(self, settings: Mapping[str, str], link: Path) -> None:
+        """Wait for the directory's server, and start it if there is none."""
+        has_started = False
+        for _ in self._poll("load its data", LOAD_TIMEOUT_S):
+            with suppress(FileNotFoundError):
+                if not files.can_lock(self.directory / files.SETTINGS, LOCK_SH):
+                    return
+            from .launch import explain_failure, start_server
+
+            with files.open_unshared(self.directory / files.SERVER_LOCK, os.O_RDWR | os.O_CREAT) as server_lock:
+                if files.try_lock(server_lock, LOCK_EX):
+                    if has_started:
+                        raise explain_failure(self.directory)
+                    start_server(self.directory, link, settings, server_lock)
+                    has_started = True
+
+    def _make_socket_path(self, link: Path) -> str:
+        """Return the socket's own path if clients can use it, and otherwise one through `link`."""
+        if _USABLE_SOCKET_PATH.fullmatch(path := str(self.directory / files.SOCKET)):
+            return path
+        files.make_owned_directory(link.parent)
+        with suppress(FileExistsError):
+            link.symlink_to(self.directory / files.PRIVATE)
+        if not link.samefile(self.directory / files.PRIVATE):
+            raise LaunchError(f"{link} does not lead to {self.directory}. Delete it.")
+        return str(link / files.SOCKET.name)
+
+    def _is_responding(self) -> bool:
+        with socket.socket(socket.AF_UNIX) as sock, suppress(ConnectionError, FileNotFoundError, BlockingIOError):
+            sock.settimeout(RESPONSE_TIMEOUT_S)
+            sock.connect(self.socket_path)
+            sock.sendall(b"PING\r\n")
+            # After another error, such as BUSY or MISCONF, the application must be able to connect and repair it.
+            return sock.recv(1024).partition(b" ")[0] not in (b"", b"-LOADING")
+        return False
+
+    def _poll(self, goal: str, timeout_s: float = RESPONSE_TIMEOUT_S) -> Iterator[None]:
+        """Yield once for each attempt, then raise LaunchError. It reads no clock, which a test may have frozen."""
+        for _ in range(round(timeout_s / _POLL_S)):
+            yield
+            time.sleep(_POLL_S)
+        raise LaunchError(f"the server in {self.directory} did not {goal} within {timeout_s:.0f} s. See {files.LOG}.")
+
+    def close(self) -> None:
+        """Stop using the server. If this was its last user, wait until it has exited. Idempotent.
+
+        Raises:
+            LaunchError: If it does not exit within a minute.
+        """
+        if self._release():
+            with suppress(
+                FileNotFoundError, PermissionError
+            ):  # The directory is gone, or this process is another user.
+                for _ in self._poll("exit"):
+                    if files.can_lock(self.directory / files.SERVER_LOCK, LOCK_SH) or self._has_users():
+                        break
+
+    def _release(self) -> bool:
+        """Give up this object's share of users.lock, and return whether it had one."""
+        with files.FORK_GUARD:
+            fd, self._users_lock = self._users_lock, None
+            if fd is not None:
+                os.close(fd)  # LOCK_UN would also release it for the parent and the children of a fork.
+        return fd is not None
+
+    def _has_users(self) -> bool:
+        """Return whether users.lock is known to be shared."""
+        path = self.directory / files.USERS_LOCK
+        # Take turns, because a second process that is closing would mistake these probes for a user.
+        with files.open_unshared(path.parent) as turn:
+            return files.try_lock(turn, LOCK_EX) and not files.can_lock(path, LOCK_EX) and files.can_lock(path, LOCK_SH)
+
+    def __reduce__(self) -> tuple[type[Self], tuple[Path]]:
+        return type(self), (self.directory,)
+
+    def __repr__(self) -> str:
+        return f"EmbeddedServer({str(self.directory)!r})"
