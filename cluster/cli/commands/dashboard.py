@@ -42,8 +42,12 @@ _READABLE = click.Path(exists=True, dir_okay=False)
 @with_named_target
 def dashboard(operator: Operator, target: Target, **options: Any) -> None:
     """Serve a web console for the cluster until interrupted."""
-    # Imported here so that other commands do not wait for the web libraries.
-    from ...dashboard.server import Settings, run_dashboard
+    try:
+        from ...dashboard.server import Settings, run_dashboard
+    except ImportError as error:
+        raise click.ClickException(
+            f"the dashboard needs the 'dashboard' extra ({error}): pip install 'pyredis-cluster[dashboard]'"
+        ) from error
 
     if options["https_key"] and not options["https_cert"]:
         raise click.UsageError("--https-key needs --https-cert")
