@@ -22,7 +22,7 @@ def split_by_slot(args: Sequence[bytes], step: int) -> tuple[dict[int, list[byte
         slot: [args[0], *(word for index in indexes for word in args[index : index + step])]
         for slot, indexes in by_slot.items()
     }
-    return parts, [index - 1 for indexes in by_slot.values() for index in indexes]
+    return parts, [(index - 1) // step for indexes in by_slot.values() for index in indexes]
 
 
 def _first(replies: list[Any]) -> Any:

@@ -122,10 +122,13 @@ class Forwarder:
     # Commands that span shards
 
     def split(self, command: Command, args: Args, resp: Resp2) -> Operation[bytes]:
-        """Run MGET, MSET, DEL, UNLINK, EXISTS or TOUCH as one command per slot."""
+        """Run a `SPLITTABLE` command as one command per slot."""
         if (len(args) - 1) % command.key_step:
             raise command.arity_error()
-        parts, order = split_by_slot(args, command.key_step)
+        keys_end = len(args) - 1 if command.name == "json.mget" else len(args)
+        parts, order = split_by_slot(args[:keys_end], command.key_step)
+        for part in parts.values():
+            part += args[keys_end:]
         replies: dict[int, Any] = {}
         if command.is_write:
             yield from self._send_parts(command, parts, {}, is_dry_run=True)
@@ -135,8 +138,11 @@ class Forwarder:
             if command.is_write and not all(isinstance(each, hiredis.ReplyError) for each in replies.values()):
                 raise Disconnect(_PARTLY_APPLIED) from None
             raise
-        if command.name == "mget":
-            return resp.bulks(combine_replies(Combine.ORDER, [replies[slot] for slot in parts], order))
+        if command.name in ("mget", "json.mget", "ts.madd"):
+            values = combine_replies(Combine.ORDER, [replies[slot] for slot in parts], order)
+            if command.name == "ts.madd":
+                return array([integer(each) if isinstance(each, int) else _to_error(each).encode() for each in values])
+            return resp.bulks(values)
         return OK if command.name == "mset" else integer(sum(replies.values()))
 
     def _send_parts(
@@ -305,8 +311,12 @@ def _decode(replies: bytes) -> list[Any]:
 def _raise_first_error(values: list[Any]) -> None:
     for value in values:
         if isinstance(value, hiredis.ReplyError):
-            code, _, message = str(value).partition(" ")
-            raise CommandError(message, code)
+            raise _to_error(value)
+
+
+def _to_error(reply: hiredis.ReplyError) -> CommandError:
+    code, _, message = str(reply).partition(" ")
+    return CommandError(message, code)
 
 
 def _merge(command: Command, replies: list[bytes]) -> bytes:

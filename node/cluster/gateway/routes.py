@@ -43,7 +43,7 @@ _NAMES: Final = {
 }
 _ROUTES: Final = {name: route for route, names in _NAMES.items() for name in names.split()}
 
-SPLITTABLE: Final = frozenset({"mget", "mset", "del", "unlink", "exists", "touch"})
+SPLITTABLE: Final = frozenset({"mget", "mset", "del", "unlink", "exists", "touch", "json.mget", "ts.madd"})
 """Commands that are split by slot in a sharded database."""
 
 _DEBUG_WITH_KEYS: Final = frozenset({b"object", b"listpack", b"expire", b"digest-value"})

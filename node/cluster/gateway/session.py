@@ -266,11 +266,17 @@ class Session:
 
     def _only_slot(self, slots: set[int]) -> int:
         if len(slots) > 1:
-            hint = "Use a hash tag, or an unsharded database (cluster-unsharded-databases)."
-            if self._client.db.pinned_slot is not None:
-                hint = "Shard channels have their own slots, even in an unsharded database."
-            raise RedirectError(f"{CROSSSLOT.message}. {hint}", CROSSSLOT.code)
+            raise RedirectError(f"{CROSSSLOT.message}. {self._suggest_one_slot()}", CROSSSLOT.code)
         return next(iter(slots), self._default_slot)
+
+    def _suggest_one_slot(self) -> str:
+        if self._client.db.pinned_slot is not None:
+            return "Shard channels have their own slots, even in an unsharded database."
+        unsharded = next((db.index for db in self._context.keyspace.databases if db.pinned_slot is not None), None)
+        remedy = (
+            "Use" if unsharded is None else f"Use the unsharded database {unsharded} (end the URL with /{unsharded}),"
+        )
+        return f"{remedy} a common {{hash tag}} or a plain server (pyredis-cluster create --standalone)."
 
     # Transactions
 
@@ -301,7 +307,9 @@ class Session:
     def _exec(self, transaction: Transaction, args: Args) -> Operation[bytes]:
         slots = self._queued_slots | self._watched_slots
         if len(slots) > 1:
-            raise CommandError("the watched keys and the transaction's keys are not all in one slot")
+            raise CommandError(
+                f"the watched keys and the transaction's keys are not all in one slot. {self._suggest_one_slot()}"
+            )
         slot, commands = self._only_slot(slots), {command for command, _ in transaction.commands}
         required = 0
         for command in commands:

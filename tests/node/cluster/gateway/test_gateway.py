@@ -32,6 +32,20 @@ def test_long_redis_py_pipeline_returns_each_keys_own_value(gateway: Deployment)
             assert pipeline.execute() == keys
 
 
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_split_module_commands_reply_as_in_an_unsharded_database(gateway: Deployment, protocol: int) -> None:
+    commands = [
+        *(f"JSON.SET {key} $ [{number}]" for number, key in enumerate(("a", "b", "{a}2"))),
+        *(f"TS.CREATE {key}" for key in ("{a}t", "{b}t")),
+        *(f"JSON.MGET a b none {{b}}t {{a}}2 a {path}" for path in ("$[0]", ".", ".none", "$[")),
+        "TS.MADD {a}t 1 1 {b}t 2 2 none 3 3 {a}t 4 4 b 5 5 {b}t x 6 {a}t 1 7 {b}t 8 8",
+        *("TS.MADD {a}t 9 9 {b}t 9", "TS.RANGE {a}t - +", "TS.RANGE {b}t - +"),
+    ]
+    sharded, unsharded = (gateway.connect(f"HELLO {protocol}", f"SELECT {database}") for database in (0, 1))
+    assert repr(sharded.pipeline(*commands)) == repr(unsharded.pipeline(*commands))
+    assert all(remedy in sharded.call("RENAME a b") for remedy in ("CROSSSLOT", "/1", "hash tag", "--standalone"))
+
+
 def test_write_does_not_overtake_an_earlier_one_on_another_shard(gateway: Deployment) -> None:
     client = gateway.connect()
     gateway.far.call("CLIENT", "PAUSE", 60_000, "WRITE")

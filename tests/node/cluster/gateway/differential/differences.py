@@ -23,7 +23,8 @@ ALLOWED = {
     "an error and aborts the transaction. `OOM` and `BUSY` are reported by `EXEC`, not while queueing. "
     "Scripts cannot run keyspace-wide commands that span shards.",
     "Slots": "In a sharded database, the keys of a command, script or transaction (including watched keys and `SORT` "
-    "patterns) must share a slot. Outside `MULTI`, `MGET`, `MSET`, `DEL`, `UNLINK`, `EXISTS` and `TOUCH` are split "
+    "patterns) must share a slot. Outside `MULTI`, `MGET`, `MSET`, `DEL`, `UNLINK`, `EXISTS`, `TOUCH`, "
+    "`JSON.MGET` and `TS.MADD` are split "
     "instead, and are then not atomic. `MOVE`, `COPY`, scripts and transactions cannot span databases with different "
     "slots. Scripts flagged `no-cluster` are rejected.",
     "Introspection": "`INFO`, `ROLE`, `CONFIG GET`, `SLOWLOG`, `LATENCY`, `MEMORY`, `DEBUG`, the count of `WAIT` and "
@@ -62,7 +63,7 @@ is_banned_in_multi = _matcher(
     r"|(script|function)\|(load|flush|kill|delete|restore)|module\|(load|loadex|unload)"
 )
 is_keyspace_wide = _matcher("keys|scan|dbsize|randomkey|flushdb")
-is_split = _matcher("mget|mset|del|unlink|exists|touch|s(un)?subscribe")
+is_split = _matcher("mget|mset|del|unlink|exists|touch|json.mget|ts.madd|s(un)?subscribe")
 is_introspection = _matcher(
     r"info|role|wait.*|lastsave|config\|get|acl\|log|client\|(list|info)|function\|stats"
     r"|(slowlog|commandlog|latency|memory)\|.*"
