@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from itertools import takewhile
 
@@ -19,7 +20,5 @@ def main(argv: list[str] | None = None) -> None:
     if not nodes:
         print(USAGE, file=sys.stdout if arguments[:1] in (["-h"], ["--help"]) else sys.stderr)
         sys.exit(0 if arguments[:1] in (["-h"], ["--help"]) else 1)
-    rest = ["--gateway-port" if argument == "--port" else argument for argument in arguments[len(nodes) :]]
-    if "--gateway-port" not in rest:
-        rest += ["--gateway-port", "6379"]
-    run_node(["--port", "0", "--save", "", "--gateway-nodes", *nodes, *rest])
+    rest = [re.sub(r"^--port(?==|$)", "--gateway-port", argument) for argument in arguments[len(nodes) :]]
+    run_node(["--port", "0", "--gateway-port", "6379", "--save", "", "--gateway-nodes", *nodes, *rest])

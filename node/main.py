@@ -40,7 +40,7 @@ USAGE = """Usage: pyredis-node [redis.conf] [--name value ...] [-]
        pyredis-node sentinel.conf --sentinel
        pyredis-node --version | --help
 
-Options are redis.conf directives. `-` reads more directives from standard input.
+Options are redis.conf directives, as --name value or --name=value. `-` reads more from standard input.
 Examples:
        pyredis-node
        pyredis-node redis.conf --port 7777
@@ -116,7 +116,7 @@ def main(argv: list[str] | None = None) -> None:
     if arguments[:1] in (["-v"], ["--version"]):
         print(f"Redis server v={REDIS_VERSION} sha=00000000:0 malloc=python bits=64 build=0")
         return
-    if arguments[:1] in (["-h"], ["--help"]):
+    if arguments == ["-h"] or arguments[:1] == ["--help"]:
         print(USAGE)
         return
     config = Config()

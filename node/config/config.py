@@ -125,7 +125,10 @@ class Config:
             args = args[1:]
         elif not args:
             return
-        options, from_stdin = argv_to_lines(args)
+        try:
+            options, from_stdin = argv_to_lines(args)
+        except ConfigError as error:
+            raise ConfigFileError(str(error)) from None
         if from_stdin:
             content += sys.stdin.buffer.read()
         self._load((content + b"\n" + b"\n".join(options)).split(b"\n"))
