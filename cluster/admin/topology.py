@@ -15,6 +15,7 @@ from typing import TypeVar
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.member import DEFAULT_PRIORITY
 from pyredis_cluster.gossip.model.position import Position, parse_position
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.gossip.recovery.rule import Copy
 
 from .._util.closeable import Closeable
@@ -171,6 +172,11 @@ class Member:
         return "pyredis_version" in self.info
 
     @property
+    def is_standalone(self) -> bool:
+        """Whether it runs without cluster mode. See `make_standalone_member`."""
+        return "standalone" in self.myself.flags
+
+    @property
     def has_persistence(self) -> bool:
         """Whether it writes data files or has one. Redis and Valkey do not report that."""
         return self.info.get("cluster_has_persistence") == "1"
@@ -209,11 +215,13 @@ class Member:
 
     @property
     def state_ok(self) -> bool:
-        return self.cluster_info.get("cluster_state") == "ok"
+        return self.is_standalone or self.cluster_info.get("cluster_state") == "ok"
 
     @property
     def link_up(self) -> bool:
         """Whether a replica is connected to its primary and has finished its full sync. True for a primary."""
+        if self.is_standalone:
+            return self.info.get("master_link_status") != "down"
         return self.is_primary or self.info.get("master_link_status") == "up"
 
     @property
@@ -316,6 +324,12 @@ class Topology(Closeable):
     def is_sync(self) -> bool:
         """Whether any reachable node has `cluster-durability sync`."""
         return any(member.is_sync for member in self.members.values())
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether it is one server without cluster mode, which may be unreachable."""
+        views = [*(each.myself for each in self.members.values()), *(each.view for each in self.unreachable.values())]
+        return any("standalone" in view.flags for view in views)
 
     def replicas_of(self, primary_id: str) -> list[Member]:
         """Return the reachable replicas of a primary, ordered by address."""
@@ -440,17 +454,49 @@ class ClusterIdentity:
         self._node_ids.update(node_ids)
 
 
-def read_member(connection: AdminConnection) -> Member:
+def make_standalone_member(connection: AdminConnection, info: Mapping[str, str]) -> Member:
+    """Describe a server without cluster mode as a primary with all slots, whose ID is its address."""
+    view = NodeView(
+        node_id=str(connection.address),
+        address=connection.address,
+        bus_port=None,
+        flags=frozenset({"myself", "master", "standalone"}),
+        primary_id=None,
+        config_epoch=0,
+        connected=True,
+        ranges=((0, SLOT_COUNT - 1),),
+        migrating={},
+        importing={},
+    )
+    return Member(connection, {view.node_id: view}, {}, info)
+
+
+def _read_without_cluster_mode(connection: AdminConnection, *, allow_standalone: bool) -> Member:
+    info = parse_info(connection.call("INFO").decode(errors="replace"))
+    if "cluster_has_persistence" in info:  # A gateway passes on the INFO of one of the nodes.
+        reason = f"it is a gateway. Use the address of a node instead. One listens on port {info['tcp_port']}."
+    elif not allow_standalone:
+        reason = "it is a standalone server, and this command needs cluster mode"
+    elif info.get("loading") == "1":
+        raise NodeUnreachable(f"{connection.address} is still loading its data")
+    else:
+        return make_standalone_member(connection, info)
+    raise NodeRefused(connection.address, "CLUSTER NODES", reason)
+
+
+def read_member(connection: AdminConnection, *, allow_standalone: bool = False) -> Member:
     """Read one node's state.
 
     Raises:
         NodeUnreachable: If it does not respond or is loading its data.
-        NodeRefused: If it rejects a command, for example because cluster mode is off.
+        NodeRefused: If it rejects a command, is a gateway, or is a standalone server where none is allowed.
     """
     commands = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), ("INFO",))
     replies = connection.pipeline(commands)
     for command, reply in zip(commands, replies, strict=True):
         if isinstance(reply, ResponseError):
+            if reply.is_cluster_disabled:
+                return _read_without_cluster_mode(connection, allow_standalone=allow_standalone)
             if reply.message.startswith("LOADING"):
                 raise NodeUnreachable(f"{connection.address} is still loading its data")
             raise NodeRefused(connection.address, " ".join(command), reply.message)
@@ -460,7 +506,9 @@ def read_member(connection: AdminConnection) -> Member:
     return Member(connection, views, parse_info(cluster_info), parse_info(info), modules)
 
 
-def read_topology(seeds: Sequence[Address], access: Access, identity: ClusterIdentity | None = None) -> Topology:
+def read_topology(
+    seeds: Sequence[Address], access: Access, identity: ClusterIdentity | None = None, *, allow_standalone: bool = False
+) -> Topology:
     """Discover and read every node, starting from the first seed that responds. The caller closes the result.
 
     A caller that reads repeatedly passes the same `identity`, so that any node of the last result can be the seed,
@@ -470,8 +518,10 @@ def read_topology(seeds: Sequence[Address], access: Access, identity: ClusterIde
         NodeUnreachable: If no seed responds.
     """
     identity = identity or ClusterIdentity()
-    first = _first_member(identity.extend_seeds(seeds), access, identity)
+    first = _first_member(identity.extend_seeds(seeds), access, identity, allow_standalone=allow_standalone)
     topology = Topology({first.node_id: first})
+    if first.is_standalone:
+        return topology
     frontier = [first]
     while frontier := _read_unknown(topology, frontier, access):
         topology.members.update((member.node_id, member) for member in frontier)
@@ -480,13 +530,15 @@ def read_topology(seeds: Sequence[Address], access: Access, identity: ClusterIde
     return topology
 
 
-def _first_member(seeds: Sequence[Address], access: Access, identity: ClusterIdentity) -> Member:
+def _first_member(
+    seeds: Sequence[Address], access: Access, identity: ClusterIdentity, *, allow_standalone: bool
+) -> Member:
     failures: list[str] = []
     for seed in seeds:
         connection = AdminConnection(seed, access)
         try:
-            member = read_member(connection)
-            identity.verify(seed, member.views)
+            member = read_member(connection, allow_standalone=allow_standalone)
+            identity.verify(seed, () if member.is_standalone else member.views)
             if len(member.views) == 1 < len(identity.addresses) and not member.myself.slot_count:
                 raise NodeUnreachable(f"{seed} has left the cluster")
             return member

@@ -161,7 +161,10 @@ def _start_snapshots(
     for attempt in range(ATTEMPTS_MAX):
         if attempt:
             time.sleep(RETRY_S)
-        with ExitStack() as attempt_connections, read_topology(seeds, access, identity) as topology:
+        with (
+            ExitStack() as attempt_connections,
+            read_topology(seeds, access, identity, allow_standalone=True) as topology,
+        ):
             reject_unfinished_import(topology.primaries)
             previous_reason, reason = reason, _find_obstacle(topology)
             if reason:
@@ -211,7 +214,7 @@ def _try_start_snapshots(
             return [], f"a node was busy with another snapshot{hint}"
         # A slot may have moved since the topology was read.
         for primary in primaries:
-            current = read_member(primary.connection).myself
+            current = read_member(primary.connection, allow_standalone=primary.is_standalone).myself
             if current.ranges != primary.myself.ranges or current.migrating:
                 return [], "slots were moved"
     return list(zip(primaries, snapshots, strict=True)), ""

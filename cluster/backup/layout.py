@@ -11,7 +11,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from .._util.closeable import Closeable
 from ..admin.connections import Access, AdminConnection
 from ..admin.plan import Address
-from ..admin.topology import ClusterIdentity, Member, NodeView, Topology, parse_info, read_topology
+from ..admin.topology import ClusterIdentity, Member, Topology, make_standalone_member, parse_info, read_topology
 from ..errors import ClusterUnready, NodeRefused, OperatorError
 from ..resharding.slot_keys import slot_in, unsharded_databases
 
@@ -102,18 +102,4 @@ class Servers:
     def _read_standalone(self) -> Member | None:
         with AdminConnection(self._seeds[0], self._access) as connection:
             info = parse_info(connection.call("INFO").decode(errors="replace"))
-        if info.get("cluster_enabled") == "1":
-            return None
-        view = NodeView(
-            node_id=str(connection.address),
-            address=connection.address,
-            bus_port=None,
-            flags=frozenset({"myself", "master"}),
-            primary_id=None,
-            config_epoch=0,
-            connected=True,
-            ranges=((0, SLOT_COUNT - 1),),
-            migrating={},
-            importing={},
-        )
-        return Member(connection, {view.node_id: view}, {}, info)
+        return None if info.get("cluster_enabled") == "1" else make_standalone_member(connection, info)

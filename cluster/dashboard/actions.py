@@ -132,7 +132,7 @@ def _describe_stop(action: str, topology: Topology, node_id: str) -> str:
     if node_id in topology.owners.values():
         if topology.replicas_of(node_id):
             text += f"\nIts {view.slot_count} slots are unavailable until it returns or a replica is elected."
-        else:
+        elif not topology.is_standalone:
             text += f"\nIt has no reachable replica, so its {view.slot_count} slots are unavailable until it returns."
         if action == "kill" and not topology.is_sync:
             text += "\nWrites that it has not replicated or saved are lost."

@@ -48,7 +48,7 @@ def open_session(
         access,
         database=database,
         reply_max_bytes=reply_max_bytes,
-        identity=ClusterIdentity(topology.members),
+        identity=ClusterIdentity(() if topology.is_standalone else topology.members),
         on_redirect=require_member,
     )
 

@@ -157,7 +157,7 @@ def connect(topology: Topology, access: Access) -> Iterator[Topology]:
 
 
 def _poll(connection: AdminConnection, previous: Reading | None) -> tuple[Reading, list[Event]]:
-    member = read_member(connection)
+    member = read_member(connection, allow_standalone=True)
     started_s = time.monotonic()
     connection.pipeline([("PING",)])  # MISCONF is an answer too.
     ping_ms = (time.monotonic() - started_s) * 1000

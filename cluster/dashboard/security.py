@@ -129,7 +129,7 @@ def verify_user(address: Address, user: Access, own: Access) -> None:
     `own` is the dashboard's login, which needs the permission for ACL GETUSER.
     """
     with AdminConnection(address, user) as connection:
-        read_member(connection)
+        read_member(connection, allow_standalone=True)
         try:
             read_events(connection, after_id=1 << 62)
         except NodeRefused as error:

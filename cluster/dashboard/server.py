@@ -59,7 +59,7 @@ def run_dashboard(target: Target, settings: Settings, on_ready: Callable[[str], 
     except OSError as error:
         raise OperatorError(f"cannot load --https-cert and --https-key: {error}") from error
     with _listen(settings) as listener:
-        with target.read() as topology:
+        with target.read(allow_standalone=True) as topology:
             monitor = Monitor(topology, target.access)
         trio.run(_serve, target, settings, monitor, config, listener, on_ready)
 

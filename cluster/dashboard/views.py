@@ -64,7 +64,8 @@ def _describe_findings(findings: Findings, topology: Topology, target: Target) -
     remedies = []
     if topology.unreachable:
         start = f"Run `{format_command('start', *target.where)}` to start" if target.local else "Start"
-        remedies.append(f"{start} the stopped nodes, or remove them with `del-node`.")
+        what = "the server" if topology.is_standalone else "the stopped nodes, or remove them with `del-node`"
+        remedies.append(f"{start} {what}.")
     if findings.repairs or len(topology.owners) < SLOT_COUNT:
         remedies.append(f"Run `{format_command('fix', *target.where)}` to repair the slots.")
     return {"problems": findings.problems, "warnings": findings.warnings, "remedies": remedies}

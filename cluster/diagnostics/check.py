@@ -80,7 +80,7 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
             findings.problems.append(f"{member.address} sees {failing} failing node{'s' * (failing != 1)}")
     if disagreement := describe_disagreement(members):
         findings.problems.append(disagreement)
-    for primary in topology.primaries:
+    for primary in () if topology.is_standalone else topology.primaries:
         if primary.myself.slot_count and not topology.replicas_of(primary.node_id):
             findings.warnings.append(f"{primary.address} has no replica: its slots become unavailable if it fails")
     if any(primary.is_importing for primary in topology.primaries):
@@ -88,6 +88,8 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
             "an import is unfinished, so keys neither expire nor are evicted. "
             "Finish it with `import SOURCE --cutover`, or end it with `import --abandon`."
         )
+    if topology.is_standalone:
+        return findings
     findings.warnings += find_placement_warnings(
         {str(topology.members[node_id].address): shard for node_id, shard in topology.locate_shards().items()}
     )

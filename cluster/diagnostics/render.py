@@ -36,6 +36,10 @@ def shard_color(index: int) -> str:
 def render_status(status: ClusterStatus) -> RenderableType:
     """Render the headline, node table, slot map and diagnostics."""
     style = _STATE_STYLES[status.state]
+    reasons = [(f"\n{reason}", style) for reason in status.reasons]
+    if status.is_standalone:
+        headline = Text.assemble("standalone server ", (status.state, style), *reasons)
+        return Group(headline, _server_table(status.shards[0].primary), *_memory_lines(status), *_load_lines(status))
     shard_count = sum(1 for shard in status.shards if shard.ranges and shard.primary.is_responding)
     headline = Text.assemble(
         "cluster ",
@@ -43,7 +47,7 @@ def render_status(status: ClusterStatus) -> RenderableType:
         f"   {status.slots_covered} of {SLOT_COUNT} slots served by {counted(shard_count, 'shard')}",
         f"   epoch {status.epoch}",
         "   durability sync" if status.durability == "sync" else "",
-        *((f"\n{reason}", style) for reason in status.reasons),
+        *reasons,
     )
     table, slot_map = _status_table(status.shards), render_slot_map(status.shards)
     bus = [_bus_text(status.bus)] if status.bus is not None else []
@@ -106,6 +110,14 @@ def _bus_text(bus: BusStatus) -> Text:
     for address in bus.ports_retrying:
         text.append(f"\nbus port of {address} is in use: the node cannot accept TCP bus connections yet", "bold red")
     return text
+
+
+def _server_table(node: NodeStatus) -> Table:
+    names = ("address", "role", "state", "keys", "ops/s", "clients", "memory")
+    table = Table(*names, box=None, pad_edge=False, header_style="dim")
+    counts = map(format_count, (node.keys, node.ops_per_s, node.clients))
+    table.add_row(Text(node.address), node.role, node.state, *counts, format_bytes(node.memory_bytes))
+    return table
 
 
 def _status_table(shards: Sequence[ShardStatus]) -> Table:

@@ -97,6 +97,7 @@ class ClusterStatus:
     slow_commands: dict[str, int] = field(default_factory=dict)
     hot_keys: tuple[HotKey, ...] = ()
     durability: Durability = "async"
+    is_standalone: bool = False
 
     def to_json(self) -> dict[str, Any]:
         """Return the status as dicts and lists."""
@@ -126,8 +127,8 @@ def gather_status(
     else:
         state = "degraded"
     epochs = [int(member.cluster_info.get("cluster_current_epoch", 0)) for member in topology.members.values()]
-    bus = gather_bus(topology.members.values())
-    reasons = tuple(_reasons(topology, shards)) if state == "fail" else ()
+    bus = None if topology.is_standalone else gather_bus(topology.members.values())
+    reasons = tuple(_reasons(topology, shards)) if state == "fail" and not topology.is_standalone else ()
     reasons += tuple(filter(None, map(describe_write_error, topology.primaries)))
     return ClusterStatus(
         state,
@@ -140,6 +141,7 @@ def gather_status(
         slow_commands or {},
         hot_keys,
         "sync" if topology.is_sync else "async",
+        topology.is_standalone,
     )
 
 
@@ -229,7 +231,7 @@ def _member_status(member: Member, primary_offset: int | None) -> NodeStatus:
     return NodeStatus(
         node_id=member.node_id,
         address=str(member.address),
-        role=member.myself.role,
+        role="replica" if member.is_standalone and info.get("role") == "slave" else member.myself.role,
         state=state,
         pid=_number(info, "process_id"),
         replication_offset=offset,

@@ -265,9 +265,10 @@ class LaunchedCluster:
         return [Address(self.host, node.port) for node in self.nodes if node.is_sentinel]
 
     def require_cluster_mode(self) -> None:
-        """Raise LaunchError if the nodes are under Sentinel."""
-        if self.sentinel_addresses:
-            raise LaunchError(f"this command needs cluster mode, but {self.directory} was created with --sentinel")
+        """Raise LaunchError if the nodes run without cluster mode."""
+        if self.standalone:
+            option = "--sentinel" if self.sentinel_addresses else "--standalone"
+            raise LaunchError(f"this command needs cluster mode, but {self.directory} was created with {option}")
 
     def running_addresses(self) -> list[Address]:
         """Return the addresses of the running nodes. A stopped node's port may belong to another cluster by now.
@@ -378,10 +379,12 @@ class LaunchedCluster:
         self.save()
 
     @property
-    def gateway_url(self) -> str:
-        """The URL for standalone clients: database 1 through the first node's gateway. It omits the password."""
+    def plain_url(self) -> str:
+        """The URL for standalone clients: the server, or database 1 through the first gateway. It omits the password."""
         scheme = "rediss" if self.tls else "redis"
         login = "" if self.password is None else ":PASSWORD@"
+        if self.standalone:
+            return f"{scheme}://{login}{self.addresses[0]}"
         return f"{scheme}://{login}{Address(self.host, self.nodes[0].gateway_port)}/1"
 
     def lay_out(self, shards: Sequence[ShardLayout]) -> None:

@@ -46,11 +46,11 @@ class Target:
         found = {each.address: each for each in read_group(running, self.access).processes}
         return GroupStatus([found.get(at) or ProcessStatus(at, "unknown", problem="is stopped") for at in self.seeds])
 
-    def read(self) -> Topology:
-        """Read the topology. The caller closes it."""
-        if self.local is not None:
+    def read(self, *, allow_standalone: bool = False) -> Topology:
+        """Read the topology of a cluster or, if allowed, of a single server. The caller closes it."""
+        if self.local is not None and (self.has_sentinels or not allow_standalone):
             self.local.require_cluster_mode()
-        return read_topology(self.running_seeds(), self.access, self.identity)
+        return read_topology(self.running_seeds(), self.access, self.identity, allow_standalone=allow_standalone)
 
     @property
     def where(self) -> tuple[object, ...]:

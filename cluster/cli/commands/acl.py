@@ -66,7 +66,7 @@ def apply(operator: Operator, target: Target, file: IO[bytes]) -> None:
     Use `-` to read from standard input.
     """
     wanted = read_users(file.read())
-    with target.read() as topology:
+    with target.read(allow_standalone=True) as topology:
         members = [*topology.members.values()]
         _check(members[0], wanted)
 
@@ -84,7 +84,7 @@ def apply(operator: Operator, target: Target, file: IO[bytes]) -> None:
 @with_target
 def check(operator: Operator, target: Target) -> None:
     """Show the users that differ between nodes. Exits with 1 if there are any."""
-    with target.read() as topology:
+    with target.read(allow_standalone=True) as topology:
         members = [*topology.members.values()]
         found = on_each(_read, members)
         failures = operator.show_failures(found) + _compare(operator, topology, members, found)

@@ -38,7 +38,7 @@ def get_command(operator: Operator, target: Target, patterns: tuple[str, ...]) -
     A password is shown only if it is named exactly. Exits with 1 if a node cannot be read.
     """
     patterns = tuple(pattern.lower() for pattern in patterns)
-    with target.read() as topology:
+    with target.read(allow_standalone=True) as topology:
         members, missed = _list_members(topology)
         results = on_each(lambda member: read_settings(member.connection, patterns), members)
     missed += [str(result) for result in results if isinstance(result, OperatorError)]
@@ -76,7 +76,7 @@ def set_command(operator: Operator, target: Target, words: tuple[str, ...]) -> N
     values = _parse_pairs(words)
     if target.local is not None:
         values = {name: make_movable(name, value, target.directory) for name, value in values.items()}
-    with target.lock(), target.read() as topology, interrupts.deferred():
+    with target.lock(), target.read(allow_standalone=True) as topology, interrupts.deferred():
         members, missed = _list_members(topology)
         if missed and "requirepass" in values:
             raise _missed_error(missed, "Nothing was changed, because all nodes must have the same password.")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Sequence
 from contextlib import ExitStack, nullcontext
+from functools import partial
 from pathlib import Path
 
 import click
@@ -41,6 +42,7 @@ from ..options import FiniteRange, Operator, address_value, directory_option, lo
 
 # With fewer voters, losing one leaves no majority to elect a replica.
 FAILOVER_VOTERS_MIN = 3
+CLUSTER_PORT, STANDALONE_PORT = 7000, 6379
 _LOCAL_ONLY = ("nodes", "witnesses", "port", "gateway_port", "bind", "directory", "settings", "modules", "foreground")
 _CLUSTER_ONLY = ("nodes", "witnesses", "gateway_port", "durability")
 
@@ -53,6 +55,12 @@ def setting_value(text: str) -> tuple[str, str]:
     return name, value
 
 
+def _node_address_value(text: str) -> Address:
+    if text.isdecimal() and int(text) <= NODES_MAX:
+        raise click.BadParameter(f"to start {text} nodes, use `--nodes {text}`. For a port, write 127.0.0.1:{text}.")
+    return address_value(text)
+
+
 durability_option = click.option(
     "--durability",
     type=click.Choice(DURABILITIES),
@@ -63,17 +71,23 @@ durability_option = click.option(
 
 
 @click.command()
-@click.argument("addresses", nargs=-1, type=address_value, metavar="[HOST:PORT]...")
+@click.argument("addresses", nargs=-1, type=_node_address_value, metavar="[HOST:PORT]...")
 @click.option(
     "--nodes", type=click.IntRange(1, NODES_MAX), default=6, show_default=True, help="Number of nodes to start."
 )
 @click.option(
     "--replicas", type=click.IntRange(0), show_default="1, or 0 for a single node", help="Replicas per primary."
 )
+@click.option("--standalone", is_flag=True, help="Start one ordinary server without cluster mode instead.")
 @click.option("--sentinel", is_flag=True, help="Start a standalone primary, two replicas and three Sentinels instead.")
 @durability_option
 @click.option("--witnesses", type=click.IntRange(0, NODES_MAX), default=0, help="Extra voting nodes without data.")
-@click.option("--port", type=int, default=7000, show_default=True, help="First port, or 0 to find free ports.")
+@click.option(
+    "--port",
+    type=int,
+    show_default=f"{CLUSTER_PORT}, or {STANDALONE_PORT} with --standalone",
+    help="First port, or 0 to find free ports.",
+)
 @click.option(
     "--gateway-port",
     type=click.IntRange(1, 65_535),
@@ -97,10 +111,11 @@ def create(
     addresses: tuple[Address, ...],
     nodes: int,
     replicas: int | None,
+    standalone: bool,
     sentinel: bool,
     durability: Durability,
     witnesses: int,
-    port: int,
+    port: int | None,
     gateway_port: int | None,
     bind: str,
     directory: Path | None,
@@ -122,6 +137,11 @@ def create(
         raise click.UsageError(
             "--sentinel cannot be combined with HOST:PORT, --nodes, --witnesses, --gateway-port, --durability or --user"
         )
+    if standalone and (addresses or given.intersection((*_CLUSTER_ONLY, "replicas", "sentinel"))):
+        raise click.UsageError(
+            "--standalone starts one server. It cannot be combined with HOST:PORT, --nodes, --replicas, --sentinel, "
+            "--witnesses, --gateway-port or --durability"
+        )
     if addresses:
         if given.intersection(_LOCAL_ONLY):
             raise click.UsageError("options for new local nodes cannot be combined with HOST:PORT addresses")
@@ -134,7 +154,11 @@ def create(
         raise click.UsageError("--wait requires the HOST:PORT addresses of running nodes")
     if access.tls not in (None, TlsFiles()):
         raise click.UsageError("certificates are generated for new nodes: use --tls without other TLS options")
-    if sentinel:
+    if port is None:
+        port = STANDALONE_PORT if standalone else CLUSTER_PORT
+    if standalone:
+        nodes = 1
+    elif sentinel:
         replicas = REPLICAS if replicas is None else replicas
         nodes = 1 + replicas
     replicas, sentinels = _replicas_or_default(replicas, nodes), SENTINELS if sentinel else 0
@@ -146,7 +170,7 @@ def create(
     require_no_cluster(place)
     # Validate the layout before starting anything.
     plan_layout([Address("127.0.0.1", number) for number in range(1, nodes + 1)], replicas)
-    with PortClaims(bind, standalone=sentinel) as claims, ExitStack() as stack:
+    with PortClaims(bind, standalone=standalone or sentinel) as claims, ExitStack() as stack:
         ports = _claim_ports(claims, port, nodes + witnesses + sentinels, gateway_port)
         tls = access.tls is not None
         cluster = prepare(
@@ -156,6 +180,7 @@ def create(
             directives,
             operator.node_command,
             witnesses,
+            standalone=standalone,
             sentinels=sentinels,
             tls=tls,
             first_gateway_port=gateway_port,
@@ -165,18 +190,19 @@ def create(
             stack.enter_context(cluster.lock())
             access = local_access(cluster, access)
             with operator.console.status(f"starting {counted(len(ports), 'node')}"):
-                started = (
-                    _start_group(cluster, access) if sentinel else _start_cluster(cluster, access, nodes, replicas)
-                )
+                if standalone:
+                    cluster.start(cluster.nodes, access)
+                    report = partial(_report_standalone, operator, cluster)
+                elif sentinel:
+                    report = partial(_report_group, operator, cluster, _start_group(cluster, access))
+                else:
+                    report = partial(_report_local, operator, cluster, _start_cluster(cluster, access, nodes, replicas))
         except BaseException:
             with interrupts.ignored():
                 cluster.destroy()
             raise
     with attached(cluster) if foreground else nullcontext():
-        if isinstance(started, GroupStatus):
-            _report_group(operator, cluster, started)
-        else:
-            _report_local(operator, cluster, started)
+        report()
 
 
 def _start_cluster(cluster: LaunchedCluster, access: Access, nodes: int, replicas: int) -> CreateResult:
@@ -301,6 +327,14 @@ def _warn_of_no_majority(operator: Operator, created: CreateResult, remedy: str)
         )
 
 
+def _report_standalone(operator: Operator, cluster: LaunchedCluster) -> None:
+    console, where = operator.console, directory_arguments(cluster.directory)
+    console.print(f"Started a standalone server, with data and logs in {cluster.directory}.", soft_wrap=True)
+    console.print(f"Clients can connect to {cluster.plain_url}\nTry next:\n", highlight=False)
+    for command, *args in (("call", "set", "greeting", "hello"), ("open",), ("status",), ("dashboard",), ("stop",)):
+        console.print(f"  {format_command(command, *where, *args)}", style="bold", soft_wrap=True)
+
+
 def _report_group(operator: Operator, cluster: LaunchedCluster, status: GroupStatus) -> None:
     console, where = operator.console, directory_arguments(cluster.directory)
     console.print(render_group(status))
@@ -320,7 +354,7 @@ def _report_local(operator: Operator, cluster: LaunchedCluster, created: CreateR
     shown = DEFAULT_DIRECTORY if cluster.directory == DEFAULT_DIRECTORY.absolute() else cluster.directory
     count = len(cluster.nodes)
     console.print(f"\nStarted {counted(count, 'node')}, with data and logs in {shown}.")
-    console.print(f"Clients without cluster support can connect to {cluster.gateway_url}", highlight=False)
+    console.print(f"Clients without cluster support can connect to {cluster.plain_url}", highlight=False)
     console.print("Try next:\n")
     console.print(_next_steps(cluster, created.shards), style="bold", soft_wrap=True)
     if cluster.tls_files is not None:

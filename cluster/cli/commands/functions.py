@@ -48,7 +48,7 @@ def _ask(operator: Operator, topology: Topology, *args: str | bytes) -> tuple[di
 def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> None:
     """Load the library in FILE on every primary. Use `-` to read from standard input."""
     code = file.read()
-    with target.read() as topology:
+    with target.read(allow_standalone=True) as topology:
         words = ("FUNCTION", "LOAD", "REPLACE") if replace else ("FUNCTION", "LOAD")
         replies, failures = _ask(operator, topology, *words, code)
     names = {reply.decode() for reply in replies.values()}
@@ -63,7 +63,7 @@ def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> 
 @with_target
 def list_functions(operator: Operator, target: Target) -> None:
     """List the libraries and their functions. Exits with 1 if a library is missing on some primaries."""
-    with target.read() as topology:
+    with target.read(allow_standalone=True) as topology:
         replies, failures = _ask(operator, topology, "FUNCTION", "LIST")
     found: dict[str, tuple[list[str], set[str]]] = {}
     for address, reply in replies.items():

@@ -69,7 +69,7 @@ def _show_group(operator: Operator, target: Target, as_json: bool) -> None:
 
 
 def _read_status(target: Target, hot_keys: bool) -> ClusterStatus:
-    with target.read() as topology:
+    with target.read(allow_standalone=True) as topology:
         members = topology.members.values()
         return gather_status(topology, find_hot_keys(members) if hot_keys else (), count_slow_commands(members))
 

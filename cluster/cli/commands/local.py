@@ -109,7 +109,7 @@ def _start(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[Launche
         with operator.console.status("waiting for the nodes to agree and the replicas to sync"):
             if cluster.sentinel_addresses:
                 wait_for_group(cluster.addresses, access)
-            else:
+            elif not cluster.standalone:
                 cluster.wait_until_ready(access)
 
 

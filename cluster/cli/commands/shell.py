@@ -73,7 +73,7 @@ def _has_keys(session: Session, args: list[bytes]) -> bool:
 
 
 def _call_nodes(operator: Operator, target: Target, session: Session, where: str, args: list[bytes]) -> None:
-    with target.read() as topology:
+    with target.read(allow_standalone=True) as topology:
         members = sorted(topology.members.values(), key=lambda member: str(member.address))
         addresses = [
             member.address for member in members if where == "all" or member.is_primary == (where == "primary")

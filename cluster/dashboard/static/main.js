@@ -14,6 +14,7 @@ const REFRESH_TIMEOUT_MS = 4000;
 const REASONS_SHOWN = 4;
 // A page fills an element. It may return a function to call with each new state of the cluster, with a `close` method.
 const PAGES = { Overview: overview, Slots: slots, Metrics: metrics, Events: events, Workload: workload, Keys: keys, Search: search, Console: commandConsole };
+const CLUSTER_PAGES = ["Slots", "Events"];
 const STATES = { ok: ["ok", "Healthy"], degraded: ["warn", "Degraded"], fail: ["bad", "Outage"] };
 
 const $ = (selector) => document.querySelector(selector);
@@ -28,8 +29,9 @@ function takeToken() {
 }
 
 function openPage() {
-  const current = Object.keys(PAGES).find((name) => location.hash === `#${name.toLowerCase()}`) ?? "Overview";
-  patch($("nav"), Object.keys(PAGES).map((name) => h("a", { href: `#${name.toLowerCase()}`, "aria-current": name === current ? "page" : null }, name)));
+  const names = Object.keys(PAGES).filter((name) => !(cluster.status.is_standalone && CLUSTER_PAGES.includes(name)));
+  const current = names.find((name) => location.hash === `#${name.toLowerCase()}`) ?? "Overview";
+  patch($("nav"), names.map((name) => h("a", { href: `#${name.toLowerCase()}`, "aria-current": name === current ? "page" : null }, name)));
   patch($("h1"), current);
   refreshPage?.close?.();
   $("#page").replaceChildren(h("div"));
@@ -46,12 +48,12 @@ function showFrame() {
   const { status, job } = cluster;
   const reasons = status.reasons.slice(-REASONS_SHOWN).map((text) => h("li", withCode(text)));
   patch($("#state"), badge(...STATES[status.state]));
-  patch($("#freshness"), `Cluster state as of ${clock(refreshedMs)}`);
+  patch($("#freshness"), `${status.is_standalone ? "Server" : "Cluster"} state as of ${clock(refreshedMs)}`);
   patch($("#user"), `User ${cluster.user}`, cluster.is_read_only && " · read-only");
   $("#logout").hidden = !cluster.acl_login;
   patch(
     $("#banners"),
-    status.state === "fail" && h(".banner.bad", h("b", "Some slots are not being served"), h("ul", reasons)),
+    status.state === "fail" && h(".banner.bad", h("b", status.is_standalone ? "The server is unreachable" : "Some slots are not being served"), h("ul", reasons)),
     job && job.id !== dismissedJobId && jobBanner(job),
   );
 }

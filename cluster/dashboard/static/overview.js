@@ -20,6 +20,10 @@ export function overview(root) {
 
   return (cluster) => {
     const shards = shardsOf(cluster);
+    if (cluster.status.is_standalone) {
+      patch(root, card("Standalone server", null, shardTable(cluster, shards)), card("Findings", null, findings(cluster.findings, "The server is responding.")));
+      return;
+    }
     const slotActions = !cluster.is_read_only && [
       button("Reshard…", () => proposeReshard(cluster)),
       button("Rebalance…", proposeRebalance),
@@ -90,7 +94,7 @@ function shardTable(cluster, shards) {
   const head = h(
     "tr",
     ["Node", "Role", "State", "Zone"].map((name) => h("th", name)),
-    ["Slots", "Keys", "Memory", "Cmd / s", "Clients", "Lag"].map((name) => h("th.number", name)),
+    [cluster.status.is_standalone ? "" : "Slots", "Keys", "Memory", "Cmd / s", "Clients", "Lag"].map((name) => h("th.number", name)),
     h("th.number", cluster.is_read_only ? "" : "Actions"),
   );
   const bodies = shards.map((shard) => h("tbody", nodesOf(shard).map((node) => nodeRow(cluster, shard, node))));
@@ -115,7 +119,7 @@ function nodeRow(cluster, shard, node) {
       down && seen && h("span.stale.small", ` last seen ${age(seen.age_s)} ago`),
     ),
     h("td.muted", seen?.zone || "–"),
-    h("td.number", isHead ? count(slotCount(shard.ranges)) : ""),
+    h("td.number", isHead && !cluster.status.is_standalone ? count(slotCount(shard.ranges)) : ""),
     cell(count(known.keys)),
     cell([bytes(known.memory_bytes), limit]),
     cell(count(node.ops_per_s)),
@@ -130,7 +134,7 @@ function nodeActions(cluster, shard, node) {
     const title = `${label} ${node.address}`;
     return button(label, () => propose(title, { action: name, node: node.node_id }), { "aria-label": title });
   };
-  const canPromote = node.role === "replica" && !isDown(node);
+  const canPromote = node.role === "replica" && node !== shard.primary && !isDown(node);
   return [
     canPromote && (isDown(shard.primary) ? action("Force promote", "force-failover") : action("Promote", "failover")),
     cluster.is_local && [action("Restart", "restart"), action("Kill", "kill")],
