@@ -12,7 +12,8 @@ class Closeable(ABC):
     __slots__ = ()
 
     @abstractmethod
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Release what this object holds."""
 
     def __enter__(self) -> Self:
         return self

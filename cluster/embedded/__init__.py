@@ -10,5 +10,3 @@ Three `flock` locks hold all shared state. The kernel releases them when a proce
 
 An opener takes users.lock first. It is thus either in time to keep the server running, or waits until that has exited.
 """
-
-import pyredis_cluster.node.host  # noqa: F401  # On Windows, it explains why no server can run.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import stat
 import threading
@@ -23,13 +22,19 @@ PREVIOUS_LOG = PRIVATE / "previous.log"
 
 FORK_GUARD = threading.RLock()
 """Delays forks by other threads. A child would keep a lock that its parent only meant to hold for a moment."""
-os.register_at_fork(before=FORK_GUARD.acquire, after_in_parent=FORK_GUARD.release, after_in_child=FORK_GUARD.release)
+
+if hasattr(os, "fork"):  # `from pyredis_cluster import *` must also work on Windows.
+    import fcntl
+
+    os.register_at_fork(
+        before=FORK_GUARD.acquire, after_in_parent=FORK_GUARD.release, after_in_child=FORK_GUARD.release
+    )
 
 
-def try_lock(fd: int, kind: int) -> bool:
-    """Take a LOCK_SH or LOCK_EX lock if that needs no waiting, and return whether it did."""
+def try_lock(fd: int, *, exclusive: bool) -> bool:
+    """Take a lock if that needs no waiting, and return whether it did."""
     try:
-        fcntl.flock(fd, kind | fcntl.LOCK_NB)
+        fcntl.flock(fd, (fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH) | fcntl.LOCK_NB)
     except BlockingIOError:
         return False
     return True
@@ -46,10 +51,10 @@ def open_unshared(path: Path, flags: int = os.O_RDONLY) -> Iterator[int]:
             os.close(fd)
 
 
-def can_lock(path: Path, kind: int) -> bool:
+def can_lock(path: Path, *, exclusive: bool) -> bool:
     """Return whether a lock is available, by taking it for a moment."""
     with open_unshared(path, os.O_RDWR) as fd:
-        return try_lock(fd, kind)
+        return try_lock(fd, exclusive=exclusive)
 
 
 def make_owned_directory(path: Path) -> None:

@@ -25,6 +25,7 @@ def start_server(directory: Path, link: Path, settings: Mapping[str, str], serve
     """Start a server that inherits the lock, without waiting until it is ready."""
     with suppress(FileNotFoundError):
         (directory / LOG).replace(directory / PREVIOUS_LOG)
+    (directory / LOG).touch(0o600)
     argv = [*_DETACH, *_PROGRAM, str(directory), str(link)]
     environment = {**os.environ, "PYREDIS_EMBEDDED_SETTINGS": json.dumps(settings)}
     with suppress(psutil.NoSuchProcess):  # The application has already reaped the child.

@@ -9,7 +9,6 @@ import time
 import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from fcntl import LOCK_EX, LOCK_SH
 from pathlib import Path
 from typing import Self
 
@@ -43,6 +42,8 @@ class EmbeddedServer(Closeable):
     """
 
     def __init__(self, directory: str | os.PathLike[str], settings: Mapping[str, str | int] | None = None) -> None:
+        import pyredis_cluster.node.host  # noqa: F401  # On Windows, it explains why no server can run.
+
         self.directory = Path(os.path.realpath(directory))
         self._users_lock: int | None = None
         try:
@@ -65,7 +66,7 @@ class EmbeddedServer(Closeable):
         files.make_owned_directory(self.directory / files.PRIVATE)
         self._users_lock = os.open(self.directory / files.USERS_LOCK, os.O_RDWR | os.O_CREAT, 0o600)
         for _ in self._poll("exit"):
-            if files.try_lock(self._users_lock, LOCK_SH):
+            if files.try_lock(self._users_lock, exclusive=False):
                 break
         # TMPDIR may be long itself, and may differ between the users.
         lock = os.fstat(self._users_lock)
@@ -84,12 +85,12 @@ class EmbeddedServer(Closeable):
         has_started = False
         for _ in self._poll("load its data", LOAD_TIMEOUT_S):
             with suppress(FileNotFoundError):
-                if not files.can_lock(self.directory / files.SETTINGS, LOCK_SH):
+                if not files.can_lock(self.directory / files.SETTINGS, exclusive=False):
                     return
             from .launch import explain_failure, start_server
 
             with files.open_unshared(self.directory / files.SERVER_LOCK, os.O_RDWR | os.O_CREAT) as server_lock:
-                if files.try_lock(server_lock, LOCK_EX):
+                if files.try_lock(server_lock, exclusive=True):
                     if has_started:
                         raise explain_failure(self.directory)
                     start_server(self.directory, link, settings, server_lock)
@@ -129,11 +130,10 @@ class EmbeddedServer(Closeable):
             LaunchError: If it does not exit within a minute.
         """
         if self._release():
-            with suppress(
-                FileNotFoundError, PermissionError
-            ):  # The directory is gone, or this process is another user.
+            # The directory may be gone, or this process may have become another user.
+            with suppress(FileNotFoundError, PermissionError):
                 for _ in self._poll("exit"):
-                    if files.can_lock(self.directory / files.SERVER_LOCK, LOCK_SH) or self._has_users():
+                    if files.can_lock(self.directory / files.SERVER_LOCK, exclusive=False) or self._has_users():
                         break
 
     def _release(self) -> bool:
@@ -149,7 +149,11 @@ class EmbeddedServer(Closeable):
         path = self.directory / files.USERS_LOCK
         # Take turns, because a second process that is closing would mistake these probes for a user.
         with files.open_unshared(path.parent) as turn:
-            return files.try_lock(turn, LOCK_EX) and not files.can_lock(path, LOCK_EX) and files.can_lock(path, LOCK_SH)
+            return (
+                files.try_lock(turn, exclusive=True)
+                and not files.can_lock(path, exclusive=True)
+                and files.can_lock(path, exclusive=False)
+            )
 
     def __reduce__(self) -> tuple[type[Self], tuple[Path]]:
         return type(self), (self.directory,)

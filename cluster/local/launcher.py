@@ -380,7 +380,7 @@ class LaunchedCluster:
 
     @property
     def plain_url(self) -> str:
-        """The URL for standalone clients: the server, or database 1 through the first gateway. It omits the password."""
+        """The URL for standalone clients: the server, or database 1 through the first gateway, without password."""
         scheme = "rediss" if self.tls else "redis"
         login = "" if self.password is None else ":PASSWORD@"
         if self.standalone:

@@ -48,17 +48,17 @@ def used_ports(ports: Iterable[int]) -> set[int]:
 
 
 def require_free_ports(bind: str, port: int, gateway_port: int | None = None, *, standalone: bool = False) -> None:
-    """Raise LaunchError unless a node's client, gateway and bus ports can be bound. A standalone node has no bus."""
-    if not 0 < port <= PORT_MAX:
+    """Raise LaunchError unless a node's port can be bound, and in cluster mode its gateway and bus ports."""
+    if standalone and not 0 < port <= 65_535:
+        raise LaunchError(f"cannot use port {port}: it must be between 1 and 65535")
+    if not standalone and not 0 < port <= PORT_MAX:
         raise LaunchError(
             f"cannot use port {port}: it must be between 1 and {PORT_MAX}, "
             f"because the cluster bus uses port + {BUS_PORT_OFFSET}"
         )
-    needed = [
-        (port, socket.SOCK_STREAM, "port"),
-        (gateway_port or port + GATEWAY_PORT_OFFSET, socket.SOCK_STREAM, "gateway port"),
-    ]
+    needed = [(port, socket.SOCK_STREAM, "port")]
     if not standalone:
+        needed.append((gateway_port or port + GATEWAY_PORT_OFFSET, socket.SOCK_STREAM, "gateway port"))
         needed += [
             (port + BUS_PORT_OFFSET, kind, "cluster bus port") for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)
         ]
