@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from playwright.sync_api import Page, expect, sync_playwright
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.cli.commands.main import cli
-from pyredis_cluster.testing import LocalCluster
+from pyredis_cluster.testing import LocalCluster, LocalNode
 
 from tests.support.dashboard import directory_of, serve_dashboard
 from tests.support.requirements import require
@@ -192,3 +192,15 @@ def test_time_series_is_plotted(page: Page, cluster: LocalCluster) -> None:
         page.get_by_role("button", name=key).click()
         expect(page.locator("#value .u-legend")).to_contain_text(str(samples[max(samples)]))
     open_page(page, "Overview")
+
+
+def test_standalone_server_has_no_cluster_pages(page: Page, redis_node: LocalNode) -> None:
+    redis_node.call("SET", "greeting", "hello")
+    with serve_dashboard(redis_node.url) as api:
+        page.goto(api.url)
+        expect(page.locator("#state")).to_have_text("Healthy")
+        expect(page.locator("#page")).to_contain_text("Standalone server")
+        expect(page.locator("#app")).not_to_contain_text("Slots")
+        for name in ("Metrics", "Workload", "Keys"):
+            open_page(page, name)
+        expect(page.locator("#page")).to_contain_text("greeting")

@@ -287,3 +287,20 @@ def test_rewrite_comments_out_unknown_lines(tmp_path: Path) -> None:
 def test_huge_database_range_is_rejected_without_expanding_it() -> None:
     with pytest.raises(ConfigError, match="at most"):
         Config().table["cluster-unsharded-databases"].parse(["0-2000000000"], None)
+
+
+def test_option_may_have_its_value_after_an_equals_sign(tmp_path: Path) -> None:
+    config = load(
+        tmp_path, "", "--port=7000", "--save=", "--requirepass=a= b", "--masterauth", "--x=y", "--bind=* -::1"
+    )
+    assert (config.port, config.save, config.requirepass, config.masterauth) == (7000, (), "a= b", "--x=y")
+    assert config.bind == ("*", "-::1")
+
+
+@pytest.mark.parametrize(
+    ("words", "remedy"),
+    [("-p 1", "--port"), ("--hz 5 -p1", "--port"), ("--host=x", "--bind"), ("-h x", "--bind"), ("-d", "--NAME")],
+)
+def test_option_of_another_program_names_its_equivalent(tmp_path: Path, words: str, remedy: str) -> None:
+    with pytest.raises(ConfigFileError, match=f"Use {remedy}"):
+        load(tmp_path, "", *words.split())
