@@ -29,6 +29,7 @@ nav:
   - index.md
   - Guides:
       - guides/topologies.md
+      - guides/embedded.md
       - guides/testing.md
       - guides/migrating-tests.md
       - guides/client.md
