@@ -43,7 +43,7 @@ def _find_damaged_file() -> Path | None:
     if not _MANIFEST.exists():
         return _MANIFEST if SETTINGS.exists() else None
     try:
-        recorded = json.loads(CHECKSUMS.read_bytes()) if CHECKSUMS.exists() else {}
+        recorded: dict[str, list[int]] = json.loads(CHECKSUMS.read_bytes()) if CHECKSUMS.exists() else {}
         for name, (size, checksum) in recorded.items():
             if not (path := _AOF / name).exists():
                 continue  # A rewrite has replaced it, or else the node reports it.

@@ -23,7 +23,7 @@ from pyredis_cluster.node.storage.codecs.errors import LoadError
 from ..errors import LaunchError
 from .files import SETTINGS, USERS_LOCK
 from .integrity import record_checksums, require_intact
-from .settings import FIXED, RESERVED, RESERVED_REASON, read_stored
+from .settings import FIXED, RESERVED, RESERVED_REASON, normalize, read_stored
 
 EXIT_TIMEOUT_S = 20
 """After this long, a server without users is killed. A script may be keeping it from shutting down."""
@@ -41,7 +41,7 @@ def main(directory: str, link: str) -> None:
         os.chdir(directory)
         require_intact()
         settings = read_stored(Path()) | json.loads(os.environ["PYREDIS_EMBEDDED_SETTINGS"])
-        config.load_args([word for name, value in (settings | FIXED).items() for word in (f"--{name}", value)])
+        config.load_args([word for name, value in normalize(settings | FIXED).items() for word in (f"--{name}", value)])
     except (LaunchError, ConfigFileError, OSError) as error:
         sys.exit(str(error))
     for name in RESERVED:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import socket
@@ -46,20 +47,31 @@ class EmbeddedServer(Closeable):
 
         self.directory = Path(os.path.realpath(directory))
         self._users_lock: int | None = None
+        wanted = {name: str(value) for name, value in (settings or {}).items()}
         try:
-            if settings:
-                from .settings import normalize, require_same
+            if not self._has_stored(wanted):
+                from .settings import validate
 
-                self._open(wanted := normalize(settings))
+                wanted = validate(wanted)
+            self._open(wanted)
+            if not self._has_stored(wanted):
+                from .settings import require_same
+
                 require_same(self.directory, wanted)
-            else:
-                self._open({})
         except BaseException as error:
             self._release()
             if isinstance(error, OSError):
                 raise LaunchError(f"cannot open {self.directory}: {error}") from error
             raise
         self.url = f"unix://{self.socket_path}"
+
+    def _has_stored(self, settings: Mapping[str, str]) -> bool:
+        """Return whether the directory has these settings in the same spelling, so that they need no parsing."""
+        with suppress(OSError, ValueError, AttributeError):
+            return (
+                not settings or settings.items() <= json.loads((self.directory / files.SETTINGS).read_bytes()).items()
+            )
+        return False
 
     def _open(self, settings: Mapping[str, str]) -> None:
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)

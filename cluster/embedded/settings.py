@@ -1,4 +1,4 @@
-"""The settings of an embedded server, by canonical name and as CONFIG GET shows them."""
+"""The settings of an embedded server. They are stored by canonical name, with the values as they were given."""
 
 from __future__ import annotations
 
@@ -33,12 +33,17 @@ RESERVED = frozenset(
 RESERVED_REASON = "an embedded server keeps every write in its own directory, and serves only its private socket"
 
 
-def normalize(settings: Mapping[str, str | int]) -> dict[str, str]:
-    """Return settings in a form that can be compared, or raise LaunchError if one is invalid or reserved."""
+def validate(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return settings as they are stored, or raise LaunchError if one is invalid or reserved."""
+    return {_normalize_one(name.lower(), value)[0]: value for name, value in settings.items()}
+
+
+def normalize(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return valid settings as CONFIG GET shows them, so that they can be compared."""
     return dict(_normalize_one(name.lower(), value) for name, value in settings.items())
 
 
-def _normalize_one(name: str, value: str | int) -> tuple[str, str]:
+def _normalize_one(name: str, value: str) -> tuple[str, str]:
     text = "" if value in ("''", '""') else str(value)
     if "." in name and all(part.isidentifier() for part in name.replace("-", "_").split(".")):
         return name, text  # Only the server knows the directives of its modules.
@@ -57,7 +62,7 @@ def read_stored(directory: Path) -> dict[str, str]:
     """Return the settings of the last server that started in a directory, or raise LaunchError."""
     path = directory / SETTINGS
     try:
-        return normalize(json.loads(path.read_bytes()))
+        return validate(json.loads(path.read_bytes()))
     except FileNotFoundError:
         return {}
     except (ValueError, AttributeError, LaunchError) as error:
@@ -67,8 +72,8 @@ def read_stored(directory: Path) -> dict[str, str]:
 def require_same(directory: Path, wanted: Mapping[str, str]) -> None:
     """Raise LaunchError unless the running server was started with these values."""
     defaults = {name: _TABLE[name].text(_TABLE[name].default) for name in wanted if name in _TABLE}
-    running = defaults | read_stored(directory) | normalize(FIXED)
-    if conflicts := [name for name, value in wanted.items() if running.get(name) != value]:
+    running = defaults | normalize(read_stored(directory) | FIXED)
+    if conflicts := [name for name, value in normalize(wanted).items() if running.get(name) != value]:
         raise LaunchError(
             f"conflicting settings: the server in {directory} is running with another value of {', '.join(conflicts)}. "
             "Omit the setting, or close the directory in all processes first."

@@ -116,7 +116,8 @@ with EmbeddedServer(".") as server:
 
 
 def test_server_shares_no_signals_or_pipes_with_its_opener(tmp_path: Path) -> None:
-    with program("os.umask(0); os.dup2(1, 9); incr(EmbeddedServer('.')); input()", tmp_path) as opener:
+    opening = "EmbeddedServer('.', {'maxmemory': '1gb'})"
+    with program(f"os.umask(0); os.dup2(1, 9); incr({opening}); input()", tmp_path) as opener:
         opener.stdout.readline()
         assert not psutil.Process(opener.pid).children()
         with EmbeddedServer(tmp_path) as server:
@@ -127,7 +128,7 @@ def test_server_shares_no_signals_or_pipes_with_its_opener(tmp_path: Path) -> No
             assert not [path for path in tmp_path.rglob("*") if path.stat().st_mode & 0o077]
             assert stat.S_IMODE(Path(server.socket_path).parent.stat().st_mode) == 0o700
             assert not psutil.Process(pid_of(server)).net_connections("inet")
-            with program("EmbeddedServer('.'); print(*sys.modules)", tmp_path) as second:
+            with program(f"{opening}; print(*sys.modules)", tmp_path) as second:
                 assert not {"trio", "redis", "psutil", "ssl", "subprocess"} & {*second.stdout.read().split()}
 
 
