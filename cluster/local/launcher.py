@@ -80,7 +80,7 @@ SHUTDOWN_ATTEMPTS = 10
 _SHUTDOWN_REFUSED = "Errors trying to shut down the server"
 _SHUTDOWN_COMPLETE = "is now ready to exit"
 _LOG_TAIL_LINES = 12
-# The launcher sets these directives, so --set cannot.
+# The launcher sets these directives, so a user's settings cannot.
 RESERVED_DIRECTIVES = frozenset(
     {
         "port",
@@ -265,9 +265,10 @@ class LaunchedCluster:
         return [Address(self.host, node.port) for node in self.nodes if node.is_sentinel]
 
     def require_cluster_mode(self) -> None:
-        """Raise LaunchError if the nodes are under Sentinel."""
-        if self.sentinel_addresses:
-            raise LaunchError(f"this command needs cluster mode, but {self.directory} was created with --sentinel")
+        """Raise LaunchError if the nodes run without cluster mode."""
+        if self.standalone:
+            option = "--sentinel" if self.sentinel_addresses else "--standalone"
+            raise LaunchError(f"this command needs cluster mode, but {self.directory} was created with {option}")
 
     def running_addresses(self) -> list[Address]:
         """Return the addresses of the running nodes. A stopped node's port may belong to another cluster by now.
@@ -378,10 +379,12 @@ class LaunchedCluster:
         self.save()
 
     @property
-    def gateway_url(self) -> str:
-        """The URL for standalone clients: database 1 through the first node's gateway. It omits the password."""
+    def plain_url(self) -> str:
+        """The URL for standalone clients: the server, or database 1 through the first gateway, without password."""
         scheme = "rediss" if self.tls else "redis"
         login = "" if self.password is None else ":PASSWORD@"
+        if self.standalone:
+            return f"{scheme}://{login}{self.addresses[0]}"
         return f"{scheme}://{login}{Address(self.host, self.nodes[0].gateway_port)}/1"
 
     def lay_out(self, shards: Sequence[ShardLayout]) -> None:
@@ -843,9 +846,14 @@ def remove_private_directory(directory: Path) -> None:
 
 
 def check_setting(name: str, value: str) -> None:
-    """Raise LaunchError if a `--set` option is malformed or reserved."""
+    """Raise LaunchError if a setting is malformed or reserved."""
+    if name.lower() == "dir":
+        raise LaunchError(
+            "cannot set 'dir': each node gets a new directory. To keep data in your own, "
+            "use `pyredis_cluster.EmbeddedServer(directory)`, or `create --dir` on the command line."
+        )
     if name.lower() in RESERVED_DIRECTIVES:
-        raise LaunchError(f"--set cannot change '{name}': the launcher sets it for each node")
+        raise LaunchError(f"cannot set '{name}': the launcher sets it for each node")
     if not re.fullmatch(r"[\w.-]+", name):
         raise LaunchError(f"'{name}' is not the name of a directive")
     if "\n" in value or "\r" in value:
