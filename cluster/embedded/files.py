@@ -15,7 +15,6 @@ PRIVATE = Path("embedded")
 USERS_LOCK = PRIVATE / "users.lock"
 SERVER_LOCK = PRIVATE / "server.lock"
 SETTINGS = PRIVATE / "settings.json"
-CHECKSUMS = PRIVATE / "checksums.json"
 SOCKET = PRIVATE / "redis.sock"
 LOG = PRIVATE / "server.log"
 PREVIOUS_LOG = PRIVATE / "previous.log"

@@ -16,15 +16,16 @@ from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.kinds import ConfigError
 from pyredis_cluster.node.host.files import write_atomically
 from pyredis_cluster.node.main import run_node
+from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.server.base import Server
 from pyredis_cluster.node.server.data_node import DataNode
 from pyredis_cluster.node.storage.codecs.errors import LoadError
 
 from ..errors import LaunchError
 from .files import SETTINGS, USERS_LOCK
-from .integrity import record_checksums, require_intact
 from .settings import FIXED, RESERVED, RESERVED_REASON, normalize, read_stored
 
+_MANIFEST = Path("appendonlydir/appendonly.aof.manifest")
 EXIT_TIMEOUT_S = 20
 """After this long, a server without users is killed. A script may be keeping it from shutting down."""
 
@@ -39,7 +40,7 @@ def main(directory: str, link: str) -> None:
     config = Config()
     try:
         os.chdir(directory)
-        require_intact()
+        _check_directory()
         settings = read_stored(Path()) | json.loads(os.environ["PYREDIS_EMBEDDED_SETTINGS"])
         config.load_args([word for name, value in normalize(settings | FIXED).items() for word in (f"--{name}", value)])
     except (LaunchError, ConfigFileError, OSError) as error:
@@ -47,6 +48,13 @@ def main(directory: str, link: str) -> None:
     for name in RESERVED:
         config.on_change(name, _reject_change)
     run_node(config, partial(_admit_users, settings, link))
+
+
+def _check_directory() -> None:
+    if Path("nodes.conf").exists() or Path("cluster.json").exists():
+        raise LaunchError("The directory belongs to a cluster or to `pyredis-cluster create`. Choose another one.")
+    if SETTINGS.exists() and not _MANIFEST.exists():
+        raise LaunchError(f"{_MANIFEST} is missing. Restore it, or delete {SETTINGS} to start without the AOF.")
 
 
 def _reject_change() -> None:
@@ -70,7 +78,7 @@ def _admit_users(settings: dict[str, str], link: str, node: Server) -> None:
 def _record_clean_exit(node: DataNode) -> None:
     if node.shutdown.is_clean:
         files = node.append_only.files
-        record_checksums([Path(files.path(entry)) for entry in files.manifest.files])
+        inventory.save(files.manifest_path, files.manifest, is_synced=True)
 
 
 def _exit_after_last_user(users: int, link: str) -> None:

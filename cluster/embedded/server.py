@@ -84,9 +84,8 @@ class EmbeddedServer(Closeable):
         lock = os.fstat(self._users_lock)
         name = f"{lock.st_dev:x}-{lock.st_ino:x}-{zlib.crc32(bytes(self.directory)):x}"
         link = Path(f"/tmp/pyredis-embedded-{os.geteuid()}", name)
-        for _ in self._poll(
-            f"listen on {files.SOCKET}"
-        ):  # A server that has just been killed may still have its locks.
+        # A server that has just been killed may still have its locks.
+        for _ in self._poll(f"listen on {files.SOCKET}"):
             self._wait_until_loaded(settings, link)
             self.socket_path = self._make_socket_path(link)
             if self._is_responding():

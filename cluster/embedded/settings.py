@@ -18,6 +18,7 @@ FIXED = {
     "unixsocketperm": "600",
     "appendonly": "yes",
     "appendfsync": "always",
+    "aof-checksum": "yes",
     "shutdown-on-sigterm": "nosave now force",  # The AOF has every acknowledged write, even if the disk is full.
 }
 _TABLE = by_name()

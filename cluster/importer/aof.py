@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import gc
 import re
 import shutil
 import tempfile
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from itertools import combinations
 from pathlib import Path
 from typing import IO, NamedTuple
 
-from pyredis_cluster.node.commands.table import discover
-from pyredis_cluster.node.config.config import Config, ConfigFileError
-from pyredis_cluster.node.persistence.aof.directory import AofFiles
-from pyredis_cluster.node.persistence.aof.load import AofLoad
+from pyredis_cluster.node.config.config import ConfigFileError
+from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.persistence.aof.manifest import Manifest, ManifestError
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
 from pyredis_cluster.node.server.data_node import DataNode
@@ -25,12 +22,11 @@ from pyredis_cluster.node.storage.codecs.errors import LoadError
 from pyredis_cluster.node.storage.keyspace import metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
+from ..backup.offline import DATABASES, ReadOnlyAof, open_node
 from ..backup.records import DATABASES_MAX, DatabaseMap, Snapshot
 from ..errors import OperatorError
 
 FLUSHES_SHOWN = 5
-DATABASES = 256
-"""The databases that an AOF may use, unless --map-db names a higher one. Each takes 128 KB."""
 _TIMESTAMP = re.compile(rb"#TS:(\d{1,11})")
 
 
@@ -124,10 +120,10 @@ def replay_directories(
     for directory in directories:
         cutoff, file = Cutoff(until_s), stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
         try:
-            shards.append(_replay(directory, cutoff, _configure(modules, databases), file))
+            with open_node(modules, min(max(DATABASES, 1 + max(databases.pairs, default=0)), DATABASES_MAX)) as node:
+                shards.append(_replay(directory, cutoff, node, file))
         except (ConfigFileError, LoadError, ManifestError, OSError) as error:
             raise OperatorError(f"cannot load the AOF in {directory}: {error}") from error
-        gc.collect()  # A node has reference cycles, and holds the whole shard.
         report(f"{directory} {cutoff.describe()}")
         snapshots.append(Snapshot(str(directory), file, databases))
     if until_s is not None:
@@ -164,23 +160,10 @@ def _reject_overlap(first: _Shard, second: _Shard) -> None:
         )
 
 
-def _configure(modules: Sequence[str], databases: DatabaseMap) -> Config:
-    count = max(DATABASES, 1 + max(databases.pairs, default=0))
-    config = Config(save="", databases=str(min(count, DATABASES_MAX)))
-    config.modules = dict.fromkeys(modules)
-    config.rdb_version_check = "relaxed"
-    return config
-
-
-def _replay(directory: Path, cutoff: Cutoff, config: Config, output: IO[bytes]) -> _Shard:
+def _replay(directory: Path, cutoff: Cutoff, node: DataNode, output: IO[bytes]) -> _Shard:
     """Load an AOF up to the cutoff, and write the result as an RDB file."""
-    node = DataNode(config, discover())
-    node.state.is_loading = True
-    with closing(node.reactor), _copy_files(directory) as manifest:
-        config.appenddirname, config.appendfilename = str(manifest.parent), manifest.stem
-        load = AofLoad(
-            node.context, AofFiles(config), node.create_replay_client, node.loader.load_functions, cutoff.select
-        )
+    with _copy_files(directory) as manifest:
+        load = ReadOnlyAof(node, manifest).create_load(cutoff.select)
         for _ in load.steps():
             pass
         if re.fullmatch(rb"\d{1,11}", taken_s := load.aux.get(b"ctime", b"")):
@@ -193,7 +176,7 @@ def _replay(directory: Path, cutoff: Cutoff, config: Config, output: IO[bytes]) 
 
 @contextmanager
 def _copy_files(directory: Path) -> Iterator[Path]:
-    """Yield the manifest of a copy of an AOF. Loading may trim it, and its node may still be running."""
+    """Yield the manifest of a copy of an AOF, whose node may still be running."""
     manifests = [*directory.glob("*.manifest")] or [*directory.glob("*/*.manifest")]
     if len(manifests) != 1:
         raise OperatorError(
@@ -202,6 +185,8 @@ def _copy_files(directory: Path) -> Iterator[Path]:
         )
     (manifest,) = manifests
     with tempfile.TemporaryDirectory() as copy:
+        for path in filter(Path.exists, [Path(inventory.locate(manifest))]):
+            shutil.copy(path, copy)
         files = Manifest.parse(Path(shutil.copy(manifest, copy)).read_bytes()).files
         if not files:
             raise ManifestError("its manifest names no files")

@@ -24,9 +24,10 @@ from .create import create
 from .dashboard import dashboard
 from .functions import functions
 from .importing import diff, import_command
-from .inspect import check, events, status
+from .inspect import inspect
 from .local import destroy, kill, list_command, logs, restart, start, stop
 from .nodes import add_node_command, del_node_command, failover
+from .reports import check, events, status
 from .scale import scale
 from .shell import call, open_command
 from .slots import fix, rebalance, reshard
@@ -91,6 +92,7 @@ for _command in (
     fix,
     backup,
     restore,
+    inspect,
     import_command,
     diff,
     failover,

@@ -24,6 +24,8 @@ class AofFiles:
     def __init__(self, config: Config) -> None:
         self._config = config
         self.manifest = Manifest()
+        self.synced_sizes: dict[FileEntry, int] = {}
+        """The sizes that the inventory had at the last `read`."""
         self.has_own_data = False
         """Whether the files exist and are this node's, rather than those of another that shares the directory."""
         self.lock = FileLock("appenddirname")
@@ -57,8 +59,7 @@ class AofFiles:
             self.manifest = Manifest()
             with contextlib.suppress(FileNotFoundError):
                 self.manifest = Manifest.parse(HOST.read_file(path))
-            if self._config.aof_checksum:
-                inventory.check(path, self.manifest)
+            self.synced_sizes = inventory.check(path, self.manifest) if self._config.aof_checksum else {}
         except OSError as error:
             raise LoadError(
                 f"Fatal error: can't open the AOF manifest file {path} for reading: {error.strerror}"
@@ -138,6 +139,10 @@ class AofFiles:
             with contextlib.suppress(FileNotFoundError):
                 HOST.unlink(self.path(entry))
         self.put(self.manifest.without_history())
+
+    def trim(self, entry: FileEntry, size: int) -> None:
+        """Remove a torn tail. Raises OSError."""
+        HOST.truncate(self.path(entry), size)
 
     def size(self, entry: FileEntry | None) -> int:
         """Return the file's size in bytes, or 0 if `entry` is None or the file is missing."""

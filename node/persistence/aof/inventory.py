@@ -13,38 +13,38 @@ from zlib import crc32
 from ...host.files import write_atomically
 from ...host.system import HOST
 from ...storage.codecs.errors import DamageError
-from .manifest import BASE, Manifest
+from .manifest import FileEntry, Manifest
 
 
 def locate(manifest_path: PurePath) -> PurePath:
     return manifest_path.with_suffix(".inventory")
 
 
-def save(manifest_path: PurePath, manifest: Manifest) -> None:
-    """Record a manifest, with the sizes of the files that are complete."""
+def save(manifest_path: PurePath, manifest: Manifest, *, is_synced: bool = False) -> None:
+    """Record a manifest, with the sizes of its complete files. With `is_synced`, the last one may not shrink either."""
     with suppress(OSError):
-        complete = [*filter(None, [manifest.base]), *manifest.increments[:-1]]
+        complete = manifest.files[:-1] if manifest.increments and not is_synced else manifest.files
         sizes = b" ".join(b"%d" % HOST.stat(manifest_path.with_name(entry.name)).st_size for entry in complete)
         text = b"%b\n%b" % (sizes, manifest.without_history().text())
         write_atomically(locate(manifest_path), [b"%08x\n%b" % (crc32(text), text)], durable=False)
 
 
-def check(manifest_path: PurePath, manifest: Manifest) -> None:
-    """Raise DamageError if the files contradict their inventory. A damaged inventory is ignored. Raises OSError."""
-    try:
+def read(manifest_path: PurePath) -> tuple[Manifest, list[int]]:
+    """Return the recorded manifest and sizes, which are empty if the record is missing or damaged. Raises OSError."""
+    with suppress(FileNotFoundError):
         checksum, _, text = HOST.read_file(locate(manifest_path)).partition(b"\n")
-    except FileNotFoundError:
-        return
-    if not text or checksum != b"%08x" % crc32(text):
-        return
-    sizes, _, lines = text.partition(b"\n")
-    recorded = Manifest.parse(lines).files
-    paths = [manifest_path.with_name(entry.name) for entry in recorded]
-    is_rewritten = manifest.base is not None and (recorded[0].kind != BASE or manifest.base.name != recorded[0].name)
-    if is_rewritten or not any(map(HOST.exists, paths)):
-        return
-    if manifest.files[: len(recorded)] != recorded:
+        if text and checksum == b"%08x" % crc32(text):
+            sizes, _, lines = text.partition(b"\n")
+            return Manifest.parse(lines), [*map(int, sizes.split())]
+    return Manifest(), []
+
+
+def check(manifest_path: PurePath, manifest: Manifest) -> dict[FileEntry, int]:
+    """Return the sizes below which no file may end. Raises OSError, or DamageError if the manifest lacks a file."""
+    recorded, sizes = read(manifest_path)
+    is_rewritten = manifest.base is not None and (recorded.base is None or manifest.base.name != recorded.base.name)
+    if is_rewritten or not any(HOST.exists(manifest_path.with_name(entry.name)) for entry in recorded.files):
+        return {}
+    if manifest.files[: len(recorded.files)] != recorded.files:
         raise DamageError(manifest_path, 0, f"it does not list the files in {locate(manifest_path).name}")
-    for path, size in zip(paths, map(int, sizes.split()), strict=False):
-        if HOST.exists(path) and (found := HOST.stat(path).st_size) < size:
-            raise DamageError(path, found, f"it had {size} bytes, according to {locate(manifest_path).name}")
+    return dict(zip(recorded.files, sizes, strict=False))

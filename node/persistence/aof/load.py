@@ -72,7 +72,7 @@ class AofLoad:
                 reason = f"Unable to obtain the AOF file {entry.name} length. stat: {error.strerror}"
                 is_missing = isinstance(error, FileNotFoundError)
                 raise (DamageError(self._files.path(entry), 0, reason) if is_missing else LoadError(reason)) from None
-        if not self.bytes_total:
+        if not self.bytes_total and not any(self._files.synced_sizes.values()):
             return
         for index, entry in enumerate(files):
             started = monotonic()
@@ -97,16 +97,21 @@ class AofLoad:
                 reader = BlockReader(file, commands.applied)
                 yield from self._replay(reader, commands)
                 is_invalid = commands.is_malformed or reader.offset < reader.end
-                if is_invalid and not reader.is_torn(commands.end):
-                    reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
-                    valid_size = _find_valid_size(path, commands)
-                    raise DamageError(path, valid_size, f"{reason} reading the append only file {entry.name}")
+                is_damaged = is_invalid and not reader.is_torn(commands.end)
+            if commands.in_transaction:
+                log.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", entry.name)
+                commands.applied = _transaction_start(path, commands.applied, commands.end)
         except OSError as error:
             log.warning("Unrecoverable error reading the append only file %s: %s", entry.name, error.strerror)
             raise LoadError("Fatal error reading the append-only file, check server logs.") from error
-        if commands.applied < reader.size:
-            self._handle_truncation(path, commands, is_last)
         self._adopt_history(commands)
+        if is_damaged:
+            reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
+            raise DamageError(path, commands.applied, f"{reason} reading the append only file {entry.name}")
+        if commands.applied < (size := self._files.synced_sizes.get(entry, 0)):
+            raise DamageError(path, commands.applied, f"it had {size} bytes, according to {self._files.name}.inventory")
+        if commands.applied < reader.size:
+            self._handle_truncation(entry, commands.applied, is_last)
 
     def _replay(self, reader: BlockReader, commands: _CommandReader) -> Iterator[int]:
         """Replay up to the end of the file, or to its first invalid part."""
@@ -162,19 +167,16 @@ class AofLoad:
         self._load_functions(load.reader.functions)
         log_metadata(load.reader, self._context.clock.unix_ms)
 
-    def _handle_truncation(self, path: PurePath, commands: _CommandReader, is_last: bool) -> None:
+    def _handle_truncation(self, entry: FileEntry, valid_size: int, is_last: bool) -> None:
         """Truncate an incomplete tail if that is allowed, and raise LoadError otherwise."""
-        name = path.name
-        if commands.in_transaction:
-            log.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", name)
-        valid_size = commands.applied = _find_valid_size(path, commands)
+        name, path = entry.name, self._files.path(entry)
         if self._context.config.aof_load_truncated:
             log.warning("!!! Warning: short read while loading the AOF file %s!!!", name)
             log.warning("!!! Truncating the AOF %s at offset %d !!!", name, valid_size)
             if not is_last:
                 raise DamageError(path, valid_size, "Fatal error: the truncated file is not the last file")
             try:
-                HOST.truncate(path, valid_size)
+                self._files.trim(entry, valid_size)
             except OSError as error:
                 log.warning("Error truncating the AOF file %s: %s", name, error.strerror)
             else:
@@ -288,10 +290,6 @@ class _CommandReader:
         if not self.has_skipped:
             self.has_skipped = True
             log.warning("A command in the AOF file %s failed and was skipped: %s: %s", self._name, name, reason)
-
-
-def _find_valid_size(path: PurePath, commands: _CommandReader) -> int:
-    return _transaction_start(path, commands.applied, commands.end) if commands.in_transaction else commands.applied
 
 
 def _transaction_start(path: PurePath, offset: int, end: int) -> int:

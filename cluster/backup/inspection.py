@@ -1,0 +1,182 @@
+"""Check a node's directory, an RDB file, an AOF or a backup offline, and plan the repair of what is damaged."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from pyredis_cluster.gossip.model import nodes_conf
+from pyredis_cluster.gossip.model.errors import CorruptedConfig
+from pyredis_cluster.gossip.model.position import Position
+from pyredis_cluster.node.config.config import ConfigFileError
+from pyredis_cluster.node.host.files import sync_path, write_atomically
+from pyredis_cluster.node.persistence.aof import inventory
+from pyredis_cluster.node.persistence.lock import FileInUseError, FileLock
+from pyredis_cluster.node.persistence.rdb.load import FileLoad
+from pyredis_cluster.node.server.data_node import DataNode
+from pyredis_cluster.node.storage.codecs.errors import DamageError, LoadError, RdbFormatError
+
+from .._util.terminal import counted
+from ..errors import OperatorError
+from .create import read_manifest
+from .offline import ReadOnlyAof, open_node
+from .restore import check_files
+from .storage import is_backup
+
+
+@dataclass(frozen=True)
+class Repair:
+    """Changes that let a node load its files: new sizes, new contents, and files to remove."""
+
+    loss: str
+    sizes: Mapping[Path, int] = field(default_factory=dict)
+    contents: Mapping[Path, bytes] = field(default_factory=dict)
+    removed: Sequence[Path] = ()
+
+
+@dataclass(frozen=True)
+class Finding:
+    """The state of one RDB file, AOF or nodes.conf. `damage` describes the first, or is ""."""
+
+    path: Path
+    summary: str
+    damage: str = ""
+    repair: Repair | None = None
+
+
+def inspect_path(path: Path, modules: Sequence[str] = ()) -> Iterator[Finding]:
+    """Load each file into memory in turn. Raise OperatorError if one cannot be read for another reason than damage."""
+    if is_backup(path):
+        yield from _inspect_backup(path, modules)
+        return
+    if not (files := _list_files(path) if path.is_dir() else [path]):
+        raise OperatorError(f"{path} has no RDB file, AOF or nodes.conf. Name the directory of one node or backup.")
+    for each in files:
+        yield _inspect_file(each, modules)
+
+
+def _list_files(directory: Path) -> list[Path]:
+    patterns = ["*.manifest", "*.inventory", "*/*.manifest", "*/*.inventory"]
+    manifests = sorted({each.with_suffix(".manifest") for pattern in patterns for each in directory.glob(pattern)})
+    others = [each for pattern in ("nodes*.conf", "*.rdb", "*.aof") for each in sorted(directory.glob(pattern))]
+    skipped = ("set-aside-", "before-repair-", "temp-")
+    parts = tuple(each.stem for each in manifests if each.parent == directory)
+    found = [each for each in others if not each.name.startswith(parts)] + manifests
+    return [each for each in found if not str(each.relative_to(directory)).startswith(skipped)]
+
+
+def _inspect_backup(directory: Path, modules: Sequence[str]) -> Iterator[Finding]:
+    for shard in read_manifest(directory).shards:
+        try:
+            check_files(directory, [shard])
+        except OperatorError as error:
+            yield Finding(directory / shard.file, "unusable", str(error))
+        else:
+            yield _inspect_file(directory / shard.file, modules)
+
+
+def _inspect_file(path: Path, modules: Sequence[str]) -> Finding:
+    try:
+        if path.suffix == ".conf":
+            return _inspect_nodes_conf(path)
+        with open_node(modules) as node:
+            return (_inspect_aof if path.suffix in (".manifest", ".aof") else _inspect_rdb)(node, path)
+    except (ConfigFileError, LoadError, OSError) as error:
+        raise OperatorError(f"cannot inspect {path}: {error}") from error
+
+
+def _inspect_nodes_conf(path: Path) -> Finding:
+    try:
+        state = nodes_conf.load(path.read_bytes().decode(errors="replace"))
+    except CorruptedConfig as error:
+        remedy = "Start the node in an empty directory, then run `add-node`, and `del-node` for its old ID"
+        return Finding(path, "unusable", f"{path} is damaged: {str(error)!r}. {remedy}")
+    return Finding(path, f"node {state.my_id} of {len(state.records)}, epoch {state.current_epoch}")
+
+
+def _inspect_rdb(node: DataNode, path: Path) -> Finding:
+    load = FileLoad(path, node.keyspace, node.config, expired_before_ms=None)
+    try:
+        load.run()
+    except RdbFormatError as error:
+        if not isinstance(load.explain(error, ""), DamageError):
+            raise LoadError(str(error)) from None
+        repair = Repair("all of its keys, because one checksum covers them all", removed=[path])
+        return Finding(path, "unusable", f"{path} is damaged: {error}", repair)
+    node.journal.load_aux(load.aux)
+    return Finding(path, _summarize(node, load.aux))
+
+
+def _inspect_aof(node: DataNode, path: Path) -> Finding:
+    files = ReadOnlyAof(node, path)
+    load = files.create_load()
+    try:
+        for _ in load.steps():
+            pass
+    except DamageError as error:
+        summary = f"{_summarize(node, load.aux)} before the damage" if load.bytes_loaded else "unusable"
+        return Finding(path, summary, str(error), _plan_repair(files, Path(error.path), error.offset))
+    if not files.torn_bytes:
+        return Finding(path, _summarize(node, load.aux))
+    last = [*filter(files.size, files.manifest.files)][-1]
+    summary = f"{_summarize(node, load.aux)}, and a torn tail of {counted(files.torn_bytes, 'byte')} that a node trims"
+    return Finding(path, summary, "", _plan_repair(files, Path(files.path(last)), files.size(last) - files.torn_bytes))
+
+
+def _summarize(node: DataNode, aux: Mapping[bytes, bytes]) -> str:
+    offset = aux.get(b"repl-offset", b"")
+    _, *position = node.journal.epoch.position(int(offset) if offset.isdigit() and aux.get(b"repl-id") else 0)
+    return f"{counted(sum(map(len, node.keyspace.databases)), 'key')} at position {Position(*position)}"
+
+
+def _plan_repair(files: ReadOnlyAof, damaged: Path, offset: int) -> Repair | None:
+    if damaged == files.manifest_path:
+        recorded, _ = inventory.read(damaged)
+        return (
+            Repair("nothing that its inventory lists", contents={damaged: recorded.text()}) if recorded.files else None
+        )
+    paths = [Path(files.path(entry)) for entry in files.manifest.files]
+    if not damaged.exists() and inventory.read(files.manifest_path)[0].files not in ((), files.manifest.files):
+        return _plan_repair(files, Path(files.manifest_path), 0)  # The name may be what is damaged.
+    later = paths[paths.index(damaged) :]
+    lost_bytes = sum(each.stat().st_size for each in later if each.exists()) - offset
+    is_total = later == paths and not offset
+    loss = "all of its keys" if is_total else f"every write after offset {offset} of {damaged.name}"
+    sizes = dict.fromkeys(reversed(later), 0) | {damaged: offset}  # An interrupted repair must leave the damage.
+    return Repair(
+        f"{loss} ({counted(lost_bytes, 'byte')})", sizes, removed=[Path(inventory.locate(files.manifest_path))]
+    )
+
+
+def apply_repair(path: Path, repair: Repair) -> Path:
+    """Repair the file or AOF at `path`, and return the directory with the originals. Raises OperatorError."""
+    lock = FileLock("")
+    try:
+        if path.suffix == ".aof" and any(path.parent.glob("*.manifest")):
+            raise OperatorError(f"{path} is a part of an AOF. Name its directory instead.")
+        lock.acquire(path)
+        originals = Path(tempfile.mkdtemp(prefix="before-repair-", dir=path.parent))
+        for each in filter(Path.exists, [*repair.sizes, *repair.contents, *repair.removed]):
+            sync_path(Path(shutil.copy2(each, originals)))
+        sync_path(originals)
+        sync_path(path.parent)
+        for each, size in repair.sizes.items():
+            each.touch()
+            os.truncate(each, size)
+            sync_path(each)
+        for each, content in repair.contents.items():
+            write_atomically(each, [content])
+        for each in repair.removed:
+            each.unlink(missing_ok=True)
+        sync_path(path.parent)
+    except FileInUseError:
+        raise OperatorError(f"{path} is in use. Stop its node first.") from None
+    except OSError as error:
+        raise OperatorError(f"cannot repair {path}: {error}") from error
+    finally:
+        lock.release()
+    return originals

@@ -1,0 +1,71 @@
+"""`inspect` agrees with a node on what is damaged, and after `--repair` a node loads a prefix of the writes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from random import Random
+
+import pytest
+from pyredis_cluster.chaos.damage import DAMAGES
+
+from tests.cluster.cli.test_cli import create, fail, run, succeed
+from tests.node.persistence.aof.test_manager import DIRECTORY, INCREMENT, Start, rewrite, start, write
+
+__all__ = ["start"]
+
+pytestmark = pytest.mark.exhaustive
+
+VALUES = [b"%d" % number for number in range(6)]
+
+
+def read_files(directory: Path = DIRECTORY) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}
+
+
+@pytest.mark.parametrize("kind", DAMAGES)
+@pytest.mark.parametrize("pattern", ["*.base.*", "*.incr.aof", "*.manifest"])
+def test_repair_keeps_the_original_and_leaves_a_prefix(start: Start, pattern: str, kind: str) -> None:
+    node = start()
+    for value in VALUES:
+        write(node, "RPUSH", "list", value)
+        if value == VALUES[1]:
+            rewrite(node)
+    node.server.append_only.close()
+    [path] = DIRECTORY.glob(pattern)
+    path.write_bytes(DAMAGES[kind](path.read_bytes(), Random(0)))
+    before = read_files()
+    result = run("inspect", ".", "--repair", answer="n\n")
+    assert "would lose" in result.output and read_files() == before
+    succeed("inspect", ".", "--repair")
+    assert read_files(*DIRECTORY.glob("before-repair-*"))[path.name] == before[path.name]
+    found = start().ask("LRANGE", "list", 0, -1)
+    assert found == VALUES[: len(found)]
+    assert len(found) >= {"*.base.*": 0, "*.incr.aof": 2, "*.manifest": 6}[pattern]
+
+
+def test_first_damage_is_located(start: Start) -> None:
+    write(node := start(), "SET", "a", 1)
+    offset = INCREMENT.stat().st_size
+    write(node, "SET", "balance", 1000000)
+    INCREMENT.write_bytes(INCREMENT.read_bytes().replace(b"\n1000000", b"\n9000000"))
+    for path in (".", DIRECTORY, INCREMENT):
+        output = fail("inspect", path)
+        assert "1 key at position" in output and f"damaged at offset {offset}" in output
+
+
+@pytest.mark.system
+def test_files_of_a_running_cluster_and_its_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    create("--nodes", 1, "--replicas", 0, "--set", "appendonly=yes", "--set", "appendfsync=always")
+    try:
+        succeed("call", "SET", "a", 1)
+        succeed("backup", "saved")
+        [directory] = (path.parent for path in Path().glob("**/nodes.conf"))
+        for path in (directory, Path("saved")):
+            assert "1 key at position 1:" in succeed("inspect", path)
+            [snapshot] = path.glob("*.rdb")
+            snapshot.write_bytes(snapshot.read_bytes()[:-1])
+            assert f"{snapshot} is damaged" in fail("inspect", path)
+        assert "Stop its node first" in fail("inspect", directory, "--repair", "--yes")
+    finally:
+        succeed("destroy", "--yes")
