@@ -47,6 +47,7 @@ from .shutdown import Shutdown, ShutdownOptions
 from .startup import Loader
 
 IDLE_CRON_SLOWDOWN = 5
+IDLE_AFTER_MS = 2000
 IDLE_COMMANDS_PER_SECOND = 10
 
 
@@ -215,6 +216,7 @@ class DataNode(Server):
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
         self.cron.append(self.blocking.check_conditions)
         self.cron += [self.gateway.cron, peers.cron, bus.shard_links.cron, bus.metadata_sharing.on_time_slice]
+        self._idle_from_ms = self.clock.monotonic_ms + IDLE_AFTER_MS
         self.cron.append(self._pace_cron)
         self.at_exit += [bus.shard_links.close, bus.close]
 
@@ -397,10 +399,13 @@ class DataNode(Server):
         return self.shutdown.request(options)
 
     def _pace_cron(self) -> None:
-        """Let an idle member of a large cluster wake up less often, because it may share its CPU with the others."""
+        """Let an idle member of a cluster wake up less often, because it may share its CPU with the others."""
+        replication, core, rate = self.replication, self.cluster.core, self.sampler.commands_rate.per_second()
+        is_settled = core.health.ok and not core.failed and replication.link_up == self.state.is_replica
+        if not is_settled or rate > 2 * (1 + len(replication.primary.links)):  # Each link has its ACKs and PINGs.
+            self._idle_from_ms = self.clock.monotonic_ms + IDLE_AFTER_MS
         is_idle = (
-            self.cluster.core.view.is_large()
-            and self.sampler.commands_rate.per_second() < IDLE_COMMANDS_PER_SECOND
+            (rate < IDLE_COMMANDS_PER_SECOND if core.view.is_large() else self.clock.monotonic_ms > self._idle_from_ms)
             and self.append_only.synced_offset in (-1, self.journal.offset)
             and not self.config.watchdog_period
             and not any(database.expires or database.subexpires for database in self.keyspace.databases)
