@@ -36,6 +36,7 @@ from ..resharding.migrate_slots import list_jobs, start_job
 from ..resharding.reshard import Progress, Resharder, plan_goals
 from .arena import HEAL_TIMEOUT_S, SLOW_CALL_TIMEOUT_MS, Injection, Shard
 from .clients import Request
+from .damage import DAMAGES
 from .firewall import Action
 from .history import Operation, Outcome
 from .workloads import LargeKey, find_tags, read_register, tag_slot, write_register
@@ -286,6 +287,22 @@ def _empty_disk(run: Injection) -> Steps:
     member = run.rng.choice(run.shards[0].members)
     run.kill(member)
     _erase_data(run.directory(member))
+    yield
+    run.start(member)
+
+
+@_fault("damaged-file", Impact.LOSSY, nodes_down=1, failovers=1, hold_s=(0.0, 0.3), verify_only=True)
+def _damaged_file(run: Injection) -> Steps:
+    """Kill a node and restart it with a flipped bit, garbage or zeros in a data file, or with that file cut short."""
+    member, kind = run.rng.choice(run.shards[0].members), run.rng.choice([*DAMAGES])
+    run.kill(member)
+    paths = [
+        path for pattern in ("dump.rdb", "appendonlydir/appendonly*") for path in run.directory(member).glob(pattern)
+    ]
+    if paths := sorted(path for path in paths if path.stat().st_size):
+        path = run.rng.choice(paths)
+        run.detail += f", {kind} in {path.name}"
+        path.write_bytes(DAMAGES[kind](path.read_bytes(), run.rng))
     yield
     run.start(member)
 
