@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import BinaryIO, Final
 from zlib import crc32
+
+from ...native.binding import overridden_in_c
 
 MARK: Final = b"#CRC:"
 READ_BYTES: Final = 1 << 18
@@ -74,9 +76,9 @@ class BlockReader:
         start = self._buffer_next(_HEADER_MAX_BYTES)
         if header := _HEADER.match(self._buffer, start):
             start = self._buffer_next(len(header[0]) + int(header[1], 16))
-        contents, stop = _join_blocks(self._buffer, start, self._buffer_offset)
+        contents, stop = _read_blocks(self._buffer, start, self._buffer_offset, crc32)
         self.offset, self._has_blocks = self.offset + stop - start, True
-        return contents
+        return b"".join(contents)
 
     def is_torn(self, offset: int) -> bool:
         """Return whether the invalid bytes at `offset` are a write that a crash has interrupted, rather than damage.
@@ -105,14 +107,17 @@ class BlockReader:
                 yield start + header.start() - int(header[2], 16)
 
 
-def _join_blocks(buffer: bytes, start: int, buffer_offset: int) -> tuple[bytes, int]:
+@overridden_in_c("read_aof_blocks")
+def _read_blocks(
+    buffer: bytes, start: int, buffer_offset: int, checksum: Callable[[bytes, int], int]
+) -> tuple[list[bytes], int]:
     """Return the contents of the valid blocks at `buffer[start:]`, and the index after them."""
     contents = []
     while header := _HEADER.match(buffer, start):
         stop = header.end() + int(header[1], 16)
         content = buffer[header.end() : stop]
-        if stop > len(buffer) or crc32(content, buffer_offset + start + int(header[2], 16)) != int(header[3], 16):
+        if stop > len(buffer) or checksum(content, buffer_offset + start + int(header[2], 16)) != int(header[3], 16):
             break
         contents.append(content)
         start = stop
-    return b"".join(contents), start
+    return contents, start

@@ -84,3 +84,17 @@ def test_aof_keeps_its_offset_while_no_replica_is_connected(processes: Simulated
         primary.start()
         wait_until(lambda: "with less data" in primary.log() or in_sync(primary, replica), "the replica reconnects")
     assert (replica.call("GET", "latest"), full_syncs) == (b"1", "0")
+
+
+@in_virtual_time
+def test_replica_keeps_serving_while_it_sets_aside_what_its_primary_has_lost(processes: SimulatedProcesses) -> None:
+    primary = processes.node(**OPTIONS)
+    replica = processes.node(replicaof=f"{primary.host} {primary.port}", **OPTIONS)
+    primary.call("SET", "precious", 1)
+    wait_until(lambda: in_sync(primary, replica), "the write is replicated")
+    primary.kill()
+    primary.start()
+    wait_until(lambda: not replica.call("DBSIZE"), "the replica follows")
+    assert replica.info("stats")["total_forks"] == "1"
+    [saved] = replica.read_files(replica.info("replication")["set_aside_files"].rpartition("/")[2]).values()
+    assert b"precious" in saved

@@ -98,7 +98,55 @@ static PyObject *parse_arguments(PyObject *module, PyObject *const *args, Py_ssi
     return native_pair(read_items(window, found), PyLong_FromSsize_t(int_of(args[1]) + window.size));
 }
 
+/* Read up to 12 hexadecimal digits and the byte `after`. Return -1 if something else is there. */
+static long long read_hex(const char **at, const char *end, char after) {
+    long long number = 0;
+    for (int digits = 0; *at < end && digits <= 12; digits++) {
+        char c = *(*at)++;
+        if ((c < '0' || c > '9') && (c < 'a' || c > 'f')) {
+            return c == after && digits > 0 ? number : -1;
+        }
+        number = number * 16 + (c <= '9' ? c - '0' : c - 'a' + 10);
+    }
+    return -1;
+}
+
+/* See persistence/aof/blocks.py. Without pipelining, an AOF has one block for each command. */
+static PyObject *read_aof_blocks(PyObject *module, PyObject *args) {
+    PyObject *buffer, *crc32;
+    Py_ssize_t start, offset;
+    if (!PyArg_ParseTuple(args, "SnnO", &buffer, &start, &offset, &crc32)) {
+        return NULL;
+    }
+    const char *data = PyBytes_AS_STRING(buffer), *end = data + PyBytes_GET_SIZE(buffer);
+    PyObject *contents = PyList_New(0);
+    while (contents != NULL && start >= 0 && end - data - start > 5 && memcmp(data + start, "#CRC:", 5) == 0) {
+        const char *at = data + start + 5;
+        long long size = read_hex(&at, end, ':'), again = read_hex(&at, end, ':'), unsynced = read_hex(&at, end, ':');
+        long long expected = read_hex(&at, end, '\r');
+        if (size < 0 || size != again || unsynced < 0 || expected < 0 || size >= end - at || *at++ != '\n') {
+            break;
+        }
+        PyObject *input[] = {PyBytes_FromStringAndSize(at, size), PyLong_FromSize_t((size_t)offset + start + unsynced)};
+        PyObject *crc = input[0] && input[1] ? PyObject_Vectorcall(crc32, input, 2, NULL) : NULL;
+        bool is_valid = crc != NULL && PyLong_AsLongLong(crc) == expected && PyList_Append(contents, input[0]) == 0;
+        Py_XDECREF(input[0]);
+        Py_XDECREF(input[1]);
+        Py_XDECREF(crc);
+        if (!is_valid) {
+            break;
+        }
+        start = at + size - data;
+    }
+    if (PyErr_Occurred()) {
+        Py_XDECREF(contents);
+        return NULL;
+    }
+    return native_pair(contents, PyLong_FromSsize_t(start));
+}
+
 PyMethodDef native_request_functions[] = {
+    {"read_aof_blocks", read_aof_blocks, METH_VARARGS},
     {"parse_arguments", (PyCFunction)parse_arguments, METH_FASTCALL},
     {"parse_commands", (PyCFunction)parse_commands, METH_FASTCALL},
     {NULL},
