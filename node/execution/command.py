@@ -457,6 +457,8 @@ class CommandTable:
         self._by_original_name: dict[bytes, Command] = {}
         self.renamed: set[Command] = set()
         self.custom_modules: set[str] = set()
+        self.encoded: dict[int, bytes] = {}
+        """The cached reply of COMMAND by RESP version, which cluster clients request whenever they start."""
         self.add(definitions)
 
     def bind(self, server: object, module: str = "") -> None:
@@ -490,6 +492,7 @@ class CommandTable:
                     self._add(added, parent)
                 found.parent = parent
                 self._add(parent.subcommands, found)
+        self.encoded.clear()
         self.by_name.update(added)
         self._by_original_name.update(added)
         for name in sorted(filter(bytes.islower, added)):
@@ -506,6 +509,7 @@ class CommandTable:
 
     def remove(self, module: str) -> None:
         """Remove the commands of a module."""
+        self.encoded.clear()
         for table in (self.by_name, self._by_original_name, self.original):
             for name in [name for name, each in table.items() if each.module == module]:
                 del table[name]
@@ -566,6 +570,7 @@ class CommandTable:
                     if each.may_write:
                         each.function = _under_original_name(each.function, found.name.upper().encode())
         self.renamed.add(found)
+        self.encoded.clear()
 
     def resolve(self, args: list[bytes], *, for_replay: bool = False) -> Command:
         """Return the command or subcommand that `args` names. With `for_replay`, look it up as `find_for_replay` does.

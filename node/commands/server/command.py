@@ -36,7 +36,10 @@ def command_(client: Client, args: list[bytes]) -> bytes:
     Returns the details of all commands.
     Complexity: O(N) where N is the number of commands
     """
-    return array([info_entry(client.resp, each) for each in _all_commands(client)])
+    table, resp = client.context.table, client.resp
+    if resp.version not in table.encoded:
+        table.encoded[resp.version] = array([info_entry(resp, each) for each in table])
+    return table.encoded[resp.version]
 
 
 @command("command|count", arity=2, flags=FLAGS, since="2.8.13", group=GROUP, categories=CATEGORY)
