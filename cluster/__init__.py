@@ -72,6 +72,7 @@ _LAZY_EXPORTS = {
 }
 
 
+# There is no `__dir__`, because freezegun reads every attribute that it lists.
 def __getattr__(name: str) -> Any:
     if name == "__version__":
         return import_module(".node.version", __name__).VERSION
@@ -80,7 +81,3 @@ def __getattr__(name: str) -> Any:
             value = globals()[name] = getattr(import_module(module, __name__), name)
             return value
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})

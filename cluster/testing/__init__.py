@@ -41,11 +41,8 @@ _MODULES = dict.fromkeys(__all__, "..errors") | {
 }
 
 
+# There is no `__dir__`, because freezegun reads every attribute that it lists.
 def __getattr__(name: str) -> Any:
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module(_MODULES[name], __name__), name)
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})

@@ -17,7 +17,6 @@ from pyredis_cluster.client.transport.options import ClientOptions, ClientSettin
 @pytest.mark.parametrize("name", pyredis_cluster.__all__)
 def test_every_public_name_can_be_imported(name: str) -> None:
     assert getattr(pyredis_cluster, name) is not None
-    assert name in dir(pyredis_cluster)
 
 
 def test_version_matches_the_installed_distribution() -> None:
