@@ -60,6 +60,7 @@ class CommandFactory:
         targets = options.pop("target_nodes", None)
         error_result = options.pop(EMPTY_RESPONSE, RAISE)
         undecoded = options.pop(NEVER_DECODE, None) is not None
+        convert = options.pop("response_callback", convert)
         if options and convert is not None:
             convert = partial(convert, **options)
         convert = partial(_from_bytes, convert) if undecoded else self._codec.decode_before(convert)

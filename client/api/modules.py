@@ -40,8 +40,24 @@ class ModuleNamespaces(AbstractRedisCluster, ABC):
 
         return _add_pipeline(self, super().ts(), TimeSeriesCommands)  # type: ignore[misc]
 
+    def ft(self, index_name: str = "idx") -> Any:
+        """Return redis-py's search commands. Their `pipeline` method takes the arguments of the client's."""
+        from .search import SearchCommands, find_callbacks
 
-def _add_pipeline(client: Any, namespace: Any, commands: type, **attributes: object) -> Any:
+        namespace, pool = super().ft(index_name), self.nodes_manager  # type: ignore[misc]
+        return _add_pipeline(
+            self,
+            namespace,
+            SearchCommands,
+            index_name=index_name,
+            connection_pool=pool,
+            client=self,
+            search_callbacks=find_callbacks(pool),
+            sugadd=namespace.sugadd,  # As in redis-py, it runs at once.
+        )
+
+
+def _add_pipeline(client: Any, namespace: Any, commands: type, /, **attributes: object) -> Any:
     def pipeline(transaction: bool | None = None, shard_hint: object = None) -> Any:
         queue = client.pipeline(transaction)
         queue.__class__ = _with_commands(queue.__class__, commands)

@@ -12,6 +12,9 @@ import redis
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.testing import LocalCluster, LocalNode
 from redis.cache import CacheConfig
+from redis.commands.search.aggregation import AggregateRequest
+from redis.commands.search.field import TextField
+from redis.commands.search.suggestion import Suggestion
 
 from tests.support.clients import CLIENTS, Driver
 
@@ -90,3 +93,27 @@ def test_only_single_key_reads_of_a_module_are_cached(servers: tuple[LocalCluste
             assert [client.json().get("cached") for _ in range(2)] == [value] * 2
             assert client.json().mget(["absent", "cached"], ".") == [None, value]
         assert client.get_cache().hits > 0
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("kind", CLIENTS)
+async def test_search_pipelines_and_suggestions_match_redis_py(
+    servers: tuple[LocalCluster, LocalNode], asyncio_loop: asyncio.AbstractEventLoop, kind: str, protocol: int
+) -> None:
+    cluster, node = servers
+    driver = Driver(kind, SimpleNamespace(addresses=[(node.host, cluster.nodes[0].port)]), asyncio_loop)
+
+    async def run(server: LocalCluster | LocalNode, client: Any) -> list[Any]:
+        server.reset()
+        index = client.ft("books")
+        await driver.call(index.create_index, [TextField("title")])
+        await driver.call(client.hset, "book", "title", "dune")
+        added = await driver.call(index.sugadd, "titles", Suggestion("dune"), Suggestion("emma"))
+        pipe = index.pipeline(transaction=False)
+        await driver.call(pipe.search, "dune")
+        pipe.aggregate(AggregateRequest("*").load("@title")).sugget("titles", "du").hlen("book")
+        return [added, await driver.call(pipe.execute)]
+
+    with redis.Redis.from_url(node.url, protocol=protocol) as reference:
+        assert await run(cluster, driver.client(protocol=protocol).wrapped) == await run(node, reference)
+    await driver.close()
