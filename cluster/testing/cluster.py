@@ -18,6 +18,7 @@ from ..resharding.migrate_keys import finish_slot, migrate, open_slot
 from ..resharding.slot_keys import each_database, slot_in, unsharded_databases
 from .group import Lifecycle, Modules, NodeGroup, Settings, Users
 from .node import Node, partition
+from .supervisor import supervised
 
 GATEWAY_DATABASE = 1
 """The first unsharded database, which `gateway_url` selects."""
@@ -48,6 +49,8 @@ class LocalCluster(Lifecycle):
         modules: Python modules to load, each as a file, an import path or an imported module.
     """
 
+    _COPIED = ("_group", "nodes")
+
     def __init__(
         self,
         shards: int = 3,
@@ -67,6 +70,7 @@ class LocalCluster(Lifecycle):
         )
         self.nodes: Sequence[Node] = tuple(Node(self._group, index) for index in range(self._group.size))
         """All nodes. The initial primaries come first, in slot order."""
+        self._group.handles.append(self)
 
     def __repr__(self) -> str:
         return f"<LocalCluster {' '.join(str(node.port) for node in self.nodes)}>"
@@ -76,6 +80,7 @@ class LocalCluster(Lifecycle):
         """The URL of a responsive node, for cluster clients. It includes the password and the TLS files, if any."""
         return self.url_for("default")
 
+    @supervised
     def url_for(self, user: str) -> str:
         """Return `url` with the name and password of one of the `users`.
 
@@ -94,6 +99,7 @@ class LocalCluster(Lifecycle):
         """
         return self.gateway_url_for("default")
 
+    @supervised
     def gateway_url_for(self, user: str) -> str:
         """Return `gateway_url` with the name and password of one of the `users`.
 
@@ -103,6 +109,7 @@ class LocalCluster(Lifecycle):
         self._group.url_database = GATEWAY_DATABASE
         return self._group.url(self._group.ensure_gateway(), user, GATEWAY_DATABASE)
 
+    @supervised
     def primary_for(self, key: str | bytes, database: int | None = None) -> Node:
         """Return the primary that currently owns a key's slot.
 
@@ -135,12 +142,14 @@ class LocalCluster(Lifecycle):
             database = _find_database(members, key, self._group.url_database)
         return database, slot_in(database, to_bytes(key), unsharded_databases(members[0].connection))
 
+    @supervised
     def replicas_of(self, primary: Node) -> list[Node]:
         """Return the responsive replicas of a primary."""
         with self._topology() as topology:
             node_id = topology.find_id(str(primary.port))
             return [self._node_at(replica.address) for replica in topology.replicas_of(node_id)]
 
+    @supervised
     def failover(self, key: str | bytes, database: int | None = None) -> Node:
         """Fail over the shard that owns a key, without losing any write.
 
@@ -168,7 +177,6 @@ class LocalCluster(Lifecycle):
         Args:
             *sides: One collection of nodes per group. All other nodes form one more group.
         """
-        self._group.is_tainted = True
         partition(self.nodes, sides)
 
     def heal(self) -> None:
@@ -206,6 +214,18 @@ class LocalCluster(Lifecycle):
         Raises:
             OperatorError: If `to` already owns the slot, or the slot is already being moved to another node.
         """
+        slot = self._begin_move(key, to, database)
+        try:
+            yield
+        except Exception:
+            with suppress(OperatorError):  # The block's own error is the one to report.
+                self._finish_move(slot)
+            raise
+        self._finish_move(slot)
+
+    @supervised
+    def _begin_move(self, key: str | bytes, to: Node, database: int | None) -> int:
+        """Open a key's slot on both primaries, migrate that key, and return the slot."""
         self._group.is_tainted = True
         owner = self.primary_for(key, database)
         if owner is to:
@@ -218,14 +238,9 @@ class LocalCluster(Lifecycle):
             open_slot(slot, source, target)
             source.connection.call("SELECT", database)
             migrate(slot, [to_bytes(key)], database, source, target, replace=False)
-        try:
-            yield
-        except Exception:
-            with suppress(OperatorError):  # The block's own error is the one to report.
-                self._finish_move(slot)
-            raise
-        self._finish_move(slot)
+        return slot
 
+    @supervised
     def _finish_move(self, slot: int) -> None:
         """Finish the migration of an open slot between the current primaries of its two shards."""
         self.wait_until_ok()
@@ -237,6 +252,7 @@ class LocalCluster(Lifecycle):
             others = [primary for primary in topology.primaries if primary not in (source, target)]
             finish_slot(slot, source, target, others, False, lambda count: None)
 
+    @supervised
     def describe(self) -> str:
         """Return the cluster's status, last commands and last log lines, as shown for a failed test."""
         from .report import cluster_state, describe  # slow to import, and needed only after a failure
@@ -263,6 +279,7 @@ class LocalCluster(Lifecycle):
     def _node_at(self, address: Address | None) -> Node:
         return next(node for node in self.nodes if address is not None and node.port == address.port)
 
+    @supervised
     def wait_until_ok(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Wait until the responsive nodes serve every slot, agree on the slot map and are in sync.
 

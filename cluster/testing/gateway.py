@@ -26,7 +26,7 @@ class Gateway:
         self.address = address
         self._access = access
         workspace = get_workspace()
-        directory = workspace.new_directory()
+        directory = workspace.new_path()
         directory.mkdir()
         self._log_path = directory / LOG_NAME
         listening = [("port", "0"), ("bind", address.host), ("gateway-port", str(address.port))]

@@ -6,15 +6,17 @@ Addresses stay the same until `stop`, even when nodes are replaced, because the 
 from __future__ import annotations
 
 import importlib.util
+import itertools
 import os
 import secrets
 import shutil
 import sys
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import Any, Self
@@ -23,6 +25,7 @@ from urllib.parse import quote, urlencode
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import Argument
 from pyredis_cluster.node.config.kinds import quote_argument
+from pyredis_cluster.node.host.controlled_clock import ClockFile, ClockSetting
 
 from ..admin.connections import Access, AdminConnection, TlsFiles, command_text
 from ..admin.plan import Address, plan_layout
@@ -42,6 +45,7 @@ from ..local.launcher import (
 from ..local.ports import PortClaims
 from ..resharding.slot_keys import each_database
 from .gateway import Gateway
+from .supervisor import Handle, Supervisor, get_supervisor, supervised
 from .workspace import get_workspace
 
 HOST = "127.0.0.1"
@@ -55,6 +59,8 @@ SETTINGS: Settings = {"enable-debug-command": "yes", "save": "''", "shutdown-on-
 RECORDED_MAX = 10_000
 """The number of recent commands that each node keeps for `commands_seen`."""
 _PASSWORD_BYTES = 16
+_YEAR_10000_US = 253_402_300_800_000_000
+_group_ids = itertools.count()
 
 _IRREVERSIBLE_COMMANDS = frozenset(
     name.encode()
@@ -87,7 +93,8 @@ def _locate_module(source: str | os.PathLike[str] | ModuleType) -> str | os.Path
 class NodeGroup:
     """A group of nodes on free ports, or on consecutive ports from `port`.
 
-    The nodes are standalone if `replicas` is None, or if there are `sentinels`, which come last.
+    The nodes are standalone if `replicas` is None, or if there are `sentinels`, which come last. Only the
+    supervisor's copy of a group is ever started.
     """
 
     def __init__(
@@ -135,6 +142,17 @@ class NodeGroup:
         """The count of each `fail_next`, by node index and lower-case command name."""
         self.url_database = 0
         """The database of the last URL that was requested since the start or the last reset."""
+        self._clock: ClockFile | None = None
+        self.id = next(_group_ids)
+        self.handles: list[Handle] = []
+        self.supervisor: Supervisor | None = None
+        """In the test process, the supervisor that runs the nodes while they are started."""
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "lock": None, "supervisor": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, lock=threading.RLock())
 
     @property
     def local(self) -> LaunchedCluster:
@@ -144,8 +162,23 @@ class NodeGroup:
         return self._started
 
     @property
-    def is_started(self) -> bool:
-        return self._started is not None
+    def clock(self) -> ClockFile:
+        """The setting of the nodes' data clock. Raises OperatorError before `start`."""
+        if self._clock is None:
+            raise _NOT_STARTED
+        return self._clock
+
+    def set_clock(self, setting: ClockSetting) -> None:
+        """Change the data clock, and let the servers act on that. Raise ValueError if the time is out of range."""
+        if not 0 <= (shown_us := setting.to_data_us(time.time_ns() // 1000)) < _YEAR_10000_US:
+            raise ValueError(f"the time must be in the years 1970 to 9999, not {shown_us / 1e6} Unix seconds")
+        with self.lock:
+            if setting == self.clock.read():
+                return
+            self.clock.write(setting)
+            for index in filter(self.responsive, range(self.size - self._sentinels)):
+                with suppress(OperatorError):  # The node has the new time regardless, and its cron catches up.
+                    self.connection(index).call("DEBUG", "CLOCK-MOVED")
 
     @property
     def access(self) -> Access:
@@ -191,31 +224,26 @@ class NodeGroup:
                 self._gateway.catch_up()
 
     def start(self) -> None:
-        """Start the nodes and wait until they serve. A failure leaves nothing running."""
-        if self._ports:
-            raise OperatorError("already started")
+        """Start the nodes and wait until they serve. After a failure, call `stop`."""
         if self._first_port is None:
             self._ports = self._claims.choose(self.size)
         else:
             ports = range(self._first_port, self._first_port + self.size)
             self._claims.claim(ports)
             self._ports = ports
-        try:
-            if self._tls:
-                self._certificates = get_workspace().new_directory()
-                make_certificates(self._certificates, HOST)
-            self._launch()
-        except BaseException:
-            self.stop()
-            raise
+        if self._tls:
+            self._certificates = get_workspace().new_path()
+            make_certificates(self._certificates, HOST)
+        self._launch()
 
     def _launch(self) -> None:
         workspace = get_workspace()
+        self._clock = ClockFile.create(workspace.new_path())
         local = prepare(
-            workspace.new_directory(),
+            workspace.new_path(),
             self._ports,
             HOST,
-            self._settings,
+            [*self._settings, ("debug-clock-file", quote_argument(str(self._clock.path)))],
             NodeCommand(),
             standalone=self._is_standalone,
             sentinels=self._sentinels,
@@ -246,7 +274,9 @@ class NodeGroup:
             connection.close()
         if self._started is not None:
             self._started.destroy()
-        self._started = None
+        if self._clock is not None:
+            self._clock.path.unlink(missing_ok=True)
+        self._started = self._clock = None
 
     def stop(self) -> None:
         """Kill the nodes and delete their files. Idempotent."""
@@ -268,6 +298,7 @@ class NodeGroup:
             self.injected_failures.clear()
             self.url_database = 0
             if self._started is not None and self._try_empty():
+                self.set_clock(ClockSetting())
                 return
             self._discard()
             try:
@@ -312,13 +343,13 @@ class NodeGroup:
 
     def _try_empty(self) -> bool:
         """Empty the nodes, and return whether that restored their initial state."""
-        if self.is_tainted or not all(map(self.responsive, range(self.size))):
+        if self.is_tainted:
             return False
         try:
             for connection in self.connections:
                 connection.begin([("DEBUG", "EMPTY"), ("PING",) if self._is_standalone else ("CLUSTER", "INFO")])
             replies = [connection.finish() for connection in self.connections]
-        except OperatorError:
+        except OperatorError:  # A node has died or is frozen.
             return False
         return all(_is_clean(*each) for each in replies)
 
@@ -329,19 +360,18 @@ def _is_clean(commands_run: object, state: object) -> bool:
     return is_healthy and isinstance(commands_run, list) and _IRREVERSIBLE_COMMANDS.isdisjoint(commands_run)
 
 
-class Lifecycle(ABC):
+class Lifecycle(Handle, ABC):
     """The lifecycle methods of `LocalCluster`, `LocalSentinel` and `LocalNode`.
 
     Use `start` and `stop`, a `with` block, or `async with` under asyncio or Trio.
     """
-
-    _group: NodeGroup
 
     @abstractmethod
     def describe(self) -> str:
         """Return the status, last commands and last log lines, as shown for a failed test."""
 
     @property
+    @supervised
     def commands_seen(self) -> list[list[str]]:
         """The commands that clients have sent since the last start or reset, such as `[["SET", "cart:7", "x"]]`.
 
@@ -354,9 +384,10 @@ class Lifecycle(ABC):
     @property
     def is_started(self) -> bool:
         """Whether the nodes have been started, and `stop` has not been called since."""
-        return self._group.is_started
+        return self._group.supervisor is not None
 
     @property
+    @supervised
     def tls_files(self) -> TlsFiles | None:
         """The paths `cacert`, `cert` and `key` for clients that do not take a URL, or None without TLS."""
         return self._group.access.tls
@@ -368,30 +399,78 @@ class Lifecycle(ABC):
             LaunchError: If a port is in use or a node exits. The message includes the end of the node's log.
             ClusterUnready: If the cluster is not ready within 60 seconds.
         """
-        self._group.start()
+        if self._group.supervisor is not None:
+            raise OperatorError("already started")
+        self._group.supervisor = get_supervisor()
+        try:
+            self._group.supervisor.start(self._group)
+        except BaseException:
+            self.stop()
+            raise
         return self
 
     def stop(self) -> None:
-        """Kill the nodes and delete their data. Calling it again does nothing."""
-        self._group.stop()
+        """Kill the nodes and delete their data. Calling it again, or in a forked child, does nothing."""
+        supervisor = self._group.supervisor
+        if supervisor is not None and not supervisor.is_inherited:
+            self._group.supervisor = None
+            supervisor.stop(self._group)
 
+    @supervised
     def reset(self) -> None:
-        """Restore the initial state: no data, functions or faults, and every node running. Addresses stay the same.
+        """Restore the initial state: no data, functions or faults, the real time, and every node running.
 
         This takes a few milliseconds if only data has to be removed. After `kill`, `freeze` and other faults that
         cannot be undone, or commands such as CONFIG SET, the nodes are replaced, which takes as long as `start`.
+        Addresses stay the same.
         """
         self._group.reset()
 
     def elapse(self, seconds: float | timedelta) -> None:
-        """Shorten every TTL as if time had passed. The nodes' clocks do not change.
+        """Advance the data clock of all nodes. If it was stopped, it stays stopped.
+
+        TTLs, TIME, stream IDs, time series and the idle times of keys and consumers follow that clock. Timeouts and
+        failure detection keep real time.
 
         Args:
-            seconds: The time to subtract from each TTL.
-        """
-        elapsed = seconds if isinstance(seconds, timedelta) else timedelta(seconds=seconds)
-        self._group.call_all("DEBUG", "ELAPSE", round(elapsed / timedelta(milliseconds=1)))
+            seconds: The time that passes.
 
+        Raises:
+            ValueError: If it is negative. Use `set_time` to go back.
+        """
+        elapsed_s = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
+        if elapsed_s < 0:
+            raise ValueError(f"cannot elapse {elapsed_s} seconds: use `set_time` to go back")
+        self._advance_clock(round(elapsed_s * 1_000_000))
+
+    @supervised
+    def _advance_clock(self, elapsed_us: int) -> None:
+        with self._group.lock:
+            value_us, is_stopped = self._group.clock.read()
+            self._group.set_clock(ClockSetting(value_us + elapsed_us, is_stopped))
+
+    def set_time(self, when: datetime | float, tick: bool = False) -> None:
+        """Set the data clock of all nodes, forwards or backwards, and stop it until `reset`. See `elapse`.
+
+        Args:
+            when: A datetime, which is in local time if it has no time zone, or Unix seconds.
+            tick: Whether the clock runs on from there instead.
+
+        Raises:
+            ValueError: If the time is not in the years 1970 to 9999.
+        """
+        unix_s = when if isinstance(when, int | float) else when.timestamp()
+        self._set_time(round(unix_s * 1_000_000), tick)
+
+    @supervised
+    def _set_time(self, unix_us: int, tick: bool) -> None:
+        self._set_clock(ClockSetting(unix_us - time.time_ns() // 1000 if tick else unix_us, is_stopped=not tick))
+
+    @supervised
+    def _set_clock(self, setting: ClockSetting) -> None:
+        self._group.set_clock(setting)
+
+    @supervised
     def expire_now(self, *keys: str | bytes, database: int | None = None) -> int:
         """Expire keys immediately, whether or not they have a TTL.
 
@@ -411,6 +490,7 @@ class Lifecycle(ABC):
                             expired += connection.call("DEBUG", "EXPIRE", *keys)
         return expired
 
+    @supervised
     def assert_failures_used(self) -> None:
         """Check that each `fail_next` has failed at least one call, and withdraw those that have not.
 
@@ -443,7 +523,7 @@ class Lifecycle(ABC):
         self.stop()
 
     async def __aenter__(self) -> Self:
-        await _in_thread(self._group.start)
+        await _in_thread(self.start)
         return self
 
     async def __aexit__(
@@ -455,7 +535,7 @@ class Lifecycle(ABC):
         await _in_thread(self.stop)
 
 
-async def _in_thread(function: Callable[[], None]) -> None:
+async def _in_thread(function: Callable[[], object]) -> None:
     """Run a function in a worker thread, under asyncio or Trio."""
     if "trio" in sys.modules:
         import sniffio

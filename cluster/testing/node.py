@@ -12,12 +12,13 @@ from ..errors import NodeUnreachable, OperatorError
 from ..local import processes
 from ..local.launcher import LaunchedNode
 from .group import HOST, RECORDED_MAX, Lifecycle, Modules, NodeGroup, Settings, Users
+from .supervisor import Handle, supervised
 
 CALL_TIMEOUT_MS = 30_000.0
 """A command may wait for other shards or for an index, for up to `fan-out-timeout-ms`."""
 
 
-class Node:
+class Node(Handle):
     """One node process, such as an element of `LocalCluster.nodes`.
 
     Methods return once their effect is in place, and raise `OperatorError` if they fail.
@@ -26,12 +27,15 @@ class Node:
         host: The host for clients, which is always 127.0.0.1.
     """
 
+    _COPIED = ("_group", "_index")
+
     def __init__(self, group: NodeGroup, place: int) -> None:
         self._group = group
         self._index = place
+        group.handles.append(self)
 
     def __repr__(self) -> str:
-        place = f" {self.host}:{self.port}" if self._group.connections else ""
+        place = f" {self.host}:{self.port}" if self._group.supervisor else ""
         return f"<{type(self).__name__}{place}>"
 
     @property
@@ -47,6 +51,7 @@ class Node:
     host = HOST
 
     @property
+    @supervised
     def port(self) -> int:
         """The client port. It stays the same across restarts and resets."""
         return self._node.port
@@ -56,6 +61,7 @@ class Node:
         """The node's URL, including the password and the TLS files if it needs them."""
         return self.url_for("default")
 
+    @supervised
     def url_for(self, user: str) -> str:
         """Return `url` with the name and password of one of the `users`.
 
@@ -65,30 +71,36 @@ class Node:
         return self._group.url(self.port, user)
 
     @property
+    @supervised
     def pid(self) -> int:
         """The process ID, which changes on each restart."""
         return self._process.pid
 
     @property
+    @supervised
     def alive(self) -> bool:
         """Whether the process exists, frozen or not."""
         return self._node.alive
 
     @property
+    @supervised
     def responsive(self) -> bool:
         """Whether the process exists and is not frozen."""
         return self._group.responsive(self._index)
 
     @property
+    @supervised
     def log(self) -> str:
         """The contents of the node's log."""
         return self._group.local.log_path(self.port).read_text(errors="replace")
 
     @property
+    @supervised
     def commands_seen(self) -> list[list[str]]:
         """The commands that clients have sent to this node. See `LocalCluster.commands_seen`."""
         return self._group.recorded([self._index])
 
+    @supervised
     def call(self, *args: Argument) -> Any:
         """Run a command on this node, without following redirects.
 
@@ -107,12 +119,22 @@ class Node:
                 *args, timeout_ms=CALL_TIMEOUT_MS if self.responsive else None
             )
 
+    @supervised
+    def _cut_off(self, ports: Sequence[int]) -> None:
+        self._group.is_tainted |= bool(ports)
+        try:
+            self.call("DEBUG", "CUT-OFF", *ports)
+        except NodeUnreachable:  # In sync mode, a primary that can no longer commit closes the connections that wait.
+            self.call("DEBUG", "CUT-OFF", *ports)
+
+    @supervised
     def kill(self) -> None:
         """Kill the process with SIGKILL. In a cluster, one of its replicas then takes over."""
         self._group.is_tainted = True
         processes.kill([self._process])
         self._group.disconnect(self._index)
 
+    @supervised
     def freeze(self) -> None:
         """Stop the process with SIGSTOP. Its connections stay open, so clients wait until they time out.
 
@@ -121,6 +143,7 @@ class Node:
         self._group.is_tainted = True
         self._set_frozen(True)
 
+    @supervised
     def thaw(self) -> None:
         """Resume a frozen node."""
         self._set_frozen(False)
@@ -129,6 +152,7 @@ class Node:
         if not processes.set_frozen(self._process, frozen=frozen):
             raise OperatorError(f"the node on port {self.port} is not running")
 
+    @supervised
     def fail_next(self, command: str, error: str, count: int = 1) -> None:
         """Answer the next calls of a command with an error instead of running it.
 
@@ -160,6 +184,7 @@ class Node:
         """
         self.call("DEBUG", "FULL-MEMORY", int(full))
 
+    @supervised
     def restart(self) -> None:
         """Start the node again. If it is running, stop it first with SIGTERM.
 
@@ -177,16 +202,10 @@ class Node:
 def partition(nodes: Sequence[Node], sides: Iterable[Iterable[Node]]) -> None:
     """Cut each responsive node off from those on other sides. The nodes that are on no side form one more."""
     side_of = {node: number for number, side in enumerate(sides) for node in side}
+    ports = {node: node.port for node in nodes}
     for node in nodes:
         if node.responsive:
-            _cut_off(node, [other.port for other in nodes if side_of.get(other) != side_of.get(node)])
-
-
-def _cut_off(node: Node, ports: Sequence[int]) -> None:
-    try:
-        node.call("DEBUG", "CUT-OFF", *ports)
-    except NodeUnreachable:  # In sync mode, a primary that can no longer commit closes the connections that wait.
-        node.call("DEBUG", "CUT-OFF", *ports)
+            node._cut_off([port for other, port in ports.items() if side_of.get(other) != side_of.get(node)])
 
 
 class LocalNode(Node, Lifecycle):
@@ -208,6 +227,8 @@ class LocalNode(Node, Lifecycle):
         modules: Python modules to load, each as a file, an import path or an imported module.
     """
 
+    _COPIED = Node._COPIED
+
     def __init__(
         self,
         *,
@@ -222,6 +243,7 @@ class LocalNode(Node, Lifecycle):
             NodeGroup(1, None, settings, port, tls=tls, password=password, users=users, modules=modules), 0
         )
 
+    @supervised
     def describe(self) -> str:
         """Return the node's state, last commands and last log lines, as shown for a failed test."""
         from .report import describe  # slow to import, and needed only after a failure

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from io import FileIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pytest
+
+from ..errors import OperatorError
 
 if TYPE_CHECKING:
     import redis
@@ -55,6 +58,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     parser.addini("redis_users", f"ACL users of {each}, one per line: `reader ~* +@read +@connection`", type="linelist")
     parser.addini("redis_modules", f"modules for {each}, one file or import path per line", type="linelist")
     parser.addini("redis_decode_responses", "whether the Redis client fixtures return str", type="bool", default=False)
+    parser.addini("redis_follow_time", f"whether {each} follow freezegun and time-machine", type="bool", default=False)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -67,6 +71,16 @@ def pytest_configure(config: pytest.Config) -> None:
     patch.setenv("PYREDIS_INTERNAL_ERRORS_FILE", str(path))
     config.add_cleanup(patch.undo)
     config.add_cleanup(lambda: path.unlink(missing_ok=True))
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """If a test needs the fixtures, import their code and take the environment now, while nothing is mocked."""
+    requested = {name for item in session.items for name in getattr(item, "fixturenames", ())}
+    is_needed = any(name.startswith("redis_") and name in globals() for name in requested)
+    if is_needed or f"{__package__}.supervisor" in sys.modules:
+        from . import cluster, mocked_time, sentinel, supervisor  # noqa: F401
+
+        supervisor.environment = dict(os.environ)
 
 
 def _read_options(config: pytest.Config) -> dict[str, Any]:
@@ -217,8 +231,12 @@ async def async_redis_cluster_client(
 
 
 def _track(started: Shared, request: pytest.FixtureRequest) -> Shared:
-    """Record that the requesting fixture provides a cluster or server."""
+    """Record that the requesting fixture provides a cluster or server, and let that follow the test's time."""
     request.node.stash.setdefault(_started, {}).setdefault(request.fixturename, []).append(started)
+    if request.scope == "function" and request.config.getini("redis_follow_time"):
+        from .mocked_time import follow_time
+
+        follow_time(started, request.getfixturevalue("monkeypatch"))
     return started
 
 
@@ -260,8 +278,12 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
                 each.assert_failures_used()
             except AssertionError as unused:
                 _fail(report, "unused fail_next", str(unused))
+            except OperatorError as error:
+                _fail(report, "lost nodes", str(error))
     if errors := _take_internal_errors(item):
         advice = f"Internal errors in nodes: {len(errors)}. If they are intended, mark the test allow_internal_errors."
         _fail(report, "internal errors", "\n".join([*errors[:_ERRORS_SHOWN], advice]))
     if report.failed:
-        report.sections += [(repr(each), each.describe()) for each in used]
+        for each in used:
+            with suppress(OperatorError):  # An exception here would end the whole run.
+                report.sections.append((repr(each), each.describe()))

@@ -10,6 +10,7 @@ from ..admin.waiting import READY_TIMEOUT_S
 from ..local.sentinel import REPLICAS, SENTINELS
 from .group import Lifecycle, Modules, NodeGroup, Settings, Users
 from .node import Node, partition
+from .supervisor import supervised
 
 
 class LocalSentinel(Lifecycle):
@@ -39,6 +40,7 @@ class LocalSentinel(Lifecycle):
     """
 
     service_name = SERVICE_NAME
+    _COPIED = ("_group", "_nodes")
 
     def __init__(
         self,
@@ -60,7 +62,9 @@ class LocalSentinel(Lifecycle):
         self._nodes = tuple(Node(self._group, index) for index in range(self._group.size))
         self.servers: Sequence[Node] = self._nodes[:-sentinels]
         self.sentinels: Sequence[Node] = self._nodes[-sentinels:]
+        self._group.handles.append(self)
 
+    @supervised
     def __repr__(self) -> str:
         return f"<LocalSentinel {' '.join(str(connection.address.port) for connection in self._group.connections)}>"
 
@@ -70,15 +74,18 @@ class LocalSentinel(Lifecycle):
         return [(node.host, node.port) for node in self.sentinels]
 
     @property
+    @supervised
     def primary(self) -> Node:
         """The server that the Sentinels name. After `Node.kill`, that is the dead one until `wait_until_ok` returns."""
         return self._node_at(self._read().require_primary())
 
     @property
+    @supervised
     def replicas(self) -> list[Node]:
         """The responsive replicas."""
         return [self._node_at(each.address) for each in self._read().with_role("replica")]
 
+    @supervised
     def failover(self) -> Node:
         """Replace the primary without losing any write, and return the new one.
 
@@ -96,13 +103,13 @@ class LocalSentinel(Lifecycle):
         Args:
             *sides: One collection of nodes per group. All other nodes form one more group.
         """
-        self._group.is_tainted = True
         partition(self._nodes, sides)
 
     def heal(self) -> None:
         """End a partition. Call `wait_until_ok` to wait for the processes to agree again."""
         partition(self._nodes, ())
 
+    @supervised
     def wait_until_ok(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Wait until the responsive processes agree on a working primary, and the replicas are in sync.
 
@@ -114,6 +121,7 @@ class LocalSentinel(Lifecycle):
         """
         wait_for_group(self._responsive_addresses(), self._group.access, timeout_s)
 
+    @supervised
     def describe(self) -> str:
         """Return the status, last commands and last log lines, as shown for a failed test."""
         from .report import describe, group_state  # slow to import, and needed only after a failure

@@ -1,8 +1,7 @@
-"""The fork server and temporary directory that all clusters of a test process share. Neither outlives the process."""
+"""The fork server and temporary directory that all clusters of a supervisor share. Neither outlives it."""
 
 from __future__ import annotations
 
-import atexit
 import os
 import tempfile
 import threading
@@ -21,19 +20,13 @@ class _Workspace:
     def __init__(self) -> None:
         # Nodes fsync before they vote. With their files in memory, a busy disk cannot slow down a failover.
         parent = None if "TMPDIR" in os.environ else find_memory_directory()
-        self.pid = os.getpid()
         self.directory = Path(tempfile.mkdtemp(prefix="pyredis-", dir=parent))
         self.forks = ForkServer(self.directory)
         self._numbers = count(1)
 
-    def new_directory(self) -> Path:
+    def new_path(self) -> Path:
         """Return an unused path, such as for one cluster."""
         return self.directory / str(next(self._numbers))
-
-    def close(self) -> None:
-        """Clean up now. Otherwise the fork server would do so shortly after this process exits."""
-        if self.pid == os.getpid():
-            self.forks.close()
 
 
 _lock = threading.Lock()
@@ -47,8 +40,6 @@ def get_workspace() -> _Workspace:
     """
     global _current
     with _lock:
-        # A forked child needs its own workspace, and so does a process whose fork server was killed.
-        if _current is None or _current.pid != os.getpid() or not processes.is_alive(_current.forks.process):
+        if _current is None or not processes.is_alive(_current.forks.process):
             _current = _Workspace()
-            atexit.register(_current.close)
         return _current

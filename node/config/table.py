@@ -316,6 +316,7 @@ EXTENSIONS: tuple[Directive, ...] = (
     String("cluster-secret-file", "", VOLATILE | HIDDEN),
     Int("gateway-port", 0, 0, PORT_MAX, IMMUTABLE | HIDDEN),
     Addresses("gateway-nodes", (), IMMUTABLE | HIDDEN | Flags.MULTI_ARG),
+    String("debug-clock-file", "", IMMUTABLE | HIDDEN),
     Int("fan-out-timeout-ms", 10000, 1, INT_MAX, HIDDEN),
     Int("gateway-retry-ms", 5000, 0, INT_MAX, HIDDEN),
     Memory("lua-memory-max", 256 << 20, 1 << 20, LONG_MAX, IMMUTABLE | HIDDEN),

@@ -30,7 +30,7 @@ class Clock:
     """Caches the wall clock and the monotonic clock.
 
     Attributes:
-        unix_ms: The time for data, such as TTLs and stream IDs, and for dates in replies. It may step either way.
+        unix_ms: The data clock, for TTLs, stream IDs and idle times. It may step either way, and a test may stop it.
         monotonic_ms: The time for timeouts, retries, ages and deadlines. It means nothing on another host. On Linux
             and macOS it is the clock of `time.monotonic`, and so of the cluster core.
         stale_at_ns: The `HOST.monotonic_ns` from which either may be behind.
@@ -56,9 +56,18 @@ class Clock:
             self.monotonic_ms, rest_ns = divmod(counter_ns, 1_000_000)
             self.stale_at_ns = counter_ns + 1_000_000 - max(unix_rest_ns, rest_ns)
 
+    @property
+    def real_unix_ms(self) -> int:
+        """The time for dates that describe the server, such as LASTSAVE. Only in tests is it not `unix_ms`."""
+        return self.unix_ms
+
+    def to_data_us(self, real_us: int) -> int:
+        """Return what the data clock shows at a real Unix time."""
+        return real_us
+
     def instant(self) -> Instant:
-        """Return both cached times."""
-        return Instant(self.unix_ms, self.monotonic_ms)
+        """Return the real date and the monotonic time."""
+        return Instant(self.real_unix_ms, self.monotonic_ms)
 
     def freeze(self, unix_ms: int) -> None:
         """Set the Unix time and stop both clocks, for tests. `update` still reads the real time."""
@@ -66,5 +75,5 @@ class Clock:
 
     @staticmethod
     def uncached_unix_us() -> int:
-        """Return the current Unix time in microseconds, bypassing the cache."""
+        """Return the real Unix time in microseconds, bypassing the cache."""
         return HOST.unix_ns() // 1000

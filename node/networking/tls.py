@@ -165,11 +165,11 @@ class Tls:
         config, found = self._config, []
         for path in {config.tls_cert_file, config.tls_client_cert_file} - {""}:
             expiry_ms = expires_ms(path)
-            if expiry_ms > self._clock.unix_ms:
+            if expiry_ms > self._clock.real_unix_ms:
                 found.append((expiry_ms - EXPIRY_WARNING_MS, f"The certificate {path} expires within 14 days"))
             found.append((expiry_ms, f"The certificate {path} has expired: new TLS connections will fail"))
         return sorted(found, reverse=True)
 
     def cron(self) -> None:
-        while self._expiries and self._expiries[-1][0] <= self._clock.unix_ms:
+        while self._expiries and self._expiries[-1][0] <= self._clock.real_unix_ms:
             log.warning("%s. Use CONFIG SET tls-cert-file to replace it without a restart.", self._expiries.pop()[1])

@@ -178,7 +178,7 @@ class Persistence:
         replication = self.hooks.replication
         database = replication.link_database
         aux = aux_fields(
-            now_ms=self._clock.unix_ms,
+            now_ms=self._clock.real_unix_ms,
             used_memory_bytes=HOST.private_bytes(),
             repl_id=replication.snapshot_id,
             repl_offset=self.context.journal.offset,

@@ -38,7 +38,7 @@ class Transfer:
         self.read_bytes = 0
         self.started = False
         """Whether the payload's header has been read."""
-        self.started_unix_ms = keyspace.clock.unix_ms
+        self.started_unix_ms = keyspace.clock.real_unix_ms
         self.keys_loaded = 0
         self.rest: bytes | None = None
         """The bytes after the payload, once that has ended."""

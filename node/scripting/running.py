@@ -368,7 +368,8 @@ class ScriptRunner:
     def started_us(self) -> int:
         """The Unix time in microseconds at which the script started. TIME returns this inside the script."""
         if not self._started_us:
-            self._started_us = self._context.clock.uncached_unix_us() - (HOST.monotonic_ns() - self._started_ns) // 1000
+            real_us = self._context.clock.uncached_unix_us() - (HOST.monotonic_ns() - self._started_ns) // 1000
+            self._started_us = self._context.clock.to_data_us(real_us)
         return self._started_us
 
     @property

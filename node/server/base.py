@@ -44,6 +44,7 @@ from ..execution.pubsub.tracking import Tracking
 from ..host import internal_errors
 from ..host.allocated import Allocated
 from ..host.clock import Clock
+from ..host.controlled_clock import ClockFile, ControlledClock
 from ..host.internal_errors import restart_on_error, run_logging_errors
 from ..host.platform import POLLER_NAME
 from ..host.system import HOST, create_random
@@ -92,7 +93,7 @@ class Server(KeyspaceHooks, ABC):
         self.config = config
         self.table = table
         _rename_commands(config, table)
-        self.clock = clock = Clock()
+        self.clock = clock = _create_clock(config)
         self.started = clock.instant()
         self.run_id = HOST.random_hex(RUN_ID_BYTES)
         self.rng = create_random()
@@ -361,6 +362,18 @@ class Server(KeyspaceHooks, ABC):
             raise self._load_failure
         log.warning("pyredis-node is now ready to exit, bye bye...")
         return self.exit_status
+
+
+def _create_clock(config: Config) -> Clock:
+    """Return the real clock, or the one that a test controls. Raise `ConfigFileError` if that cannot be used."""
+    if not config.debug_clock_file:
+        return Clock()
+    if config.enable_debug_command == "no":
+        raise ConfigFileError("debug-clock-file is only for tests, and requires enable-debug-command")
+    try:
+        return ControlledClock(ClockFile(config.debug_clock_file))
+    except (OSError, ValueError) as error:
+        raise ConfigFileError(f"Can't use debug-clock-file {config.debug_clock_file}: {error}") from None
 
 
 def _rename_commands(config: Config, table: CommandTable) -> None:

@@ -21,6 +21,7 @@ from ..execution.pubsub.events import KeyspaceEvents
 from ..execution.pubsub.peers import Peers
 from ..host import logging as log_format
 from ..host.allocated import LibraryMemory
+from ..host.controlled_clock import ControlledClock
 from ..host.platform import IS_FORK_SAFE
 from ..host.system import HOST
 from ..modules.builtin import BUILT_IN_MODULES
@@ -41,6 +42,7 @@ from ..storage.codecs.errors import DamageError, LoadError
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.metadata import Changes, Entries
 from .base import Server
+from .clock_jumps import ClockJumps
 from .process import oom_score
 from .process.affinity import set_cpu_affinity
 from .shutdown import Shutdown, ShutdownOptions
@@ -64,6 +66,7 @@ class DataNode(Server):
         self._create_extensions()
         self._create_copies()
         self._create_memory_management()
+        self.clock_jumps = self._watch_clock(self.clock) if isinstance(self.clock, ControlledClock) else None
         if config.cluster_enabled:
             self._create_cluster()
         self.shutdown: Shutdown = Shutdown(
@@ -178,6 +181,12 @@ class DataNode(Server):
         self.before_serving.append(self.defragmenter.warn_if_unsupported)
         self.tasks += [self.reclaimer.run, self.reclaimer.run_defragmenter]
         self.cron.append(self.eviction.cron)
+
+    def _watch_clock(self, clock: ControlledClock) -> ClockJumps:
+        jumps = ClockJumps(clock, self.keyspace, self.blocking, self.reclaimer, self.observers)
+        self.cron.append(lambda: self.reactor.batch(jumps.catch_up))  # A frozen node misses DEBUG CLOCK-MOVED.
+        self.eviction.access_metadata()  # Otherwise idle times would be exact only after the first OBJECT command.
+        return jumps
 
     def _create_cluster(self) -> None:
         bus = Bus(

@@ -194,7 +194,7 @@ class Loader:
         self.keys_loaded = load.keys_loaded
         self.keys_expired = len(load.expired)
         self.load_functions(load.reader.functions, replace=may_replace)
-        log_metadata(load.reader, self.context.clock.unix_ms)
+        log_metadata(load.reader, self.context.clock.real_unix_ms)
         skipped = load.reader.empty_keys_skipped
         text = f"Done loading RDB, keys loaded: {load.keys_loaded}, keys expired: {self.keys_expired}"
         log.info("%s%s.", text, f", empty keys skipped: {skipped}" if skipped else "")

@@ -15,6 +15,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import urlsplit
 
+import psutil
 from pyredis_cluster.testing import LocalCluster
 
 from .processes import wait_until
@@ -87,7 +88,7 @@ class Api:
 
 
 def directory_of(cluster: LocalCluster) -> Path:
-    return cluster._group.local.directory
+    return Path(psutil.Process(next(node for node in cluster.nodes if node.alive).pid).cwd()).parent
 
 
 @contextmanager

@@ -25,6 +25,7 @@ import pytest
 from pyredis_cluster.local.fork_server import ForkServer
 from pyredis_cluster.node.host.internal_errors import RECORD_VARIABLE
 from pyredis_cluster.node.native import binding
+from pyredis_cluster.testing import supervisor
 
 from . import requirements
 
@@ -91,6 +92,7 @@ def _isolated_environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         patch.setenv("LANG", "C.UTF-8")
         patch.setenv("COLUMNS", "80")
         patch.chdir(tmp_path_factory.mktemp("cwd"))
+        patch.setattr(supervisor, "environment", dict(os.environ))
         yield
 
 
@@ -118,6 +120,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         # An in-process node may still fork, as for BGSAVE, and `simulated` may start its interpreter.
         for owner, name in ((subprocess.Popen, "__init__"), (ForkServer, "__init__"), (ForkServer, "spawn_all")):
             _process_ban.setattr(owner, name, _reject_process)
+        _process_ban.setattr(supervisor.Supervisor, "start", _reject_process)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -74,7 +74,7 @@ class IncomingMigration:
         self._save_token = b""
         self._context.keyspace.importing_slots |= self.slots
         self._listen(self)
-        job.transition(JobState.SNAPSHOT, self._context.clock.unix_ms)
+        job.transition(JobState.SNAPSHOT, self._context.clock.real_unix_ms)
 
     @property
     def client(self) -> Client:
@@ -265,7 +265,7 @@ class IncomingMigration:
         except CommandError as error:
             migrations.resume_writes(self.job)
             return error.encode()
-        self.job.transition(JobState.SUCCESS, self._context.clock.unix_ms)
+        self.job.transition(JobState.SUCCESS, self._context.clock.real_unix_ms)
         self._leave()
         if not self._connection.closed:
             self._listen(self._connection)
@@ -285,7 +285,7 @@ class IncomingMigration:
 
     def _fail(self, reason: str, state: JobState = JobState.FAILED) -> None:
         if not self.job.state.is_final:
-            self.job.transition(state, self._context.clock.unix_ms, reason)
+            self.job.transition(state, self._context.clock.real_unix_ms, reason)
             log.warning("Slot migration %s from %s failed: %s", self.job.name, self.job.source_id, user_data(reason))
             self._leave()
 

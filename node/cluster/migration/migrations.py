@@ -96,7 +96,7 @@ class Migrations:
 
     def start(self, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> Job:
         """Queue an outgoing job (CLUSTER MIGRATESLOTS), or raise CommandError."""
-        unix_ms = self.context.clock.unix_ms
+        unix_ms = self.context.clock.real_unix_ms
         job = Job(HOST.random_hex(20), True, tuple(sorted(slots)), self.cluster.my_id, target_id, unix_ms, unix_ms)
         job.max_bytes_per_s = max_bytes_per_s
         self._queue(job)
@@ -279,7 +279,7 @@ class Migrations:
         for job in [*self._cleaning]:
             if not self.purge.has_pending(job.slots):
                 self._cleaning.remove(job)
-                job.transition(JobState.SUCCESS, self.context.clock.unix_ms)
+                job.transition(JobState.SUCCESS, self.context.clock.real_unix_ms)
                 self._ended.append(job)
         self.blocking.check_conditions()
 

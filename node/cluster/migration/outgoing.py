@@ -176,7 +176,7 @@ class OutgoingMigration:
         return replication.persistence.saves + replication.primary.replica_saves
 
     def start(self) -> None:
-        self.job.transition(JobState.CONNECTING, self._clock.unix_ms)
+        self.job.transition(JobState.CONNECTING, self._clock.real_unix_ms)
         self._task = self._reactor.start_task(self, self._run)
 
     async def _run(self) -> None:
@@ -191,7 +191,7 @@ class OutgoingMigration:
                     if await self._drain():
                         await self._hand_off()
                 # Resume writes until the target has saved. That suffices unless more reach a disk here meanwhile.
-                self.job.transition(JobState.STREAMING, self._clock.unix_ms)
+                self.job.transition(JobState.STREAMING, self._clock.real_unix_ms)
                 self._resume_writes()
             self.fail("the target's snapshots cannot keep up with the saved writes; set `appendonly yes` on the target")
         except _JobError as error:
@@ -238,13 +238,13 @@ class OutgoingMigration:
         elif small.commands:
             self._send_keys(small)
         self._context.journal.subscribe(self._tail)
-        job.transition(JobState.SNAPSHOT, self._clock.unix_ms)
+        job.transition(JobState.SNAPSHOT, self._clock.real_unix_ms)
         for code in migrations.scripting.functions.codes:
             self._send_command(b"FUNCTION", b"LOAD", code)
         if self._snapshot is not None:
             await self._forward(self._snapshot)
             self._snapshot = None
-        job.transition(JobState.STREAMING, self._clock.unix_ms)
+        job.transition(JobState.STREAMING, self._clock.real_unix_ms)
         self._send_tail()
 
     async def _forward(self, snapshot: ForkedSnapshot) -> None:
@@ -298,7 +298,7 @@ class OutgoingMigration:
             raise _JobError("this node does not own the slots any more")
         if self._cluster.has_open_slots(job.slots):
             raise _JobError("the slots are being moved with CLUSTER SETSLOT")
-        job.transition(JobState.HANDOFF, self._clock.unix_ms)
+        job.transition(JobState.HANDOFF, self._clock.real_unix_ms)
         # The bus may report the claim before the answer arrives. The purge's DELs must not reach the target.
         self._context.journal.unsubscribe(self._tail)
         while True:
@@ -424,7 +424,7 @@ class OutgoingMigration:
         return self._epoch != 0
 
     def _pause_writes(self) -> None:
-        self.job.transition(JobState.PAUSED, self._clock.unix_ms)
+        self.job.transition(JobState.PAUSED, self._clock.real_unix_ms)
         self._paused_since_ms = self._clock.monotonic_ms
         self._migrations.pause_writes(self.job)
         for database in self._context.keyspace.databases:
@@ -486,7 +486,7 @@ class OutgoingMigration:
         if self._has_ended:
             return
         job = self.job
-        job.transition(state, self._clock.unix_ms, reason)
+        job.transition(state, self._clock.real_unix_ms, reason)
         self._task.cancel()
         self._context.journal.unsubscribe(self._tail)
         self._tail.close()

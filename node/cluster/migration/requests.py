@@ -61,7 +61,7 @@ class MigrationRequests:
         if running or (self.active and self.active.state is not JobState.RETRYING):
             raise CommandError("another ASM task is already in progress")
         self.cancel("new import requested")
-        unix_ms = self._clock.unix_ms
+        unix_ms = self._clock.real_unix_ms
         self.active = task = Job(HOST.random_hex(20), False, ordered, source_id, cluster.my_id, unix_ms, unix_ms)
         task.transition(JobState.CONNECTING, unix_ms)
         self._asking = self._reactor.start_task(self, partial(self._ask_source, task))
@@ -82,7 +82,7 @@ class MigrationRequests:
         if task.state is JobState.RETRYING:
             await self._reactor.sleep(min((task.retries + 1) * RETRY_STEP_MS, RETRY_DELAY_MAX_MS))
             task.retries += 1
-            task.transition(JobState.CONNECTING, self._clock.unix_ms)
+            task.transition(JobState.CONNECTING, self._clock.real_unix_ms)
         words = f"CLUSTER SYNCSLOTS REQUEST {task.target_id} {task.name} {task.retries}".encode().split()
         while True:
             try:
@@ -97,7 +97,7 @@ class MigrationRequests:
         self._retry_later(task, reply.message if isinstance(reply, CommandError) else "the source did not answer")
 
     def _retry_later(self, task: Job, reason: str) -> None:
-        task.transition(JobState.RETRYING, self._clock.unix_ms, reason)
+        task.transition(JobState.RETRYING, self._clock.real_unix_ms, reason)
         self._attempt = None
         self._asking = self._reactor.start_task(self, partial(self._ask_source, task))
 
@@ -108,7 +108,7 @@ class MigrationRequests:
             raise CommandError("The import task has ended")
         self._attempt = attempt
         self._asking.cancel()
-        task.transition(JobState.SNAPSHOT, self._clock.unix_ms)
+        task.transition(JobState.SNAPSHOT, self._clock.real_unix_ms)
 
     def update(self) -> None:
         """Apply the outcome of the attempt. A claim counts only once the source can no longer take the slots back."""
@@ -118,7 +118,7 @@ class MigrationRequests:
         if attempt.state is not JobState.SUCCESS:
             self._retry_later(task, attempt.message)
         elif self._cluster.is_awaiting_release():
-            task.transition(JobState.HANDOFF, self._clock.unix_ms)
+            task.transition(JobState.HANDOFF, self._clock.real_unix_ms)
         elif self._cluster.owns_all(task.slots):
             self._end(task, JobState.SUCCESS, "")
         else:
@@ -131,7 +131,7 @@ class MigrationRequests:
             self._end(self.active, JobState.CANCELLED, f"Cancelled due to {reason}")
 
     def _end(self, task: Job, state: JobState, message: str) -> None:
-        task.transition(state, self._clock.unix_ms)
+        task.transition(state, self._clock.real_unix_ms)
         task.message = message
         self.ended.appendleft(task)
         self.active = self._attempt = None

@@ -220,7 +220,7 @@ def sync_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if verb not in (b"ESTABLISH", b"DELIVER", b"REQUEST") or len(args) < 8:
         raise SyntaxError_
     peer_id, name = (word.decode("ascii", "replace") for word in args[3:5])
-    slots, unix_ms = tuple(sorted(_parse_ranges(args[6:]))), client.clock.unix_ms
+    slots, unix_ms = tuple(sorted(_parse_ranges(args[6:]))), client.clock.real_unix_ms
     if verb == b"REQUEST":
         job = Job(name, True, slots, cluster.my_id, peer_id, unix_ms, unix_ms, is_requested=True)
         job.retries = parse_integer(args[5])

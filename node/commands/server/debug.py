@@ -31,7 +31,6 @@ from ...storage.keyspace.accesses import AccessMetric
 from ...storage.keyspace.digest import dataset_digest, hexadecimal, value_digest
 from ...storage.types.base import encoding
 from ...storage.types.elements import listpack_entries
-from ...storage.types.hash.operations import shift_expiry_times
 from ...storage.types.payload import dump_value
 from ...storage.types.string.format import encoding_under
 from ..components import server_command
@@ -452,14 +451,12 @@ def _cut_off(server: Server, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@subcommand(Server, "ELAPSE milliseconds", 3)
-def _elapse(server: Server, client: Client, args: list[bytes]) -> bytes:
-    """Shorten all TTLs as if the time had passed. This is not propagated, so run it on replicas too."""
-    elapsed_ms = parse_non_negative(args[2])
-    for database in client.db.keyspace.databases:
-        shift_expiry_times(database, -elapsed_ms)
-        if isinstance(server, DataNode):
-            server.observers.on_db_emptied(database)  # They have noted the old times.
+@subcommand(DataNode, "CLOCK-MOVED", 2)
+def _clock_moved(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """Do the work that a change of debug-clock-file has made due, such as deleting expired keys."""
+    if server.clock_jumps is None:
+        raise CommandError("This node keeps real time, because it was started without debug-clock-file")
+    server.clock_jumps.catch_up()
     return OK
 
 

@@ -48,7 +48,10 @@ def time(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     running = scripting.running if client.flags & CLIENT_SCRIPT else None
-    microseconds = client.clock.uncached_unix_us() if running is None or running.is_busy else running.started_us
+    if running is not None and not running.is_busy:
+        microseconds = running.started_us
+    else:
+        microseconds = client.clock.to_data_us(client.clock.uncached_unix_us())
     return bulk_array([b"%d" % (microseconds // 1_000_000), b"%d" % (microseconds % 1_000_000)])
 
 

@@ -163,7 +163,7 @@ def xinfo_consumers(client: Client, args: list[bytes]) -> bytes:
             b"name": bulk(consumer.name),
             b"pending": integer(len(consumer)),
             b"idle": integer(max(0, now_ms - consumer.seen_ms)),
-            b"inactive": integer(NEVER if consumer.active_ms == NEVER else now_ms - consumer.active_ms),
+            b"inactive": integer(NEVER if consumer.active_ms == NEVER else max(0, now_ms - consumer.active_ms)),
         }
         replies.append(client.resp.fields(fields))
     return array(replies)

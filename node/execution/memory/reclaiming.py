@@ -17,7 +17,7 @@ from ...networking.reactor import Reactor
 from ...networking.traffic import Stats
 from ...storage.keyspace.expiry_rule import ExpiryPolicy
 from ...storage.lazy_free import LazyFree
-from ...storage.types.hash.operations import expire_due
+from ...storage.types.hash.operations import expire_all_fields, expire_due
 from ...storage.types.stream.idempotency import expire_idempotent_ids
 from ..blocking import Blocking
 from ..context import NodeContext
@@ -95,6 +95,16 @@ class Reclaimer:
         expire_idempotent_ids(self._clock.unix_ms, STREAMS_PER_SLICE)
         returning = not freeing and self.heap.step(start_time_slice(LAZY_FREE_NS))
         return self._pack(has_time) or evicting or freeing or expiring or returning
+
+    def expire_all(self) -> None:
+        """Delete all expired keys and fields now, unless active expiry is suspended. O(keys with a TTL)."""
+        if not self._expires_keys():
+            return
+        for database in self._keyspace.databases:  # `due` leaves a large bucket until all of its time has passed.
+            expired = [(database.expiry_ms(key), key) for key in database.expires if database.is_expired(key)]
+            for _, key in sorted(expired):
+                database.expire(key)
+            expire_all_fields(database)
 
     def _expires_keys(self) -> bool:
         return (

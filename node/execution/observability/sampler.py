@@ -75,5 +75,5 @@ class Sampler:
         """Measure the used memory, update the peak and return the measurement."""
         used = self.allocated.measure()
         if used > self.peak_bytes:
-            self.peak_bytes, self.peak_unix_ms = used, self.context.clock.unix_ms
+            self.peak_bytes, self.peak_unix_ms = used, self.context.clock.real_unix_ms
         return used

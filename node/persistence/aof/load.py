@@ -165,7 +165,7 @@ class AofLoad:
         self._context.journal.load_aux(load.aux)
         self.keys_loaded += load.keys_loaded
         self._load_functions(load.reader.functions)
-        log_metadata(load.reader, self._context.clock.unix_ms)
+        log_metadata(load.reader, self._context.clock.real_unix_ms)
 
     def _handle_truncation(self, entry: FileEntry, valid_size: int, is_last: bool) -> None:
         """Truncate an incomplete tail if that is allowed, and raise LoadError otherwise."""

@@ -76,7 +76,7 @@ class AofRewriter:
         return self._annotate(self._commands(progress or Progress()))
 
     def _annotate(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        timestamp = b"#TS:%d\r\n" % (self._clock.unix_ms // 1000) if self._config.aof_timestamp_enabled else b""
+        timestamp = b"#TS:%d\r\n" % (self._clock.real_unix_ms // 1000) if self._config.aof_timestamp_enabled else b""
         yield timestamp
         offset = len(timestamp)
         for chunk in filter(None, chunks):

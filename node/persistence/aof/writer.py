@@ -94,7 +94,7 @@ class AofWriter:
         """Return the lines that precede a block: one timestamp per second, and its checksum, as configured."""
         config, lines = self._context.config, b""
         if config.aof_timestamp_enabled:
-            before, self._timestamp = self._timestamp, self._context.clock.unix_ms // 1000
+            before, self._timestamp = self._timestamp, self._context.clock.real_unix_ms // 1000
             if self._timestamp > before:
                 lines = b"#TS:%d\r\n" % self._timestamp
         if config.aof_checksum:

@@ -50,7 +50,7 @@ def server_fields(server: Server) -> Fields:
         "process_supervised": server.supervisor,
         "run_id": server.run_id,
         "tcp_port": config.port or config.tls_port,
-        "server_time_usec": server.clock.unix_ms * 1000,
+        "server_time_usec": server.clock.real_unix_ms * 1000,
         "uptime_in_seconds": uptime_seconds,
         "uptime_in_days": uptime_seconds // SECONDS_PER_DAY,
         "hz": config.hz,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import stat
 from collections.abc import Iterator
+from pathlib import Path
 
 import psutil
 import pytest
 import redis
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.testing import LocalCluster, LocalNode, OperatorError
-from pyredis_cluster.testing.workspace import get_workspace
 from redis.exceptions import AuthenticationError, NoPermissionError
 
 PASSWORD = 'it\'s "a" p@ss/word#1'
@@ -56,9 +56,10 @@ def test_clients_keep_working_when_the_nodes_are_replaced(cluster: LocalCluster)
 def test_the_password_is_in_no_report_command_line_or_readable_file(cluster: LocalCluster) -> None:
     assert cluster.gateway_url
     assert "p@ss" not in cluster.describe()
-    started = psutil.Process(get_workspace().forks.process.pid).children()
+    started = psutil.Process(cluster.nodes[0].pid).parent().children()
+    workspace = Path(psutil.Process(cluster.nodes[0].pid).cwd()).parents[1]
     assert "p@ss" not in str([process.cmdline() for process in started])
-    files = [path for path in get_workspace().directory.rglob("*") if path.suffix in (".conf", ".json", ".log")]
+    files = [path for path in workspace.rglob("*") if path.suffix in (".conf", ".json", ".log")]
     assert {stat.S_IMODE(path.stat().st_mode) for path in files if b"p@ss" in path.read_bytes()} == {0o600}
 
 

@@ -49,6 +49,14 @@ def test_loaded_module_is_listed(node: Node) -> None:
     assert b"sample.info|touch" in node.ask("COMMAND", "LIST", "FILTERBY", "MODULE", "sample")
 
 
+def test_command_follows_loading_and_unloading(node: Node, tmp_path: Path) -> None:
+    before = node.ask("COMMAND")
+    node.ask("MODULE", "LOAD", write_module(tmp_path / "echo.py"))
+    assert len(node.ask("COMMAND")) > len(before)
+    node.ask("MODULE", "UNLOAD", "echo")
+    assert node.ask("COMMAND") == before
+
+
 def test_unloading_and_loading_again_runs_the_new_code(node: Node, tmp_path: Path) -> None:
     assert node.ask("MODULE", "LOAD", write_module(tmp_path / "json.py")) == b"OK"
     assert node.ask("ECHO.SAY", "k") == b"one"

@@ -379,12 +379,8 @@ def expire_due(db: Database, limit: int) -> bool:
     return keys is not None
 
 
-def shift_expiry_times(db: Database, shift_ms: int) -> None:
-    """Add `shift_ms` to the expiry time of every key and field. O(n)."""
-    for key in [*db.expires]:
-        db.expires.set(key, max(1, (db.expires.get(key) or 0) + shift_ms))
+def expire_all_fields(db: Database) -> None:
+    """Delete all expired fields, including those that `expire_due` leaves for later. O(fields with a TTL)."""
     for key in [*db.subexpires]:
         value = _unpack_stored(db, key)
-        for field in [*(value.expiries or ())]:
-            value.set_expiry(field, max(1, value.expiry_ms(field) + shift_ms))
-        db.index_field_ttls(key, value)
+        _expire_lazily(db, key, value, [*(value.expiries or ())])

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.node import START_MS, Node
+from tests.support.node import Node
 
 
 @pytest.fixture
@@ -53,20 +53,6 @@ def test_full_memory_rejects_denyoom_commands(debug: Node) -> None:
     assert debug.ask("DEL", "a") == 1
     debug.ask("DEBUG", "FULL-MEMORY", 0)
     assert debug.ask("SET", "a", 2) == b"OK"
-
-
-def test_elapse_shortens_key_and_field_ttls(debug: Node) -> None:
-    debug.ask("SET", "soon", 1, "PX", 1000)
-    debug.ask("SET", "late", 1, "PX", 5000)
-    debug.ask("HSET", "hash", "soon", 1, "late", 1, "ever", 1)
-    debug.ask("HPEXPIRE", "hash", 1000, "FIELDS", 1, "soon")
-    debug.ask("HPEXPIRE", "hash", 5000, "FIELDS", 1, "late")
-    debug.ask("DEBUG", "ELAPSE", 1000)
-    assert debug.server.clock.unix_ms == START_MS
-    assert debug.ask("MGET", "soon", "late") == [None, b"1"]
-    assert debug.ask("PTTL", "late") == 4000
-    assert debug.ask("HPTTL", "hash", "FIELDS", 3, "soon", "late", "ever") == [-2, 4000, -1]
-    debug.server.keyspace.databases[0]._check()
 
 
 def test_debug_expire_expires_keys_immediately(debug: Node) -> None:
