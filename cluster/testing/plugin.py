@@ -43,6 +43,10 @@ _started: pytest.StashKey[dict[str, list[Lifecycle]]] = pytest.StashKey()
 _error_record: pytest.StashKey[Path] = pytest.StashKey()
 """In the stash of the configuration: the file in which all nodes of this test process record their internal errors."""
 _ERRORS_SHOWN = 3
+_STARTING_FIXTURES = {
+    *("redis_cluster_session", "redis_node_session", "redis_sentinel_session"),
+    *("redis_cluster_factory", "redis_cluster_factory_session"),
+}
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -76,11 +80,11 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_finish(session: pytest.Session) -> None:
     """If a test needs the fixtures, import their code and take the environment now, while nothing is mocked."""
     requested = {name for item in session.items for name in getattr(item, "fixturenames", ())}
-    is_needed = any(name.startswith("redis_") and name in globals() for name in requested)
-    if is_needed or f"{__package__}.supervisor" in sys.modules:
-        from . import cluster, mocked_time, sentinel, supervisor  # noqa: F401
+    if requested & _STARTING_FIXTURES or f"{__package__}.supervisor" in sys.modules:
+        with suppress(Exception):  # As on Windows. Only the tests that use a fixture should fail, not the whole run.
+            from . import cluster, mocked_time, sentinel, supervisor  # noqa: F401
 
-        supervisor.environment = dict(os.environ)
+            supervisor.environment = dict(os.environ)
 
 
 def _read_options(config: pytest.Config) -> dict[str, Any]:

@@ -65,7 +65,7 @@ def test_no_interleaving_loses_or_reorders_a_value(
         elif choice < 0.2 and delayed:
             client.execute_command(*rng.choice(delayed))
         elif choice < 0.3:
-            redis_node.elapse(HOUR_S)
+            redis_node.expire_now(*(each for each in client.keys() if client.pttl(each) > 0))  # noqa: SIM118
             assert Stepper(client, cache.get, key).finish() == latest[key]
         elif choice < 0.35:
             if not can_stall or rng.random() < 0.2:
