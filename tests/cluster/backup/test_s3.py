@@ -49,7 +49,6 @@ def bucket(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> 
         "AWS_ACCESS_KEY_ID": "key",
         "AWS_SECRET_ACCESS_KEY": "secret",
         "AWS_MAX_ATTEMPTS": "1",
-        "WEED_MASTER_VOLUME_GROWTH_COPY_1": "1",  # A new server waits 15 s before it adds a second volume.
         "no_proxy": "127.0.0.1",
     }
 
