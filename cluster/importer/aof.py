@@ -162,6 +162,7 @@ def _reject_overlap(first: _Shard, second: _Shard) -> None:
 
 def _replay(directory: Path, cutoff: Cutoff, node: DataNode, output: IO[bytes]) -> _Shard:
     """Load an AOF up to the cutoff, and write the result as an RDB file."""
+    node.config.reads_newer_rdb = True
     with _copy_files(directory) as manifest:
         load = ReadOnlyAof(node, manifest).create_load(cutoff.select)
         for _ in load.steps():

@@ -73,6 +73,8 @@ class Config:
         """The rules of each `user` line, by user name."""
         self.modules: dict[str, None] = {}
         """The file names and import paths of the `loadmodule` lines, and of later MODULE LOAD commands."""
+        self.reads_newer_rdb = False
+        """Not a directive, because a node must accept no payload that its replicas would reject."""
         self.is_sentinel = False
         self.sentinel_lines: list[SentinelLine] = []
         self._module_lines: list[tuple[int, bytes]] = []

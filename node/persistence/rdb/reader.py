@@ -166,8 +166,7 @@ class SnapshotReader:
             raise RdbFormatError("wrong signature")
         version = self._buffer[len(rdb.MAGIC_VALKEY if self._is_valkey else rdb.MAGIC) : HEADER_BYTES]
         first, last = (rdb.VERSION_VALKEY, rdb.VERSION_VALKEY) if self._is_valkey else (1, rdb.VERSION_MAX)
-        is_strict = self._limits.rdb_version_check == "strict"
-        if not version.isdigit() or int(version) < first or (is_strict and int(version) > last):
+        if not version.isdigit() or int(version) < first or (int(version) > last and not self._limits.reads_newer_rdb):
             raise RdbFormatError(f"can't handle RDB format version {version.decode('ascii', 'replace')}")
         self.version = int(version)
         self._position = HEADER_BYTES

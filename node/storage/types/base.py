@@ -29,13 +29,13 @@ Commands = Iterator[list[bytes]]
 
 
 class Limits(HashLimits, SetLimits, Protocol):
-    """The directives that govern decoding, such as the limits of the compact encodings. `Config` provides them."""
+    """The settings that govern decoding, such as the limits of the compact encodings. `Config` provides them."""
 
     list_max_listpack_size: int
     zset_max_listpack_entries: int
     zset_max_listpack_value: int
-    rdb_version_check: str
-    """The tools use "relaxed", which reads any newer RDB version up to its first unknown record."""
+    reads_newer_rdb: bool
+    """Whether to read any newer RDB version up to its first unknown record. Only the tools do."""
 
 
 class DefaultLimits:
@@ -49,7 +49,7 @@ class DefaultLimits:
     hash_max_listpack_value = 64
     zset_max_listpack_entries = 128
     zset_max_listpack_value = 64
-    rdb_version_check = "strict"
+    reads_newer_rdb = False
 
 
 class ValueType(ABC, Generic[V]):

@@ -58,7 +58,7 @@ class OpaqueValue:
 class PassThroughLimits(DefaultLimits):
     """With these limits, a value whose module is not loaded is read as an `OpaqueValue`."""
 
-    rdb_version_check = "relaxed"
+    reads_newer_rdb = True
 
 
 def encode_type_id(name: str, encoding: int) -> int:

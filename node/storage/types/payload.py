@@ -66,7 +66,7 @@ def load_value(payload: bytes, limits: Limits, *, verify_checksum: bool = True) 
         PayloadFooterError: If the footer is invalid.
         RdbFormatError: If the value is invalid.
     """
-    body = unseal(payload, verify_checksum=verify_checksum, accepts_newer=limits.rdb_version_check == "relaxed")
+    body = unseal(payload, verify_checksum=verify_checksum, accepts_newer=limits.reads_newer_rdb)
     if not body:
         raise RdbFormatError("payload has no value")
     try:
