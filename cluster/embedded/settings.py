@@ -28,7 +28,7 @@ RESERVED = frozenset(
         *(PATH_LINES & _TABLE.keys()),
         *(name for name in _TABLE if name.startswith(("cluster-", "gateway-", "tls-"))),
         *("dir", "dbfilename", "appenddirname", "appendfilename", "no-appendfsync-on-rewrite", "replicaof"),
-        *("bind", "metrics-port", "requirepass", "daemonize", "supervised"),
+        *("bind", "metrics-port", "requirepass", "daemonize", "supervised", "debug-clock-file"),
     }
 )
 RESERVED_REASON = "an embedded server keeps every write in its own directory, and serves only its private socket"

@@ -245,7 +245,11 @@ class Detector:
 
     def _probe_small_cluster(self, catch_up: Callable[[], None] | None) -> None:
         """Probe one member, or all of them at the first sign of trouble."""
-        self._begin_period(self._config.probe_period_ms)
+        period_ms = self._config.probe_period_ms
+        self._begin_period(period_ms)
+        # At multiples of the period, a probe shares its wakeup with the cron and with the other nodes of the host.
+        if (aligned_ms := self.next_probe_at_ms // period_ms * period_ms) > self._clock.now_ms:
+            self.next_probe_at_ms = aligned_ms
         suspects = self._overdue(2 * self._config.probe_timeout_ms)
         for node in _sample(self._rng, [*suspects, *self._view.failed.values()], SUSPECT_PROBES_MAX):
             self.probe(node)
