@@ -245,11 +245,7 @@ class Detector:
 
     def _probe_small_cluster(self, catch_up: Callable[[], None] | None) -> None:
         """Probe one member, or all of them at the first sign of trouble."""
-        period_ms = self._config.probe_period_ms
-        self._begin_period(period_ms)
-        # At multiples of the period, a probe shares its wakeup with the cron and with the other nodes of the host.
-        if (aligned_ms := self.next_probe_at_ms // period_ms * period_ms) > self._clock.now_ms:
-            self.next_probe_at_ms = aligned_ms
+        self._begin_period(self._config.probe_period_ms)
         suspects = self._overdue(2 * self._config.probe_timeout_ms)
         for node in _sample(self._rng, [*suspects, *self._view.failed.values()], SUSPECT_PROBES_MAX):
             self.probe(node)
@@ -280,6 +276,11 @@ class Detector:
         is_quiet = self._clock.now_ms - self.heard_at_ms > self._config.probe_period_ms
         if self._is_odd_period or (is_quiet and self._view.is_serving()):
             self._probe_next_in_round()
+
+    def align_probes(self) -> None:
+        """Probe at multiples of the period, which shares the wakeups with the cron and with other nodes of the host."""
+        period_ms = self._config.probe_period_ms
+        self.next_probe_at_ms = (self._clock.now_ms // period_ms + 1) * period_ms
 
     def period_ms(self) -> float:
         """Return the longest time between two ticks. Wakeups are most of what an idle node costs."""

@@ -419,4 +419,8 @@ class DataNode(Server):
             and not self.config.watchdog_period
             and not any(database.expires or database.subexpires for database in self.keyspace.databases)
         )
+        if is_idle and self.state.cron_slowdown == 1 and not core.view.is_large():
+            with self.cluster.bus.changing():
+                core.advance(self.cluster.bus.now_ms())
+                core.detector.align_probes()
         self.state.cron_slowdown = IDLE_CRON_SLOWDOWN if is_idle else 1

@@ -102,7 +102,7 @@ BUGS = {
     ),
     "torn-transaction-kept": Bug(
         "persistence.aof.load:AofLoad._handle_truncation",
-        "HOST.truncate(path, valid_size)",
+        "self._files.trim(entry, valid_size)",
         "HOST.truncate(path, commands.end)",
         lambda settings: settings.persistence == "no" and settings.topology == "standalone",
         "power-cut",
