@@ -17,6 +17,7 @@ from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.persistence.aof.manifest import Manifest, ManifestError
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
+from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.server.data_node import DataNode
 from pyredis_cluster.node.storage.codecs.errors import LoadError
 from pyredis_cluster.node.storage.keyspace import metadata
@@ -68,7 +69,8 @@ class Cutoff:
                 self._transaction = None
             else:
                 self._observe(name)
-                if not self._is_reached:
+                # A flush journals the deletion of the indexes before itself.
+                if not self._is_reached and not (self.last_s == self._until_s and _only_deletes_metadata(args)):
                     (selected if self._transaction is None else self._transaction).append(args)
         return selected
 
@@ -92,6 +94,12 @@ class Cutoff:
         if self.first_s is None:
             return "has no timestamps, because aof-timestamp-enabled was off"
         return ", ".join([f"reaches from {format_time(self.first_s)} to {format_time(self.last_s)}", *self.flushes])
+
+
+def _only_deletes_metadata(args: list[bytes]) -> bool:
+    if args[:2] != [b"METADATA", b"UPDATE"]:
+        return False
+    return all(value is None for changed in metadata.decode_changes(args[-1]).values() for value in changed.values())
 
 
 class _Shard(NamedTuple):
@@ -122,7 +130,7 @@ def replay_directories(
         try:
             with open_node(modules, min(max(DATABASES, 1 + max(databases.pairs, default=0)), DATABASES_MAX)) as node:
                 shards.append(_replay(directory, cutoff, node, file))
-        except (ConfigFileError, LoadError, ManifestError, OSError) as error:
+        except (CommandError, ConfigFileError, LoadError, ManifestError, OSError) as error:
             raise OperatorError(f"cannot load the AOF in {directory}: {error}") from error
         report(f"{directory} {cutoff.describe()}")
         snapshots.append(Snapshot(str(directory), file, databases))

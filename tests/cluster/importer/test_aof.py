@@ -155,3 +155,14 @@ def test_aof_of_redis_is_imported(processes: Processes, target: LocalCluster) ->
     redis.call("DEL", "key:2")
     command("import", target, redis.call("CONFIG", "GET", "dir")[1].decode(), "--until", until_s)
     assert contents(*ports_of(target)) == wanted
+
+
+def test_indexes_that_a_flush_dropped_return(processes: Processes, target: LocalCluster) -> None:
+    node = processes.node(appendonly="yes", appendfsync="no")
+    node.call("FT.CREATE", "index", "SCHEMA", "field", "TEXT")
+    node.call("FLUSHDB")
+    directory = node.call("CONFIG", "GET", "dir")[1].decode()
+    (until,) = re.findall(r"FLUSHDB at (\S+Z)", command("import", target, directory))
+    assert target.nodes[0].call("FT._LIST") == []
+    command("import", target, directory, "--until", until)
+    assert target.nodes[0].call("FT._LIST") == [b"index"]
