@@ -18,6 +18,7 @@ from ..host.system import HOST
 from ..storage.codecs import rdb
 from ..storage.codecs.errors import RdbFormatError
 from .aof.directory import AofFiles
+from .rdb.load import verify_checksum
 from .rdb.reader import HEADER_BYTES
 
 RDB_NAME_AUX: Final = b"pyredis-rdb-name"
@@ -75,6 +76,15 @@ def find_latest(files: AofFiles, rdb_path: PurePath) -> Latest:
         return Latest.RDB if mark[4] == _checksum(files) else Latest.EITHER
     # The AOF lacks writes. If it was changed after the snapshot, an operator has truncated or replaced it.
     return Latest.RDB if aof_written_s < min(rdb_written_s, taken_s + 1) else Latest.EITHER
+
+
+def may_hide_later_data(files: AofFiles, rdb_path: PurePath) -> bool:
+    """Return whether the RDB file was written last and is damaged, so that what it says about the AOF may be wrong."""
+    with suppress(FileNotFoundError, IsADirectoryError):
+        aof_written_s = max(HOST.stat(files.path(entry)).st_mtime for entry in files.manifest.files)
+        is_equal = _read_aux(rdb_path).get(_POSITION_AUX) == position_aux(files, 0)[_POSITION_AUX]
+        return HOST.stat(rdb_path).st_mtime > aof_written_s and not is_equal and verify_checksum(rdb_path) is False
+    return False
 
 
 def _position(files: AofFiles, unwritten_bytes: int = 0) -> tuple[int, int, int]:

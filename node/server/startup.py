@@ -19,7 +19,7 @@ from ..host.system import HOST
 from ..networking.reactor import Reactor
 from ..persistence.aof.load import AofLoad
 from ..persistence.aof.manager import AppendOnlyFile
-from ..persistence.latest import Latest, are_related, find_latest
+from ..persistence.latest import Latest, are_related, find_latest, may_hide_later_data
 from ..persistence.lock import FileInUseError
 from ..persistence.rdb.load import FileLoad, log_metadata
 from ..persistence.snapshots import Persistence
@@ -82,6 +82,8 @@ class Loader:
         if not files.manifest.files:
             return Latest.RDB if self.persistence.has_file else Latest.EITHER
         files.has_own_data = self._config.appendonly
+        if self._config.appendonly and self._config.rdbchecksum and may_hide_later_data(files, rdb_path):
+            return Latest.RDB  # The load reports the damage.
         if not are_related(files, rdb_path):
             return Latest.EITHER
         try:

@@ -113,11 +113,8 @@ class FileLoad:
 
     def explain(self, error: Exception, message: str) -> LoadError:
         """Return the error for a failed load: a file with a valid checksum only has something that this node lacks."""
-        with suppress(OSError), HOST.open_reader(self._path) as file:
-            crc = crc64(first := file.read(1), 0)
-            while data := file.read(READ_BYTES):
-                crc = crc64(data, crc)
-            if isinstance(error, RdbFormatError) and (crc or not any(first)):  # Data plus its CRC has the CRC 0.
+        with suppress(OSError):
+            if isinstance(error, RdbFormatError) and not verify_checksum(self._path):
                 return DamageError(self._path, 0, f"{error}. {message}")
         return LoadError(message)
 
@@ -125,6 +122,15 @@ class FileLoad:
         """Load the whole file at once."""
         for _ in self.steps():
             pass
+
+
+def verify_checksum(path: PurePath) -> bool | None:
+    """Return whether a snapshot file has the right checksum, or None if it has none. Raises OSError. O(size)."""
+    crc, end = 0, b""
+    with HOST.open_reader(path) as file:
+        while data := file.read(READ_BYTES):
+            crc, end = crc64(data, crc), (end + data[-8:])[-8:]
+    return crc == 0 if any(end) else None  # Data that is followed by its CRC has the CRC 0.
 
 
 def log_metadata(reader: SnapshotReader, now_ms: int) -> None:

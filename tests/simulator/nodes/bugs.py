@@ -185,6 +185,28 @@ BUGS = {
         lambda settings: _has_shards(settings) and not settings.is_sync,
         "migrate-keys migrate-slots",
     ),
+    # Recovery
+    "checksum-ignored": Bug(
+        "persistence.aof.blocks:BlockReader.read_blocks",
+        "self._buffer_offset, crc32)",
+        "self._buffer_offset, lambda *_: __import__('unittest.mock').mock.ANY)",
+        lambda settings: settings.has_aof,
+        "damage-file",
+    ),
+    "empty-primary-leads": Bug(
+        "cluster.bus:Bus.is_persistent",
+        "return bool",
+        "return not bool",
+        lambda settings: settings.is_cluster and settings.has_aof and settings.replicas == 1 and not settings.is_sync,
+        "empty-disk power-cut",
+    ),
+    "restarted-primary-serves-at-once": Bug(
+        "replication.leadership:Leadership._reject",
+        "_WAITING if is_rejected else None",
+        "None",
+        _has_sentinels,
+        "restart sentinel-failover",
+    ),
     # The gateway
     "gateway-repeats-a-write": Bug(
         "cluster.gateway.forwarder:Forwarder.send", "not is_repeatable or ", "", _has_shards, "reset-connections"

@@ -50,7 +50,8 @@ class Losses:
 
     def begin_episode(self) -> None:
         self._start_s = self._world.scheduler.now_s
-        self._is_regrouped = False
+        self._is_regrouped = self._is_forced = False
+        self._erased: list[Node] = []
         self._killed: list[Node] = []
         self._moved: set[int] = set()
         self._moved_by_key: set[int] = set()
@@ -79,6 +80,14 @@ class Losses:
     def on_disk_replaced(self, node: Node, saved_s: float) -> None:
         self.saved_s[node] = min(saved_s, self.saved_s[node])
         self._fall_back_to_disk(node)
+
+    def on_disk_erased(self, node: Node) -> None:
+        """Record a loss of all data that the node can notice."""
+        self._fall_back_to_disk(node)
+        self._erased.append(node)
+
+    def on_forced_failover(self) -> None:
+        self._is_forced = True
 
     def _on_exit(self, node: Node, status: int) -> None:
         for shard in self._shards:
@@ -111,6 +120,14 @@ class Losses:
         for node in self._killed:
             if node.machine.power_cut_s >= self._start_s:
                 self._fall_back_to_disk(node)
+        for shard in self._shards:
+            # In a cluster, a node that has lost its files waits for the other copies, unless an operator interferes.
+            others_s = [self.saved_s[node] for node in shard.members if node not in self._erased]
+            kept_s = min(others_s, default=0.0) if world.settings.is_cluster and not self._is_forced else 0.0
+            shard.restarted |= {
+                node: min(kept_s, self.saved_s[node]) for node in self._erased if node in shard.restarted
+            }
+        self.saved_s |= dict.fromkeys(self._erased, 0.0)
         if self._is_regrouped or any({*each.members} not in map(set, world.list_shards()) for each in self._shards):
             self._share_faults()
         for shard in self._shards:

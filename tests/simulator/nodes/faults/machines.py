@@ -219,7 +219,10 @@ def _replace_files(run: Injection, node: Node, files: Directory, saved_s: float)
     changes: dict[str, File | Directory | None] = dict.fromkeys(directory.entries) | deepcopy(files.entries)
     directory.change({name: inode for name, inode in changes.items() if name != "nodes.conf"})
     node.machine.disk.sync_all()
-    run.losses.on_disk_replaced(node, saved_s)
+    if files.entries:
+        run.losses.on_disk_replaced(node, saved_s)
+    else:
+        run.losses.on_disk_erased(node)
     yield
     node.start()
 
@@ -250,8 +253,10 @@ def damage_file(run: Injection) -> Steps:
     file.data = bytearray(damaged)
     world.timeline.note("", f"[{kind} in {name}]")
     is_log = name.endswith("incr.aof")
-    if world.settings.replicas or (is_log and kind in ("zeros", "truncation")):  # These may pass for a torn tail.
+    if is_log and kind in ("zeros", "truncation"):  # These may pass for a torn tail.
         run.losses.on_disk_replaced(node, 0)
+    elif world.settings.replicas and world.settings.topology != "standalone":
+        run.losses.on_disk_erased(node)
     node.start()
     yield
     if file.data == damaged and not (node.is_ready and not node.data.state.is_damaged):

@@ -55,6 +55,7 @@ def failover(run: Injection) -> None:
 
 @fault(0.5, applies=_has_elections)
 def forced_failover(run: Injection) -> None:
+    run.losses.on_forced_failover()
     run.hit_one(run.world.list_replicas()).call("CLUSTER", "FAILOVER", "FORCE")
 
 
