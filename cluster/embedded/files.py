@@ -11,6 +11,7 @@ from pathlib import Path
 
 from ..errors import LaunchError
 
+AOF = Path("appendonlydir")
 PRIVATE = Path("embedded")
 USERS_LOCK = PRIVATE / "users.lock"
 SERVER_LOCK = PRIVATE / "server.lock"
@@ -54,6 +55,21 @@ def can_lock(path: Path, *, exclusive: bool) -> bool:
     """Return whether a lock is available, by taking it for a moment."""
     with open_unshared(path, os.O_RDWR) as fd:
         return try_lock(fd, exclusive=exclusive)
+
+
+def open_for_good(path: Path) -> int:
+    """Return a descriptor other than 0 to 2, which a daemon may have closed, and may be about to redirect."""
+    with open_unshared(path, os.O_RDWR | os.O_CREAT) as fd:
+        return fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 3)
+
+
+def require_trusted(directory: Path) -> None:
+    """Raise LaunchError if a stranger could have planted files or links, to which the server would then write."""
+    found = directory.stat()
+    if found.st_uid not in (0, os.geteuid()) or found.st_mode & stat.S_IWOTH:
+        raise LaunchError(f"another user can write to {directory}. Open a new subdirectory of it instead.")
+    if os.path.lexists(directory / AOF):
+        make_owned_directory(directory / AOF)
 
 
 def make_owned_directory(path: Path) -> None:

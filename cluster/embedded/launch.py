@@ -36,4 +36,5 @@ def start_server(directory: Path, link: Path, settings: Mapping[str, str], serve
 def explain_failure(directory: Path) -> LaunchError:
     """Return the error for a server that has exited before it was ready."""
     tail = processes.log_tail(directory / LOG, _LOG_TAIL_LINES) or "(nothing, so the disk may be full)"
+    tail = tail.rpartition("Server initialized\n")[2]
     return LaunchError(f"the server in {directory} could not start. {LOG} ends with:\n{tail}")

@@ -22,10 +22,10 @@ from pyredis_cluster.node.server.data_node import DataNode
 from pyredis_cluster.node.storage.codecs.errors import LoadError
 
 from ..errors import LaunchError
-from .files import SETTINGS, USERS_LOCK
+from .files import AOF, SETTINGS, USERS_LOCK, require_trusted
 from .settings import FIXED, RESERVED, RESERVED_REASON, normalize, read_stored
 
-_MANIFEST = Path("appendonlydir/appendonly.aof.manifest")
+_MANIFEST = AOF / "appendonly.aof.manifest"
 EXIT_TIMEOUT_S = 20
 """After this long, a server without users is killed. A script may be keeping it from shutting down."""
 
@@ -40,6 +40,7 @@ def main(directory: str, link: str) -> None:
     config = Config()
     try:
         os.chdir(directory)
+        require_trusted(Path.cwd())  # Whoever owns its parent may have replaced it meanwhile.
         _check_directory()
         settings = read_stored(Path()) | json.loads(os.environ["PYREDIS_EMBEDDED_SETTINGS"])
         config.load_args([word for name, value in normalize(settings | FIXED).items() for word in (f"--{name}", value)])
@@ -71,6 +72,8 @@ def _admit_users(settings: dict[str, str], link: str, node: Server) -> None:
         fcntl.flock(os.open(SETTINGS, os.O_RDWR), fcntl.LOCK_EX)
     except OSError as error:
         raise LoadError(f"Can't store the settings: {error}") from None
+    for name in (b"replicaof", b"slaveof"):
+        node.table.rename(name, b"")
     node.at_exit.append(partial(_record_clean_exit, node))
     threading.Thread(target=_exit_after_last_user, args=(users, link), daemon=True).start()
 

@@ -75,8 +75,9 @@ class EmbeddedServer(Closeable):
 
     def _open(self, settings: Mapping[str, str]) -> None:
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        files.require_trusted(self.directory)
         files.make_owned_directory(self.directory / files.PRIVATE)
-        self._users_lock = os.open(self.directory / files.USERS_LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+        self._users_lock = files.open_for_good(self.directory / files.USERS_LOCK)
         for _ in self._poll("exit"):
             if files.try_lock(self._users_lock, exclusive=False):
                 break

@@ -459,6 +459,8 @@ class Lifecycle(Handle, ABC):
         Raises:
             ValueError: If the time is not in the years 1970 to 9999.
         """
+        if not isinstance(when, int | float) and not hasattr(when, "timestamp"):
+            raise TypeError(f"set_time takes a datetime or Unix seconds, not {when!r}")
         unix_s = when if isinstance(when, int | float) else when.timestamp()
         self._set_time(round(unix_s * 1_000_000), tick)
 

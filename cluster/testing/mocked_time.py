@@ -29,15 +29,20 @@ def _read_real_us() -> int:
     return HOST.unix_ns() // 1000
 
 
+def _read_shown_s() -> float:
+    """Read `time.time`, unless it is an ordinary mock, which may count its calls or return anything."""
+    return time.time() if getattr(time.time, "__module__", "") == "freezegun.api" else HOST.unix_ns() / 1e9
+
+
 def _read_setting(previous: ClockSetting) -> ClockSetting:
     """Return the setting under which a node agrees with `time.time`. That is `previous` if it still fits."""
     # The test may be descheduled during a reading, so take the quickest of a few.
-    readings = [(_read_real_us(), time.time(), _read_real_us()) for _ in range(3)]
+    readings = [(_read_real_us(), _read_shown_s(), _read_real_us()) for _ in range(3)]
     before_us, shown_s, after_us = min(readings, key=lambda reading: reading[2] - reading[0])
     while 0 <= _read_real_us() - after_us < _TICK_US:
         pass
     shown_us = round(shown_s * 1e6)
-    if time.time() == shown_s:
+    if _read_shown_s() == shown_s:
         return ClockSetting(shown_us, is_stopped=True)
     for known in (previous, ClockSetting()):
         if not known.is_stopped and before_us - _TOLERANCE_US <= shown_us - known.value_us <= after_us + _TOLERANCE_US:
@@ -46,18 +51,25 @@ def _read_setting(previous: ClockSetting) -> ClockSetting:
 
 
 def follow_time(nodes: Lifecycle, patch: pytest.MonkeyPatch) -> None:
-    """Until `patch` is undone, pass on any change of the mocked time before a redis-py client sends a command."""
-    followed = ClockSetting()
+    """Until `patch` is undone, pass on any change of the mocked time before the test uses the data clock."""
+    followed, reset_nodes = ClockSetting(), nodes.reset
 
-    def wrap(send: Callable[..., Any]) -> Callable[..., Any]:
-        def send_packed_command(*args: object, **options: object) -> Any:
+    def wrap(function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*args: object, **options: object) -> Any:
             nonlocal followed
             if (setting := _read_setting(followed)) != followed and nodes.is_started:
                 nodes._set_clock(setting)
                 followed = setting
-            return send(*args, **options)
+            return function(*args, **options)
 
-        return send_packed_command
+        return call
+
+    def reset() -> None:
+        nonlocal followed
+        reset_nodes()
+        followed = ClockSetting()
 
     for cls in (redis.connection.AbstractConnection, redis.asyncio.connection.AbstractConnection):
         patch.setattr(cls, "send_packed_command", wrap(cls.send_packed_command))
+    for name, method in {"elapse": wrap(nodes.elapse), "set_time": wrap(nodes.set_time), "reset": reset}.items():
+        patch.setitem(vars(nodes), name, method)

@@ -86,6 +86,21 @@ def test_stopped(travel, redis_client, redis_cluster_client):
             assert client.pipeline().pttl("a").execute() == [100_000]
         assert client.get("a") is None
 
+def test_explicit_changes(travel, redis_node, redis_client):
+    with travel(START, tick=False) as clock:
+        redis_node.set_time(1000)
+        assert redis_client.time()[0] == 1000
+        redis_node.reset()
+        assert redis_client.time()[0] == 10**9
+        clock.move_to(START + timedelta(seconds=50))
+        redis_node.elapse(10)
+        assert redis_client.time()[0] == 10**9 + 60
+
+def test_ordinary_mock(travel, redis_client):
+    from unittest.mock import patch
+    with patch("time.time"):
+        assert redis_client.time()[0] > 10**9
+
 def test_factory(travel, fs, redis_cluster_factory):
     import redis
     with travel(START, tick=False), redis.Redis.from_url(redis_cluster_factory(1, 0).gateway_url) as client:

@@ -61,8 +61,21 @@ class OperatorGroup(click.Group):
                 return super().invoke(ctx)
         except OperatorError as error:
             raise click.ClickException(str(error)) from error
+        except click.NoSuchOption as error:
+            if error.option_name in ("-p", "--port", "--host") and error.ctx:
+                raise click.UsageError(
+                    f"No such option: {error.option_name}.{_explain_address(error.ctx)}", error.ctx
+                ) from None
+            raise
         except KeyboardInterrupt:
             raise Interrupted from None
+
+
+def _explain_address(ctx: click.Context) -> str:
+    """Say how a command takes what redis-cli takes as -h and -p."""
+    params = [each for each in ctx.command.params if "HOST:PORT" in (each.metavar or "") or "--port" in each.opts]
+    ways = [each.opts[0] if isinstance(each, click.Option) else "an argument such as 127.0.0.1:7000" for each in params]
+    return f" Use {' or '.join(ways)}." if ways else ""
 
 
 @click.group(cls=OperatorGroup, context_settings={"help_option_names": ["-h", "--help"]})

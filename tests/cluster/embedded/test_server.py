@@ -112,7 +112,7 @@ with EmbeddedServer(".") as server:
         print(file=parent.stdin, flush=True)
         assert [parent.stdout.readline() for _ in range(2)] == ["1\n", "2\n"]
     wait_until(lambda: is_stopped(tmp_path), "the server exits")
-    assert (tmp_path / files.CHECKSUMS).exists()
+    assert "ready to exit" in (tmp_path / files.LOG).read_text()
 
 
 def test_server_shares_no_signals_or_pipes_with_its_opener(tmp_path: Path) -> None:
@@ -257,3 +257,19 @@ def test_directory_of_a_plain_node_opens_only_after_it_has_stopped(
 def test_local_node_with_a_directory_points_here(tmp_path: Path) -> None:
     with pytest.raises(LaunchError, match="EmbeddedServer"), LocalNode(settings={"dir": str(tmp_path)}):
         pass
+
+
+@pytest.mark.parametrize("is_link", [False, True])
+def test_directory_that_a_stranger_may_have_prepared_is_rejected(tmp_path: Path, is_link: bool) -> None:
+    (directory := tmp_path / "data").mkdir()
+    if is_link:
+        (directory / files.AOF).symlink_to(tmp_path)
+    else:
+        directory.chmod(0o1777)
+    with pytest.raises(LaunchError, match="another user"):
+        EmbeddedServer(directory)
+
+
+def test_server_cannot_be_made_a_replica(tmp_path: Path) -> None:
+    with EmbeddedServer(tmp_path) as server, pytest.raises(redis.ResponseError, match="unknown command"):
+        call(server, "REPLICAOF", "127.0.0.1", "1")
