@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
@@ -12,9 +13,11 @@ from pathlib import Path
 from pyredis_cluster.gossip.model import nodes_conf
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.position import Position
+from pyredis_cluster.node.cluster.nodes_file import DAMAGE_REMEDY
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.host.files import sync_path, write_atomically
 from pyredis_cluster.node.persistence.aof import inventory
+from pyredis_cluster.node.persistence.aof.manifest import BASE, FileEntry
 from pyredis_cluster.node.persistence.lock import FileInUseError, FileLock
 from pyredis_cluster.node.persistence.rdb.load import FileLoad
 from pyredis_cluster.node.server.data_node import DataNode
@@ -26,6 +29,8 @@ from .create import read_manifest
 from .offline import ReadOnlyAof, open_node
 from .restore import check_files
 from .storage import is_backup
+
+_AOF_FILE = re.compile(r"(.*)\.(manifest|inventory|\d+\.incr\.aof)")
 
 
 @dataclass(frozen=True)
@@ -60,8 +65,8 @@ def inspect_path(path: Path, modules: Sequence[str] = ()) -> Iterator[Finding]:
 
 
 def _list_files(directory: Path) -> list[Path]:
-    patterns = ["*.manifest", "*.inventory", "*/*.manifest", "*/*.inventory"]
-    manifests = sorted({each.with_suffix(".manifest") for pattern in patterns for each in directory.glob(pattern)})
+    matches = (_AOF_FILE.fullmatch(str(each)) for pattern in ("*", "*/*") for each in directory.glob(pattern))
+    manifests = sorted({Path(f"{match[1]}.manifest") for match in matches if match})
     others = [each for pattern in ("nodes*.conf", "*.rdb", "*.aof") for each in sorted(directory.glob(pattern))]
     skipped = ("set-aside-", "before-repair-", "temp-")
     parts = tuple(each.stem for each in manifests if each.parent == directory)
@@ -93,7 +98,7 @@ def _inspect_nodes_conf(path: Path) -> Finding:
     try:
         state = nodes_conf.load(path.read_bytes().decode(errors="replace"))
     except CorruptedConfig as error:
-        remedy = "Start the node in an empty directory, then run `add-node`, and `del-node` for its old ID"
+        remedy = DAMAGE_REMEDY
         return Finding(path, "unusable", f"{path} is damaged: {str(error)!r}. {remedy}")
     return Finding(path, f"node {state.my_id} of {len(state.records)}, epoch {state.current_epoch}")
 
@@ -135,10 +140,8 @@ def _summarize(node: DataNode, aux: Mapping[bytes, bytes]) -> str:
 
 def _plan_repair(files: ReadOnlyAof, damaged: Path, offset: int) -> Repair | None:
     if damaged == files.manifest_path:
-        recorded, _ = inventory.read(damaged)
-        return (
-            Repair("nothing that its inventory lists", contents={damaged: recorded.text()}) if recorded.files else None
-        )
+        text = inventory.read(damaged)[0].text() or _guess_manifest(files)
+        return Repair("nothing but the manifest", contents={damaged: text}) if text else None
     paths = [Path(files.path(entry)) for entry in files.manifest.files]
     if not damaged.exists() and inventory.read(files.manifest_path)[0].files not in ((), files.manifest.files):
         return _plan_repair(files, Path(files.manifest_path), 0)  # The name may be what is damaged.
@@ -148,8 +151,18 @@ def _plan_repair(files: ReadOnlyAof, damaged: Path, offset: int) -> Repair | Non
     loss = "all of its keys" if is_total else f"every write after offset {offset} of {damaged.name}"
     sizes = dict.fromkeys(reversed(later), 0) | {damaged: offset}  # An interrupted repair must leave the damage.
     return Repair(
-        f"{loss} ({counted(lost_bytes, 'byte')})", sizes, removed=[Path(inventory.locate(files.manifest_path))]
+        f"{loss} ({counted(lost_bytes, 'byte')})" if lost_bytes else loss,
+        sizes,
+        removed=[Path(inventory.locate(files.manifest_path))],
     )
+
+
+def _guess_manifest(files: ReadOnlyAof) -> bytes:
+    """List the files by their names. Return b"" if an unfinished rewrite makes that ambiguous."""
+    matches = (re.fullmatch(r".*\.(\d+)\.([bi])\w+\.\w+", path.name) for path in files.list_paths())
+    found = sorted((match[2], int(match[1]), match[0]) for match in matches if match)
+    has_one_base = [kind for kind, _, _ in found].count(BASE) == 1
+    return b"".join(FileEntry(name, number, kind).line() for kind, number, name in found) if has_one_base else b""
 
 
 def apply_repair(path: Path, repair: Repair) -> Path:

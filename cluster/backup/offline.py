@@ -40,6 +40,7 @@ class ReadOnlyAof(AofFiles):
     def __init__(self, node: DataNode, path: Path) -> None:
         super().__init__(node.config)
         node.config.appenddirname, node.config.appendfilename = str(path.parent), path.stem
+        node.config.appendonly, node.config.dbfilename = True, ""
         self._node = node
         self._path = path
         self.torn_bytes = 0

@@ -53,13 +53,13 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
             )
         elif not member.link_up:
             findings.problems.append(f"replica {member.address} is not in sync with its primary")
-        if problem := describe_write_error(member):
-            findings.problems.append(problem)
-        elif "damaged" in member.info.get("cluster_data_flags", ""):
+        if "damaged" in member.info.get("cluster_data_flags", ""):
             findings.problems.append(
                 f"{member.address} has damaged data files, and waits for a good copy. If there is none, stop it and "
                 "run `pyredis-cluster inspect --repair` on its directory."
             )
+        elif problem := describe_write_error(member):
+            findings.problems.append(problem)
         elif not member.copy.is_healthy:
             findings.problems.append(
                 f"{member.myself.role} {member.address} cannot write to its disk, or has failed to apply a command. "

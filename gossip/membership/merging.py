@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..detection.detector import Detector
 from ..failover.roles import Roles
-from ..model.effects import SlotMapChanged
+from ..model.effects import RivalSeen, SlotMapChanged
 from ..model.member import ClusterNode, NodeRecord
 from ..model.view import ClusterView
 from ..ownership.config_epoch import ConfigEpoch
@@ -86,6 +86,8 @@ class Merger:
         mine = self._myself.record
         if record.version < mine.version or (record.packed == mine.packed and not failed):
             return
+        if record.boot != mine.boot and (record.ip, record.bus_port) != (mine.ip, mine.bus_port):
+            self._outbox.emit(RivalSeen(record))
         if not self._roles.resume(record):
             self._records.change_self(version=record.version + 1)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .member import Address
+from .member import Address, NodeRecord
 from .messages import Message
 
 
@@ -52,6 +52,13 @@ class Resolve:
 
     node_id: str
     hostname: str
+
+
+@dataclass(frozen=True, slots=True)
+class RivalSeen:
+    """Another process has used this node's ID at another address. If it still runs, this one may be a duplicate."""
+
+    record: NodeRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +174,7 @@ Effect = (
     | Send
     | Sync
     | Resolve
+    | RivalSeen
     | BecomePrimary
     | BecomeReplica
     | PauseWrites

@@ -47,7 +47,7 @@ from ..scripting.scripting import Scripting
 from .bus_report import FirstWrite, failover_text
 from .critical import CORE_INPUT, CORE_SECTION
 from .datagrams import BusSockets
-from .duplicates import is_running_elsewhere
+from .duplicates import describe_duplicate, is_running_elsewhere
 from .durability import Durability
 from .event_log import EventLog
 from .fence import Fence
@@ -173,10 +173,7 @@ class Bus(LocalReplication):
             record = saved.records[saved.my_id]
             log.info("Node configuration loaded, I'm %s", record.id)
             if len(saved.records) > 1 and is_running_elsewhere(record, self._sockets, self.keyring):
-                raise ListenError(
-                    f"Node {record.id} is already running at {record.ip}:{record.port}, so this directory is a "
-                    "duplicate. To move that node, stop it first. To add a node, use an empty directory."
-                )
+                raise ListenError(describe_duplicate(record))
         if config.cluster_witness and (record.slots or record.primary_id):
             raise ListenError("cluster-witness yes: this node owns slots or is a replica; run CLUSTER RESET first")
         self.events = EventLog()
@@ -448,6 +445,7 @@ class Bus(LocalReplication):
             effects.Send: self._send,
             effects.Sync: self._sync,
             effects.Resolve: self._start_lookup,
+            effects.RivalSeen: self._yield_to_rival,
             effects.BecomePrimary: lambda effect: self._become_primary(),
             effects.BecomeReplica: self._become_replica,
             effects.PauseWrites: self._pause_writes,
@@ -519,6 +517,12 @@ class Bus(LocalReplication):
         if ips := await self.connector.resolver.resolve(effect.hostname):
             with self.changing() as core:
                 core.on_resolved(effect.node_id, ips, self.now_ms())
+
+    def _yield_to_rival(self, effect: effects.RivalSeen) -> None:
+        """Exit if this is the old directory of a node that has moved."""
+        if not self.core.health.confirmed and is_running_elsewhere(effect.record, self._sockets, self.keyring):
+            log.critical("%s", describe_duplicate(effect.record))
+            HOST.exit(1)
 
     def _become_primary(self) -> None:
         if not self._has_loaded:

@@ -17,8 +17,15 @@ ATTEMPTS: Final = 10
 ATTEMPT_MS: Final = 200
 
 
+def describe_duplicate(original: NodeRecord) -> str:
+    return (
+        f"Node {original.id} is already running at {original.ip}:{original.port}, so this directory is a duplicate. "
+        "To move that node, stop it first. To add a node, use an empty directory."
+    )
+
+
 def is_running_elsewhere(saved: NodeRecord, sockets: BusSockets, keyring: Keyring) -> bool:
-    """Ask the address in nodes.conf who it is. This blocks for up to 2 seconds if the node has left a silent host."""
+    """Ask an earlier address of this node who it is. This blocks for up to 2 seconds if that host is silent."""
     address, stranger = (saved.ip, saved.bus_port), HOST.random_hex(len(saved.id) // 2)
     if not saved.ip or (sock := sockets.socket_for(address)) is None:
         return False

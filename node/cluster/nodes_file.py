@@ -16,6 +16,12 @@ from ..host.system import HOST
 
 log = logging.getLogger("pyredis")
 
+DAMAGE_REMEDY = (
+    "Without its record of votes, the node needs a new ID. Keep its directory, and remove it with `pyredis-cluster "
+    "del-node`. Then start it in an empty one and run `add-node`. If it was a primary without replicas, first run "
+    "`fix --with-unreachable-primaries`, and `import` its AOF directory or RDB file. "
+    "If you have edited nodes.conf, just remove its checksum."
+)
 RESERVE_MIN_BYTES = 64 << 10
 """The least disk space that the lock file reserves for the next save."""
 
@@ -63,10 +69,7 @@ class NodesFile:
             return load(text)
         except CorruptedConfig as error:
             raise NodesFileError(
-                f'Unrecoverable error: corrupted cluster config file "{error}". Without its record of votes, this node '
-                f"needs a new ID. Move {self._path.locate()} and the data files away, start the node, and run "
-                "`pyredis-cluster add-node`, and `del-node` for the old ID. If you have edited the file, remove its "
-                "checksum instead."
+                f'Unrecoverable error: corrupted cluster config file "{error}". {DAMAGE_REMEDY}'
             ) from None
 
     def save(self, text: str, *, durable: bool = True) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
@@ -20,7 +21,7 @@ FILES_MAX: Final = 3
 
 
 class SetAsideFiles:
-    """The set-aside copies beside the RDB file. Only the latest FILES_MAX are kept."""
+    """The set-aside copies beside the RDB file. FILES_MAX are kept: the largest, and the latest."""
 
     def __init__(self, persistence: Persistence) -> None:
         self._persistence = persistence
@@ -90,8 +91,11 @@ class SetAsideFiles:
     def _add(self, path: PurePath) -> None:
         log.warning("This node may have writes that its shard lacks. Its data was saved in %s.", path)
         self._paths.append(path)
-        while len(self._paths) > FILES_MAX:
-            log.warning("Deleting the oldest set-aside copy, %s.", oldest := self._paths.pop(0))
+        while len(self.paths()) > FILES_MAX:
+            # Otherwise a primary that keeps restarting empty would push out the one copy that matters.
+            largest = max(reversed(self._paths), key=_measure)
+            self._paths.remove(oldest := next(each for each in self._paths if each != largest))
+            log.warning("Deleting the set-aside copy %s.", oldest)
             HOST.rmtree(oldest, ignore_errors=True)
             with suppress(OSError):
                 HOST.unlink(oldest)
@@ -100,3 +104,12 @@ class SetAsideFiles:
         if (child := self._child) is not None:
             child.kill()
             child.wait()
+
+
+def _measure(path: PurePath) -> int:
+    """Return the size in bytes of a file, or of the files in a directory."""
+    with suppress(OSError):
+        if HOST.is_file(path):
+            return HOST.stat(path).st_size
+        return sum(_measure(PurePath(name)) for name in HOST.glob(f"{glob.escape(str(path))}/*"))
+    return 0

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import PurePath
 from typing import Final
 
-from pyredis_cluster.gossip.model.position import Position
+from pyredis_cluster.gossip.model.position import NO_DATA, Position
 
 from ..execution.admission import Admission
 from ..execution.client import Client
@@ -43,7 +43,9 @@ DEADLINE_MS: Final = 10_000
 _GROUP_ID: Final = "0" * 40
 """The shard ID of the epochs that Sentinels grant."""
 _GRANT: Final = re.compile(LEAD.encode() + rb" (\d{1,19}) (\d{1,19})")
-_WAITING: Final = CommandError("This master has restarted, and waits for Sentinel to confirm it", "LOADING")
+_WAITING: Final = CommandError(
+    "This master has restarted, and waits for Sentinel. REPLICAOF NO ONE overrides that.", "LOADING"
+)
 _BEHIND_TEXT: Final = (
     "This master has restarted with less data than a replica, and waits for Sentinel to replace it. "
     "To keep its data instead, run REPLICAOF NO ONE."
@@ -106,6 +108,12 @@ class Leadership:
     @property
     def _is_undecided(self) -> bool:
         return self.state in (LeaderState.STARTING, LeaderState.WAITING)
+
+    @property
+    def lacks_files(self) -> bool:
+        """Whether it has started empty in spite of persistence, so that no deadline ends its wait for the replicas."""
+        config = self._context.config
+        return self._is_undecided and self._loaded == NO_DATA and bool(config.appendonly or config.save)
 
     def _become(self, state: LeaderState) -> None:
         self.state, self._deadline_ms = state, self._clock.monotonic_ms + DEADLINE_MS
@@ -184,6 +192,8 @@ class Leadership:
         if not self._is_undecided or self._clock.monotonic_ms < self._deadline_ms:
             return
         if self.state is LeaderState.WAITING:
+            if self.lacks_files:
+                return
             log.warning("No pyredis-sentinel has been in touch since the restart. Serving without its confirmation.")
             with suppress(OSError):
                 HOST.unlink(self._marker)

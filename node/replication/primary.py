@@ -174,9 +174,10 @@ class PrimarySide:
             return NO_REPLY
         if self._replication.hooks.shard and self._replication.hooks.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
-        self._replication.leadership.admit_replica(
-            link.address, None if replid == self.identity.replid else link.position
-        )
+        position = None if replid == self.identity.replid else link.position
+        if position and not position.epoch and replid == self.identity.replid2:
+            position = position._replace(offset=offset - 1)  # It has the history that this node has loaded.
+        self._replication.leadership.admit_replica(link.address, position)
         backlog = self.backlog
         if backlog is not None and self.identity.shares_history(replid, offset) and backlog.holds(offset):
             self._enter(link)

@@ -391,7 +391,7 @@ class DataNode(Server):
             await self.loader.load()
         except DamageError as error:
             core = self._cluster and self._cluster.core
-            if not (core.copies.holders(core.myself)[1:] if core else self.state.is_replica):
+            if not (self.state.is_replica or (core and core.copies.holders(core.myself)[1:])):
                 remedy = f"To see what can be saved, run `pyredis-cluster inspect --repair {HOST.getcwd()}`"
                 raise LoadError(f"{str(error).rstrip('.')}. {remedy}. Exiting.") from error
             self.loader.discard_damaged(error)

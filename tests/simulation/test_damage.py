@@ -67,6 +67,16 @@ def test_empty_copy_does_not_replace_a_damaged_one(world: World) -> None:
     assert_stays_down(world, primary)
 
 
+@simulated(topology="cluster", shards=2, persistence="always")
+def test_damaged_replica_recovers_by_itself(world: World) -> None:
+    primary, replica = crash_shard(world)
+    flip_bit(replica)
+    primary.start()
+    replica.start()
+    settle(world)
+    assert replica.call("DEBUG", "DIGEST") == primary.call("DEBUG", "DIGEST")
+
+
 @simulated(topology="cluster", shards=2)
 def test_cache_comes_back_without_its_replica(world: World) -> None:
     primary, _ = crash_shard(world)
@@ -87,4 +97,8 @@ def test_copy_of_a_directory_starts_only_if_the_original_is_gone(world: World, h
     copy.start()
     wait_for(world, lambda: not copy.is_running or (copy.is_ready and copy.core.health.ok))
     assert copy.is_running == has_moved
+    if has_moved:
+        original.may_exit, original.is_supervised = True, False
+        original.start()
+        wait_for(world, lambda: not original.is_running)
     assert (copy if has_moved else original).call("GET", KEY) == b"1"

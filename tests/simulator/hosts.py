@@ -377,6 +377,7 @@ class SimNode(LocalReplication):
             effects.EpochStarted: self._start_epoch,
             effects.DiscardUncommitted: lambda effect: self.clients.discard_replies(),
             effects.Resolve: ignore,
+            effects.RivalSeen: ignore,
             effects.DurabilityChanged: ignore,
             effects.UnshardedDatabasesChanged: ignore,
             effects.EpochReserved: ignore,

@@ -70,6 +70,11 @@ class AofFiles:
                 log.warning("Reading the manifest file, at line %d", error.line)
                 log.warning(">>> '%s'", error.text)
             raise DamageError(path, 0, error.reason) from None
+        if self._config.appendonly and not self.manifest.files and not HOST.is_file(self._config.dbfilename):
+            # A crash during the first start can leave an empty base and an empty incremental file.
+            orphans = [each for each in self.list_paths() if ".incr." in each.name]
+            if any(HOST.stat(each).st_size or ".1.incr." not in each.name for each in orphans):
+                raise DamageError(path, 0, "it is missing, but the AOF's other files exist")
         if upgrade:
             self._upgrade()
 
@@ -109,10 +114,9 @@ class AofFiles:
         with contextlib.suppress(FileNotFoundError):
             HOST.unlink(inventory.locate(self.manifest_path))
         # The manifest goes first. Without it, a restart loads the RDB file.
-        HOST.rename(self.manifest_path, aside / self.manifest_path.name)
-        sync_path(self.directory)
-        for entry in old.files:
-            HOST.rename(self.path(entry), aside / entry.name)
+        for path in reversed(self.list_paths()):
+            HOST.rename(path, aside / path.name)
+            sync_path(self.directory)
         self.manifest = Manifest(base_number=old.base_number, increment_number=old.increment_number)
         return aside
 

@@ -125,6 +125,8 @@ class AppendOnlyFile:
         try:
             files.claim()
             if not manifest.files:
+                if files.list_paths():  # Their names are about to be used again.
+                    log.warning("Moved the AOF files that no manifest lists to %s.", files.set_aside())
                 manifest = manifest.with_base(files.name, is_rdb=self._config.aof_use_rdb_preamble, kept=0)
                 assert manifest.base is not None
                 write_snapshot_file(files.path(manifest.base), self.rewriting.base(), incremental_fsync=False)

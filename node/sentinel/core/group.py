@@ -117,7 +117,11 @@ class Group:
             for replica in self.replicas if report.begins_recovery(previous) else ():
                 replica.recheck()
         # A server that has lost its whole directory does not know that it has to wait.
-        is_unaware = report.leader_state == LeaderState.STARTING and (previous.epoch or self.latest_epoch)
+        has_unseen_replicas = any(
+            not each.report.role and each.address not in report.replicas for each in self.replicas
+        )
+        is_established = previous.epoch or self.latest_epoch or (report.lacks_files and has_unseen_replicas)
+        is_unaware = report.leader_state == LeaderState.STARTING and is_established
         if is_unaware or report.leader_state == LeaderState.WAITING:
             node.send("PUBLISH", HELLO_CHANNEL, WAIT)
 

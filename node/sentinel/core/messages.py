@@ -88,6 +88,7 @@ class Report:
     leader_state: str = ""
     position: Position | None = None
     is_loading: bool = False
+    lacks_files: bool = False
     is_read_only: bool = False
     priority: int = DEFAULT_PRIORITY
     is_announced: bool = True
@@ -143,6 +144,7 @@ def parse_report(reply: object) -> Report | None:
             fork_offset=max(0, int(info.get("second_repl_offset", 0)) - 1),
             leader_state=info.get("leader_state", ""),
             position=parse_position(info["data_position"]) if "data_position" in info else None,
+            lacks_files="data_files_missing" in info,
             is_loading=info.get("loading") == "1",
             priority=int(info.get("slave_priority", DEFAULT_PRIORITY)),
             is_announced=info.get("replica_announced") != "0",

@@ -86,13 +86,13 @@ def _choose_copy(group: Group, now_ms: int) -> DataServer | None:
     """Choose by the rule of docs/guides/recovery.md, when the primary answers but has restarted or lost its role.
 
     The primary is then one candidate among the others. If it has restarted, a replica that has more is intact, and any
-    other copy has to wait for all reports. That wait has a deadline, unless a replica is known to have more.
+    other copy has to wait for all reports. That wait has a deadline, unless the primary is known to have lost data.
     """
     primary, is_in_time = group.primary, now_ms - group.primary.role_since_ms < REPORTS_TIMEOUT_MS
     may_miss_replicas = not all(map(group.find_node, primary.report.replicas)) or (is_in_time and not group.replicas)
     if primary.report.is_recovering and may_miss_replicas:
         return None
-    own = _find_position(group, primary)
+    own, has_lost_data = _find_position(group, primary), primary.report.is_behind or primary.report.lacks_files
 
     def describe(node: DataServer) -> Copy:
         report, position = node.report, _find_position(group, node)
@@ -102,7 +102,7 @@ def _choose_copy(group: Group, now_ms: int) -> DataServer | None:
             position if node.is_fresh and not report.is_loading else None,
             can_lead=can_lead,
             is_intact=position > own if primary.report.is_recovering else position >= own,
-            is_required=can_lead and (is_in_time or primary.report.is_behind or not is_gone),
+            is_required=can_lead and (is_in_time or has_lost_data or not is_gone),
             is_primary=node is primary if primary.report.is_recovering else report.is_primary,
             priority=report.priority,
         )

@@ -34,6 +34,8 @@ def replication_fields(server: DataNode) -> Fields:
         fields[f"slave{shown}"] = f"ip={host},port={port},state={AHEAD},offset={offset},lag=0"
     if not config.cluster_enabled:
         fields |= {"leader_state": replication.leadership.state, "data_position": str(replication.leadership.position)}
+        if replication.leadership.lacks_files:
+            fields["data_files_missing"] = 1
         if paths := replication.set_aside.paths():
             fields["set_aside_files"] = ",".join(map(str, paths))
     backlog = primary.backlog

@@ -235,6 +235,25 @@ def test_empty_replica_that_returns_first_erases_no_copy(world: World, is_forced
 
 
 @exhaustive
+@pytest.mark.parametrize("lost", ["/data/appendonlydir", "/data"])
+@simulated_group(sentinels=1, quorum=1, replicas=1, persistence="always")
+def test_primary_that_has_lost_its_files_waits_for_its_replica(world: World, lost: str) -> None:
+    group = Group(world)
+    (sentinel,), (primary, replica) = group.sentinels, group.servers
+    replicated = read_writes(replica)
+    for node in world.nodes:
+        kill(node)
+    primary.machine.disk.remove(lost)
+    primary.machine.disk.mkdir(lost)
+    primary.start()
+    sentinel.start()
+    group.sleep(30)
+    assert not is_writable(primary)
+    replica.start()
+    assert replicated and replicated <= read_writes(group.wait_until_stable())
+
+
+@exhaustive
 @simulated_group(replicas=1)
 def test_sentinels_that_start_long_after_the_primary_died_promote_its_replica(world: World) -> None:
     group = Group(world)

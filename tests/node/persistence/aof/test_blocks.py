@@ -103,5 +103,14 @@ def test_redis_and_this_node_can_take_turns_at_one_file(start: Start) -> None:
 
 def test_missing_manifest_is_damage(start: Start) -> None:
     push_all(node := start())
-    MANIFEST.unlink()
-    assert load(node) is None
+    for path in (MANIFEST, MANIFEST.with_suffix(".inventory")):
+        path.unlink()
+        assert load(node) is None
+
+
+def test_files_without_a_manifest_are_not_replayed_over_a_snapshot(start: Start) -> None:
+    push_all(node := start())
+    node.ask("SAVE")
+    for path in (MANIFEST, MANIFEST.with_suffix(".inventory")):
+        path.unlink()
+    assert load(start()) == VALUES

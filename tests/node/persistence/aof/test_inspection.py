@@ -43,6 +43,14 @@ def test_repair_keeps_the_original_and_leaves_a_prefix(start: Start, pattern: st
     assert len(found) >= {"*.base.*": 0, "*.incr.aof": 2, "*.manifest": 6}[pattern]
 
 
+def test_manifest_is_rebuilt_from_the_file_names(start: Start) -> None:
+    write(start(), "SET", "a", 1)
+    for suffix in ("manifest", "inventory"):
+        (DIRECTORY / f"appendonly.aof.{suffix}").unlink()
+    succeed("inspect", ".", "--repair")
+    assert start().ask("GET", "a") == b"1"
+
+
 def test_first_damage_is_located(start: Start) -> None:
     write(node := start(), "SET", "a", 1)
     offset = INCREMENT.stat().st_size
