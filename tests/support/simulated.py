@@ -10,7 +10,8 @@
         assert node.call("GET", "k") == b"v"
 
 A simulation needs its own `ENVIRONMENT` and changes its process for good. So each pytest worker starts one more
-interpreter, which forks for each test. A test may patch anything, and need not clean up.
+interpreter, which forks for each test. A test may patch anything, and need not clean up. Consecutive tests with equal
+options are forks of one deployed world, which is faster.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def simulated(**options: Any) -> Callable[[Test], Test]:
         @wraps(test)
         def run(**arguments: Any) -> None:
             shared = {name: arguments[name] for name in arguments.keys() & inspect.signature(build_world).parameters}
-            failure, timeline = _HELPER.run(test.__module__, test.__name__, options | shared, arguments)
+            failure, timeline = _HELPER.run(test.__module__, options | shared, test.__name__, arguments)
             print(*timeline, sep="\n")
             if failure:
                 pytest.fail(failure, pytrace=False)
@@ -75,12 +76,16 @@ class _Helper:
 
     def __init__(self) -> None:
         self._pid: int | None = None
+        self._deployed: object = None
 
-    def run(self, *request: object) -> tuple[str, list[str]]:
+    def run(self, module: str, options: dict[str, Any], name: str, arguments: dict[str, Any]) -> tuple[str, list[str]]:
         if self._pid is None:
             self._start()
         try:
-            self._connection.send(request)
+            if self._deployed != (module, options):
+                self._deployed = module, options
+                self._connection.send(None)
+            self._connection.send((module, options, name, arguments))
             return self._connection.recv()
         except BaseException:  # After a timeout, the next test would get this one's result.
             self.stop()
@@ -121,11 +126,24 @@ def _import_tests(name: str) -> ModuleType:
     return module
 
 
-def _run_test(connection: Connection, test: Test, options: dict[str, Any], arguments: dict[str, Any]) -> None:
+def _run_tests(connection: Connection, request: Any) -> None:
+    """Deploy a world, and run each requested test in a fork of it, until the request is None."""
+
+    def fork_for_each_test(request: Any) -> None:
+        faulthandler.cancel_dump_traceback_later()
+        while pid := os.fork():
+            if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
+                os._exit(status)
+            if (request := connection.recv()) is None:
+                os._exit(0)
+        faulthandler.dump_traceback_later(TIMEOUT_S, exit=True)
+        module, _, name, arguments = request
+        getattr(_import_tests(module), name).__wrapped__(world, **arguments)
+
     faulthandler.dump_traceback_later(TIMEOUT_S, exit=True)
-    world, failure = build_world(**options), ""
+    world, failure = build_world(**request[1]), ""
     try:
-        run_script(world, lambda: test(world, **arguments))
+        run_script(world, lambda: fork_for_each_test(request))
     except BaseException:
         failure = f"{traceback.format_exc()}\nat {world.scheduler.now_s:.4f} s of the timeline"
     connection.send((failure, world.timeline.lines))
@@ -135,9 +153,10 @@ def serve(fd: int) -> None:
     prepare()
     with Connection(fd) as connection, suppress(EOFError):
         while True:
-            module, name, *rest = connection.recv()
-            test = getattr(_import_tests(module), name).__wrapped__
-            child = multiprocessing.get_context("fork").Process(target=_run_test, args=(connection, test, *rest))
+            if (request := connection.recv()) is None:
+                continue
+            _import_tests(request[0])
+            child = multiprocessing.get_context("fork").Process(target=_run_tests, args=(connection, request))
             child.start()
             child.join()
             if child.exitcode:
