@@ -62,6 +62,14 @@ def wait_for(world: World, condition: Callable[[], object]) -> None:
     world.wait_until("timeout", lambda: None if condition() else "the condition stays false", 0.002)
 
 
+def run_inside(world: World, node: Node, action: Callable[[], object]) -> object:
+    """Call a function from a node's next cron run, where it has the node's clock and event loop."""
+    results: list[object] = []
+    node.data.cron.append(lambda: None if results else results.append(action()))
+    wait_for(world, lambda: results)
+    return results[0]
+
+
 @contextmanager
 def partitioned(world: World, side: Iterable[Node], others: Iterable[Node] | None = None) -> Iterator[None]:
     """Cut some nodes off from others, by default from all. The script still reaches both sides."""

@@ -1,26 +1,18 @@
 """After a migration under random writes, the target and its replica hold exactly what the source held.
 
-The nodes run in this process and talk over real sockets. They disagree on the time, on limits and on command names.
+The nodes disagree on the time, on limits and on command names.
 """
 
 from __future__ import annotations
 
-import socket
-import time
-from collections.abc import AsyncIterator
-from contextlib import closing
+import signal
 from random import Random
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
-import trio
-from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
-from pyredis_cluster.node.cluster.migration import outgoing as export
-from pyredis_cluster.node.cluster.migration import snapshot
-from pyredis_cluster.node.cluster.migration.job import JobState
-from pyredis_cluster.node.execution.client import CLIENT_PRIMARY
-from pyredis_cluster.node.execution.dispatch.replay import Replayer
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot, pinned_slot_of
+from pyredis_cluster.node.cluster.migration import outgoing, snapshot
+from pyredis_cluster.node.cluster.migration.job import Job, JobState
 from pyredis_cluster.node.persistence.rdb import batch
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
 from pyredis_cluster.node.storage.types import rewrite
@@ -28,13 +20,16 @@ from pyredis_cluster.node.storage.types.hash.value import Hash
 from pyredis_cluster.node.storage.types.packed import unpacked
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
-from tests.support.node import Node, settle
+from tests.simulator.nodes.script import wait_for
+from tests.simulator.nodes.world import Node, World
+from tests.support.node import Recorder
 
-from .fakes import ME, OTHER, with_cluster
+from .wires import SLOT, Caller, is_owner, make_network_fast, migrate, on_cluster
 
-TAGS = ("{a}", "{b}", "{stays}")
-UNSHARDED = 2
-SLOTS = (key_slot(b"{a}"), key_slot(b"{b}"), pinned_slot_of(UNSHARDED))
+TAGS = ("{a}", "{d}", "{e}")
+"""The source has all three, and keeps the last."""
+UNSHARDED = next(index for index in range(2, 16) if pinned_slot_of(index) >= SLOT_COUNT // 2)
+SLOTS = (key_slot(b"{a}"), key_slot(b"{d}"), pinned_slot_of(UNSHARDED))
 
 # A capital letter is a key of some type, K any key, N a small number, T a TTL, I a stream ID and G a consumer group.
 WRITES = """
@@ -54,6 +49,7 @@ TEMPLATES = [each.split() for line in WRITES.strip().splitlines() for each in li
 KEY_TYPES = "SPHLEZXY"
 
 RENAMED_ON_SOURCE = {"RPUSH": "PUSH", "XGROUP": "GROUP", "PEXPIRE": "EXPIRE-IN", "SPOP": "POP"}
+RENAMED_ON_REPLICA = {"EVAL": "", "XADD": "", "HSET": "PUT", "SET": "HSET"}
 OTHER_LIMITS = {"stream-idmp-maxsize": 2, "stream-node-max-entries": 2, "set-max-intset-entries": 1}
 
 
@@ -71,13 +67,14 @@ def random_write(rng: Random, tag: str) -> list[str]:
     return [RENAMED_ON_SOURCE.get(name, name), *map(expand, words)]
 
 
-def write_randomly(node: Node, rng: Random) -> None:
-    node.ask("SELECT", rng.choice([0, 0, 0, 1, UNSHARDED]))
-    tag = rng.choice(TAGS)
-    commands = [random_write(rng, tag) for _ in range(rng.randrange(1, 4))]
-    commands = [args for args in commands if node.client.db.pinned_slot is None or not {"MOVE", "DB"} & {*args}]
-    for args in [["MULTI"], *commands, ["EXEC"]] if rng.random() < 0.2 else commands:
-        node.ask(*args)
+def write_randomly(client: Caller, rng: Random, count: int) -> None:
+    pipeline: list[str] = []
+    for _ in range(count):
+        database, tag = rng.choice([0, 0, 0, 1, UNSHARDED]), rng.choice(TAGS)
+        writes = [random_write(rng, tag) for _ in range(rng.randrange(1, 4))]
+        commands = [" ".join(args) for args in writes if database != UNSHARDED or not {"MOVE", "DB"} & {*args}]
+        pipeline += [f"SELECT {database}", *(["MULTI", *commands, "EXEC"] if rng.random() < 0.2 else commands)]
+    client.send(*pipeline, wait_s=0.002)
 
 
 def stream_metadata(stream: Stream) -> object:
@@ -95,7 +92,7 @@ def stream_metadata(stream: Stream) -> object:
 
 def contents(node: Node, slots: Any) -> dict[tuple[int, bytes], object]:
     found: dict[tuple[int, bytes], object] = {}
-    for database in node.server.keyspace.databases:
+    for database in node.data.keyspace.databases:
         for key in [key for slot in slots for key in database.keys_in_slot(slot)]:
             value, metadata = unpacked(database.get_raw(key)), None
             if type(value) is Stream:
@@ -106,151 +103,129 @@ def contents(node: Node, slots: Any) -> dict[tuple[int, bytes], object]:
     return found
 
 
-def make_node(renames: dict[str, str], skew_ms: int = 0, limits: dict[str, int] | None = None) -> Node:
-    node = Node()
-    node.server.keyspace.set_unsharded(frozenset({UNSHARDED}))
-    node.advance(skew_ms)
+def configure(node: Node, renames: dict[str, str], skew_ms: int = 0, limits: dict[str, int] | None = None) -> None:
+    node.machine.clock_error_ns += skew_ms * 10**6
     for name, value in (limits or {}).items():
-        assert node.ask("CONFIG", "SET", name, value) == b"OK"
+        node.call("CONFIG", "SET", name, value)
     for name, new_name in renames.items():
-        node.server.table.rename(name.encode(), new_name.encode())
-    return node
+        node.data.table.rename(name.encode(), new_name.encode())
 
 
-async def migrate(
-    nursery: trio.Nursery, source: Node, target: Node, extra_rounds: int, max_bytes_per_s: int = 0
-) -> AsyncIterator[None]:
-    """Run a migration, yielding whenever the source accepts writes. The handoff waits for `extra_rounds` yields."""
-    source_cluster, target_cluster = with_cluster(source), with_cluster(target)
-    source_cluster.give(SLOTS, ME)
-    target_cluster.give(SLOTS, ME)
-    target_cluster.my_record = OTHER.encode
-    with closing(socket.create_server(("127.0.0.1", 0))) as listener:
-        source_cluster.primary_address = lambda _: listener.getsockname()
-        job = source.server.migrations.start(SLOTS, OTHER, max_bytes_per_s)
-        source.serve(nursery)
-        target.serve(nursery)
-        await settle()
-        sock, _ = listener.accept()
-    sock.setblocking(False)
-    connection = target.server.build_connection(sock)
-    target.server.accept(connection, b"source")
-    deadline = time.monotonic() + 30
-    while job.state is not JobState.CLEANUP:
-        assert not job.state.is_final, job.message
-        assert time.monotonic() < deadline, job.state
-        extra_rounds -= job.state is JobState.STREAMING
-        source_cluster.votes = extra_rounds < 0
-        await trio.lowlevel.checkpoint()
-        source.server.migrations.cron()
-        if job.state in (JobState.SNAPSHOT, JobState.STREAMING):
-            yield
-    connection.close("the test ends")
+def run_migration(world: World) -> Job:
+    make_network_fast(world)
+    job = migrate(world.nodes[1], world.nodes[0], *SLOTS)
+    wait_for(world, lambda: job.state.is_final)
+    return job
 
 
-@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 100))])
-async def test_target_and_replica_equal_the_source(
-    nursery: trio.Nursery, seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    rng = Random(seed)
-    is_forked = seed % 4 != 0
-    monkeypatch.setattr(snapshot, "INLINE_MAX_ARGUMENTS", 0 if is_forked else 1 << 30)
-    monkeypatch.setattr(snapshot, "PIPELINE_BYTES", 2000)
-    monkeypatch.setattr(batch, "FULL_BYTES", [40, 500, 1 << 15][seed % 3])
-    monkeypatch.setattr(export, "WINDOW_BYTES", rng.choice([1, 1 << 20]))
-    monkeypatch.setattr(rewrite, "ELEMENTS_MAX", rng.choice([2, 6, 512]))
-    monkeypatch.setattr(rewrite, "COMMAND_MAX_BYTES", rng.choice([16, 1 << 20]))
-    source = make_node(RENAMED_ON_SOURCE)
-    target = make_node({"EVAL": "", "RESTORE": "", "SADD": "ADD", "DEL": "SADD"}, rng.choice([-500, 500]), OTHER_LIMITS)
-    replica = make_node({"EVAL": "", "XADD": "", "HSET": "PUT", "SET": "HSET"}, 500, OTHER_LIMITS)
-    journal: list[list[bytes]] = []
-    target.server.journal.subscribe(SimpleNamespace(journal_entry=lambda *entry: journal.append(entry[-1])))
-    for _ in range(1000):
-        write_randomly(source, rng)
-        source.advance(rng.random() < 0.05)
+@pytest.mark.parametrize(
+    "case",
+    [
+        *range(2),
+        *(pytest.param(case, marks=pytest.mark.exhaustive if case < 8 else pytest.mark.long) for case in range(2, 100)),
+    ],
+)
+@on_cluster(replicas=1, directives={"cluster-unsharded-databases": UNSHARDED})
+def test_target_and_replica_equal_the_source(world: World, case: int) -> None:
+    rng, is_forked = Random(case), case % 4 != 0
+    snapshot.INLINE_MAX_ARGUMENTS, snapshot.PIPELINE_BYTES = 0 if is_forked else 1 << 30, 2000
+    batch.FULL_BYTES, outgoing.WINDOW_BYTES = [40, 500, 1 << 15][case % 3], rng.choice([1, 1 << 20])
+    rewrite.ELEMENTS_MAX, rewrite.COMMAND_MAX_BYTES = rng.choice([2, 6, 512]), rng.choice([16, 1 << 20])
+    target, source, replica, unused = world.nodes
+    unused.process.terminate(signal.SIGKILL)
+    configure(source, RENAMED_ON_SOURCE)
+    configure(target, {"EVAL": "", "RESTORE": "", "SADD": "ADD", "DEL": "SADD"}, rng.choice([-500, 500]), OTHER_LIMITS)
+    replica.process.terminate(signal.SIGKILL)  # Its link reads the names only once.
+    for names in RENAMED_ON_REPLICA.items():
+        replica.arguments += ["--rename-command", *names]
+    replica.start()
+    wait_for(world, lambda: replica.is_ready and target.data.migrations.responsive_replicas())
+    configure(replica, {}, 500, OTHER_LIMITS)
+    for node in world.nodes:
+        node.machine.call_cost_ns = 10
+    writer, reader, forks = Caller(world, source), Caller(world, target), source.data.persistence.forks
+    for _ in range(25):
+        write_randomly(writer, rng, 40)
 
-    round_number = -1
-    async for _ in migrate(nursery, source, target, extra_rounds=rng.choice([0, 60])):
-        round_number += 1
-        for _ in range(5 if round_number < 100 else 0):
-            write_randomly(source, rng)
-        if round_number < 100:
-            source.advance(1)
-            target.advance(1)
-            target.ask("RANDOMKEY")  # It deletes a key whose TTL has passed.
+    copies: list[Any] = []
 
-    errors: list[tuple[bytes, str]] = []
-    replica.client.flags = CLIENT_PRIMARY
-    replay = Replayer(replica.client, lambda reply, name: errors.append((reply, name)))
-    replay.apply(journal)
-    expected = contents(source, SLOTS)
-    assert len(expected) > 30
-    assert errors == []
-    assert source.server.persistence.forks == is_forked
-    for node in (target, replica):
-        assert contents(node, SLOTS) == expected
-        assert sum(map(len, node.server.keyspace.databases)) == len(expected)
+    def read_copies_at_the_handoff(_: object, data: bytes) -> None:
+        if b"FINISH" in bytes(data):
+            copies[:] = [contents(node, SLOTS) for node in (source, target, replica)]
+            copies.append({sum(map(len, node.data.keyspace.databases)) for node in (target, replica)})
+
+    world.network.on_send.append(read_copies_at_the_handoff)
+    outgoing.HANDOFF_BACKLOG_BYTES = 0 if case % 3 < 2 else 1 << 17  # With 0, the handoff waits for all rounds.
+    job = migrate(source, target, *SLOTS)
+    for _ in range(40):
+        write_randomly(writer, rng, 10)
+        reader.send("RANDOMKEY", wait_s=0)  # It deletes a key whose TTL has passed.
+    outgoing.HANDOFF_BACKLOG_BYTES = 1 << 17
+    wait_for(world, lambda: job.state.is_final)
+
+    assert job.state is JobState.SUCCESS, job.message
+    expected, on_target, on_replica, key_counts = copies
+    assert len(expected) > 30 and {index for index, _ in expected} == {0, 1, UNSHARDED}
+    assert source.data.persistence.forks - forks == is_forked
+    assert on_target == on_replica == expected
+    assert key_counts == {len(expected)}
 
 
-async def test_a_large_stream_keeps_its_consumers_times_and_its_counters(
-    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(rewrite, "ELEMENTS_MAX", 2)
-    source, target = make_node({}), make_node({}, skew_ms=5000)
-    ids = [source.ask("XADD", "{a}", "IDMP", "p", number // 2, "*", "f", "v") for number in range(12)]
-    source.ask("XGROUP", "CREATE", "{a}", "g", 0)
+@on_cluster()
+def test_a_large_stream_keeps_its_consumers_times_and_its_counters(world: World) -> None:
+    rewrite.ELEMENTS_MAX = 2
+    target, source = world.nodes
+    configure(target, {}, skew_ms=5000)
+    ids = [source.call("XADD", "{a}", "IDMP", "p", number // 2, "*", "f", "v") for number in range(12)]
+    source.call("XGROUP", "CREATE", "{a}", "g", 0)
     for consumer in ("early", "late"):
-        source.ask("XREADGROUP", "GROUP", "g", consumer, "COUNT", 2, "STREAMS", "{a}", ">")
-        source.advance(100)
-    source.ask("XTRIM", "{a}", "MAXLEN", 5)
-    source.ask("XDEL", "{a}", ids[4])
-    async for _ in migrate(nursery, source, target, extra_rounds=0):
-        pass
-    assert target.ask("XINFO", "STREAM", "{a}", "FULL") == source.ask("XINFO", "STREAM", "{a}", "FULL")
+        source.call("XREADGROUP", "GROUP", "g", consumer, "COUNT", 2, "STREAMS", "{a}", ">")
+        world.scheduler.sleep(0.1)
+    source.call("XTRIM", "{a}", "MAXLEN", 5)
+    source.call("XDEL", "{a}", ids[4])
+    expected = source.call("XINFO", "STREAM", "{a}", "FULL")
+    run_migration(world)
+    assert target.call("XINFO", "STREAM", "{a}", "FULL") == expected
 
 
-async def test_no_command_carries_more_than_a_megabyte_of_a_large_value(nursery: trio.Nursery) -> None:
-    source, target, element = make_node({}), make_node({}), b"x" * 100_000
-    source.ask("SET", "{a}string", element * 30, "PX", 100_000)
+@on_cluster()
+def test_no_command_carries_more_than_a_megabyte_of_a_large_value(world: World) -> None:
+    make_network_fast(world)
+    (target, source), element = world.nodes, b"x" * 100_000
+    source.call("SET", "{a}string", element * 30, "PX", 100_000)
     for number in range(30):
-        source.ask("RPUSH", "{a}list", element)
-        source.ask("HSETEX", "{a}hash", "PX", 100_000, "FIELDS", 1, number, element)
-        source.ask("XADD", "{a}stream", "*", number, Random(number).randbytes(len(element)))
-    assert target.ask("CONFIG", "SET", "proto-max-bulk-len", "1mb") == b"OK"
-    async for _ in migrate(nursery, source, target, extra_rounds=0):
-        pass
-    assert contents(target, SLOTS) == contents(source, SLOTS)
-    assert max(sum(map(len, args)) for args in target.propagated()) < rewrite.COMMAND_MAX_BYTES + 100
+        source.call("RPUSH", "{a}list", element)
+        source.call("HSETEX", "{a}hash", "PX", 100_000, "FIELDS", 1, number, element)
+        source.call("XADD", "{a}stream", "*", number, Random(number).randbytes(len(element)))
+    target.call("CONFIG", "SET", "proto-max-bulk-len", "1mb")
+    target.data.journal.subscribe(journal := Recorder())
+    expected = contents(source, SLOTS)
+    run_migration(world)
+    assert contents(target, SLOTS) == expected
+    assert max(sum(map(len, args)) for args in journal.commands) < rewrite.COMMAND_MAX_BYTES + 100
 
 
-async def test_corrupt_batch_fails_the_job_and_loses_nothing(
-    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    source, target, intact = make_node({}), make_node({}), batch.batch_command
-    monkeypatch.setattr(batch, "FULL_BYTES", 10)
-    monkeypatch.setattr(batch, "batch_command", lambda body: [arg.replace(b"bad", b"bed") for arg in intact(body)])
-    source.ask("MSET", "{a}k", "good", "{b}k", "bad")
-    with pytest.raises(AssertionError, match="the target refused: ERR The batch is corrupt: wrong checksum"):
-        async for _ in migrate(nursery, source, target, extra_rounds=0):
-            pass
-    await settle()
-    assert not target.server.keyspace.importing_slots
-    assert source.ask("MGET", "{a}k", "{b}k") == [b"good", b"bad"]
-    assert source.server.cluster.done == target.server.cluster.done == []
-    assert target.server.migrations.purge.has_pending(SLOTS)
+@on_cluster()
+def test_corrupt_batch_fails_the_job_and_loses_nothing(world: World) -> None:
+    (target, source), intact = world.nodes, batch.batch_command
+    batch.FULL_BYTES, batch.batch_command = 10, lambda body: [arg.replace(b"bad", b"bed") for arg in intact(body)]
+    client = Caller(world, source)
+    client.send("SET {d}k good", "SET {a}k bad")
+    assert "the target refused: ERR The batch is corrupt: wrong checksum" in run_migration(world).message
+    assert client.send("GET {d}k", "GET {a}k") == [b"good", b"bad"]
+    wait_for(world, lambda: not (target.data.keyspace.importing_slots or contents(target, SLOTS)))
 
 
 @pytest.mark.parametrize("keys", [50, 500], ids=["in place", "forked"])
-async def test_snapshot_keeps_to_the_rate_limit(nursery: trio.Nursery, keys: int) -> None:
-    source, target, elapsed_s = make_node({}), make_node({}, limits={"timeout": 1}), 0
-    for number in range(keys):
-        source.ask("SET", f"{{a}}{number}", b"x" * 1000)
-    async for _ in migrate(nursery, source, target, extra_rounds=0, max_bytes_per_s=1000):
-        (job,) = source.server.migrations._outgoing.values()
-        assert len(target.client.db) < elapsed_s + 100
-        if job._is_rate_limited and not job._unanswered_bytes:
-            source.advance(1000)
-            elapsed_s += 1
-            target.advance(400)
-            target.server._check_clients()
-    assert len(target.client.db) == keys <= elapsed_s < 1.1 * keys
+@on_cluster()
+def test_snapshot_keeps_to_the_rate_limit(world: World, keys: int) -> None:
+    (target, source), duration_s = world.nodes, 4
+    target.call("CONFIG", "SET", "timeout", 1)  # It must not close the idle connection of a migration.
+    Caller(world, source).send(*(f"SET {{a}}{number} {'x' * 1000}" for number in range(keys)), wait_s=0.1)
+    start_s = world.scheduler.now_s
+    migrate(source, target, SLOT, options=("MAXRATE", 1000 * keys // duration_s))
+    while not is_owner(target):
+        world.scheduler.sleep(0.05)
+        share = (world.scheduler.now_s - start_s) / duration_s
+        assert share < 1.2 and target.data.keyspace.count_in_slot(SLOT) < share * keys + 100
+    assert share > 0.95 and target.call("DBSIZE") == keys

@@ -1,460 +1,323 @@
-"""The target's side of a slot migration against a scripted source, and the purge of foreign keys."""
+"""The target's side of a slot migration, with the test speaking for the source, and the purge of foreign keys."""
 
-from __future__ import annotations
+import signal
+import socket
+from functools import partial
 
-from collections.abc import Callable, Iterator
-from typing import Any
-from unittest.mock import Mock
-
-import hiredis
 import pytest
-from pyredis_cluster.gossip.model.slots import key_slot
+from pyredis_cluster.node.cluster.migration import migrations
 from pyredis_cluster.node.cluster.migration.incoming import CLAIM_TIMEOUT_MS, RELEASE_WAIT_MS
-from pyredis_cluster.node.cluster.migration.migrations import PURGE_TIMEOUT_MS, REPLICA_SILENCE_MS
 from pyredis_cluster.node.execution.pausing import FOREVER_MS, PausePurpose
 from pyredis_cluster.node.protocol.errors import CommandError
 
+from tests.simulator.nodes.script import partitioned, run_inside, wait_for
+from tests.simulator.nodes.world import Node, World
 from tests.support.batches import batch_of
+from tests.support.node import Recorder
 
-from .fakes import ME, OTHER, THIRD, FakeCluster, ScriptedSource, with_cluster
-
-Node = Any
-
-SLOT = key_slot(b"{a}")
-OTHER_SLOT = key_slot(b"{b}")
+from .wires import CRON_S, SLOT, TARGET_SLOT, Caller, begin_import, is_owner, is_paused, last_job, on_cluster
 
 
-@pytest.fixture
-def cluster(node: Node) -> FakeCluster:
-    made = with_cluster(node)
-    made.give([SLOT], OTHER)
-    made.give([OTHER_SLOT], ME)
-    return made
+def record_journal(node: Node) -> list[list[bytes]]:
+    node.data.journal.subscribe(recorder := Recorder())
+    return recorder.commands
 
 
-@pytest.fixture
-def connect(node: Node, cluster: FakeCluster) -> Iterator[Callable[[], ScriptedSource]]:
-    """Provide a function that returns a source that has not sent ESTABLISH yet."""
-    made: list[ScriptedSource] = []
-
-    def start() -> ScriptedSource:
-        made.append(ScriptedSource(node.server))
-        return made[-1]
-
-    yield start
-    for source in made:
-        source.close()
+def count_keys(node: Node) -> int:
+    return node.data.keyspace.count_in_slot(SLOT)
 
 
-@pytest.fixture
-def source(connect: Callable[[], ScriptedSource]) -> ScriptedSource:
-    """Provide a source whose import has begun."""
-    made = connect()
-    assert made.establish([SLOT]) == [b"OK"]
-    return made
+def subscribe_to_events(world: World, node: Node) -> Caller:
+    subscriber = Caller(world, node)
+    subscriber.send("CONFIG SET notify-keyspace-events EAnm", "PSUBSCRIBE __keyevent@0__:*")
+    return subscriber
 
 
-def last_message(node: Node) -> str:
-    return str(node.server.migrations.jobs()[0].message)
+@on_cluster()
+def test_imported_commands_are_run_and_propagated_whatever_has_taken_their_names(world: World) -> None:
+    target, _ = world.nodes
+    target.data.table.rename(b"INCR", b"")
+    target.data.table.rename(b"DECR", b"INCR")
+    journal, sent = record_journal(target), ["MSET {a}k 1", "INCR {a}k", "PFADD {a}p x", "PFCOUNT {a}p"]
+    assert begin_import(world, target).send(*sent) == [b"OK", 2, 1, 1]
+    assert journal == [command.encode().split() for command in sent]
 
 
-def purge(node: Node) -> None:
-    while node.server.migrations.purge.run_slice():
-        pass
-    node.server.migrations.on_purge_progress()
+@on_cluster()
+def test_keys_are_hidden_and_do_not_expire_until_the_slots_are_claimed(world: World) -> None:
+    target, _ = world.nodes
+    list_visible = partial(Caller(world, target).send, "DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY")
+    wire = begin_import(world, target, f"SET {{a}}k 1 PXAT {target.data.clock.unix_ms + 200}")
+    world.scheduler.sleep(1)
+    assert wire.send("INCR {a}k", "PERSIST {a}k") == [2, 1]
+    assert list_visible() == [0, [], [b"0", []], None]
+    wire.finish()
+    assert list_visible() == [1, [b"{a}k"], [b"0", [b"{a}k"]], b"{a}k"]
+    assert not target.data.keyspace.importing_slots
+    assert wire.send("PING") == [b"PONG"]
+    assert "MOVED" in str(wire.send("SET d 1")), "the connection is an ordinary one again"
 
 
-def test_imported_commands_are_run_and_propagated(node: Node, source: ScriptedSource) -> None:
-    node.propagated()
-    source.send([b"MSET", b"{a}k", b"1"], [b"HSET", b"{a}h", b"f", b"v"])
-    assert node.ask("GET", "{a}k") == b"1"
-    assert node.propagated() == [[b"MSET", b"{a}k", b"1"], [b"HSET", b"{a}h", b"f", b"v"]]
+@on_cluster()
+def test_write_pause_times_out_for_a_silent_source(world: World) -> None:
+    target, _ = world.nodes
+    with partitioned(world, [target]):
+        begin_import(world, target).finish()
+        writer = Caller(world, target)
+        assert writer.send("SET {b}k 1") == []
+        assert writer.read(RELEASE_WAIT_MS / 1000 + CRON_S) == [b"OK"]
 
 
-def test_imported_command_means_the_same_if_another_has_taken_its_name(node: Node, source: ScriptedSource) -> None:
-    node.server.table.rename(b"INCR", b"")
-    node.server.table.rename(b"DECR", b"INCR")
-    source.send([b"INCR", b"{a}k"])
-    assert node.ask("GET", "{a}k") == b"1"
-
-
-def test_pfcount_is_accepted_as_a_write(node: Node, source: ScriptedSource) -> None:
-    sent = [[b"PFADD", b"{a}k", b"x"], [b"PFCOUNT", b"{a}k"]]
-    node.propagated()
-    source.send(*sent)
-    assert not source.connection.closed
-    assert node.propagated() == sent
-
-
-def test_finish_claims_the_slots_under_the_reserved_epoch(cluster: FakeCluster, source: ScriptedSource) -> None:
-    source.send([b"SET", b"{a}k", b"1"])
-    source.finish(11)
-    assert cluster.done == ["claim under 11"]
-
-
-def test_the_connection_is_an_ordinary_one_after_the_claim(node: Node, source: ScriptedSource) -> None:
-    source.finish(11)
-    assert not node.server.keyspace.importing_slots
-    assert source.connection.client.flags == 0
-    source.send([b"PING"])
-    assert not source.connection.closed
-
-
-def test_writes_wait_until_the_source_releases_the_slots(
-    node: Node, cluster: FakeCluster, source: ScriptedSource
-) -> None:
-    cluster.claim_awaits_release = True
-    source.finish(11)
-    client = node.connect()
-    assert node.run(b"SET", b"{a}k", b"1", client=client) == b""
-    source.send([b"CLUSTER", b"SYNCSLOTS", b"CEDED", OTHER.encode()])
-    node.server.migrations.on_slot_map_changed()
-    assert client.blocked is None
-
-
-def test_write_pause_times_out_for_a_silent_source(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
-    cluster.claim_awaits_release = True
-    source.finish(11)
-    client = node.connect()
-    assert node.run(b"SET", b"{b}k", b"1", client=client) == b""
-    node.advance(RELEASE_WAIT_MS)
-    node.server.blocking.expire(node.server.clock.monotonic_ms)
-    assert client.blocked is None
-
-
-def test_late_rejection_of_a_claim_is_answered_and_resumes_writes(
-    node: Node, cluster: FakeCluster, source: ScriptedSource, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refuse(slots: object, epoch: int) -> None:
-        raise CommandError("Slots are being handed off, try again later")
-
-    monkeypatch.setattr(cluster, "claim_slots", refuse)
-    cluster.is_releasing = True
-    source.finish(11)
-    node.advance(CLAIM_TIMEOUT_MS)
-    node.server.blocking.expire(node.server.clock.monotonic_ms)
-    source.connection.flush()
-    assert "try again later" in str(source.replies()[0])
-    assert not node.server.blocking.pauses.active
-
-
-def test_claim_waits_for_another_handoff(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
-    cluster.is_releasing = True
-    source.finish(11)
-    assert cluster.done == []
-    cluster.is_releasing = False
-    node.server.blocking.check_conditions()
-    assert cluster.done == ["claim under 11"]
-
-
-def test_target_claims_nothing_after_its_final_save(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
-    node.server.stop(0)
-    source.finish(11)
-    assert cluster.done == []
-
-
-def test_target_claims_nothing_while_it_shuts_down(
-    node: Node, cluster: FakeCluster, source: ScriptedSource, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(node.server.state, "is_shutting_down", True)
-    replies = source.finish(11) or source.replies()
-    assert "The target is shutting down" in str(replies[-1])
-    assert cluster.done == []
-
-
-def test_claim_waits_for_a_commit(node: Node, cluster: FakeCluster, source: ScriptedSource) -> None:
-    cluster.durability.can_commit = False
-    source.finish(11)
-    assert cluster.done == []
-    cluster.durability.can_commit = True
-    node.server.blocking.check_conditions()
-    assert cluster.done == ["claim under 11"]
-
-
-@pytest.mark.parametrize(
-    ("reason", "hinder"),
-    [
-        ("STALEEPOCH", lambda cluster: setattr(cluster, "stale_epoch", 11)),
-        ("The source does not own the slots", lambda cluster: cluster.give([SLOT], THIRD)),
-        ("I can't take over slots now", lambda cluster: setattr(cluster, "up", False)),
-    ],
-)
-def test_claim_is_rejected_when_not_possible(
-    cluster: FakeCluster, source: ScriptedSource, reason: str, hinder: Callable[[FakeCluster], None]
-) -> None:
-    hinder(cluster)
-    replies = source.finish(11) or source.replies()
-    assert isinstance(replies[-1], hiredis.ReplyError)
-    assert reason in str(replies[-1])
-    assert cluster.done == []
-
-
-@pytest.mark.parametrize("replica", ["acknowledges", "falls silent"])
-def test_a_write_is_answered_when_the_replicas_have_it(node: Node, source: ScriptedSource, replica: str) -> None:
-    link = Mock(in_sync=True, ack_offset=0, ack_time_ms=node.server.clock.monotonic_ms)
-    primary = node.server.replication.primary
-    primary.links[node.connect()] = link
-    assert source.send([b"SET", b"{a}k", b"1"]) == []
-    assert source.send([b"DEL", b"{a}missing"]) == []
-    if replica == "acknowledges":
-        link.ack_offset = node.server.journal.offset
+@pytest.mark.parametrize("is_released", [True, False])
+@on_cluster()
+def test_claim_waits_for_another_handoff(world: World, is_released: bool) -> None:
+    target, source = world.nodes
+    first, second = begin_import(world, target, slot=SLOT + 1), begin_import(world, target)
+    world.network.cuts[source.machine, target.machine] += 1
+    first.finish()
+    assert second.finish(101) == []
+    if is_released:
+        wait_for(world, lambda: not is_owner(source, SLOT + 1))
+        first.send([b"CLUSTER", b"SYNCSLOTS", b"CEDED", source.core.myself.record.packed])
     else:
-        node.advance(REPLICA_SILENCE_MS)
-    node.server.migrations.cron()
-    assert source.replies() == [b"OK", 0]
-    primary.links.clear()
+        assert "try again later" in str(second.read(CLAIM_TIMEOUT_MS / 1000 + CRON_S))
+        assert not is_paused(target)
+    assert is_owner(target) == is_released
 
 
-def test_command_of_a_missing_module_fails_the_import(node: Node, source: ScriptedSource) -> None:
-    source.send([b"TALLY.ADD", b"{a}k", b"1"])
-    assert "load the same modules on all nodes" in last_message(node)
+@on_cluster()
+def test_target_claims_nothing_after_its_final_save(world: World) -> None:
+    target, _ = world.nodes
+    begin_import(world, target)
+    [incoming] = target.data.migrations._incoming.values()
+
+    def finish_in_the_last_iteration() -> None:
+        target.data.stop(0)
+        with pytest.raises(CommandError, match="The target is shutting down"):
+            incoming.finish([], 100)
+
+    run_inside(world, target, finish_in_the_last_iteration)
 
 
-@pytest.mark.parametrize(
-    "stray",
-    [
-        [b"SET", b"{b}k", b"1"],
-        [b"MSET", b"{a}k", b"1", b"{b}k", b"2"],
-        [b"GET", b"{a}k"],
-        [b"FLUSHALL"],
-        [b"FUNCTION", b"FLUSH"],
-        [b"CLUSTER", b"FLUSHSLOTS"],
-    ],
-)
-def test_source_may_write_only_to_the_imported_slots(node: Node, source: ScriptedSource, stray: list[bytes]) -> None:
-    source.send([b"SET", b"{a}k", b"1"], stray)
-    assert source.connection.closed
-    assert "unexpected command" in last_message(node)
-    assert node.ask("EXISTS", "{b}k") == 0
+@on_cluster()
+def test_import_and_claim_are_rejected_when_not_possible(world: World) -> None:
+    target, source = world.nodes
+    wire, other = begin_import(world, target), Caller(world, target)
+    assert "already an active migration" in str(other.establish())
+    wrong_owner = f"CLUSTER SYNCSLOTS ESTABLISH {source.core.myself.id} job SLOTSRANGE 0 0"
+    assert "The source does not own the slots" in str(other.send(wrong_owner))
+    for subcommand in ("RELOAD", "LOADAOF"):
+        assert "incoming slot migration" in str(other.send(f"DEBUG {subcommand}"))
+    assert "STALEEPOCH" in str(wire.finish(source.core.myself.config_epoch))
+    other.send("CONFIG SET cluster-require-full-coverage yes", "CLUSTER DELSLOTS 0")
+    wait_for(world, lambda: not target.core.health.ok)
+    assert "I can't take over slots now" in str(other.establish(slot=SLOT + 1))
+    assert "I can't take over slots now" in str(wire.finish())
+    target.data.state.is_shutting_down = True
+    assert "The target is shutting down" in str(wire.finish())
+    assert not is_owner(target)
 
 
-def test_batch_may_hold_only_keys_of_the_imported_slots(node: Node, source: ScriptedSource) -> None:
+@on_cluster()
+def test_anything_but_writes_to_the_imported_slots_ends_the_import(world: World) -> None:
+    target, _ = world.nodes
+    strays = "SET {b}k 1", "MSET {a}k 1 {b}k 2", "GET {a}k", "FLUSHALL", "FUNCTION FLUSH", "CLUSTER FLUSHSLOTS"
+    after_finish = "CLUSTER SYNCSLOTS FINISH job 100", "FUNCTION LOAD REPLACE x"
+    for pipeline in (*(("SET {a}k 1", stray) for stray in strays), after_finish):
+        wire = begin_import(world, target)
+        assert wire.send(*pipeline) == [] and wire.sock.is_dead
+        assert "unexpected command" in last_job(target).message
+        assert target.call("EXISTS", "{b}k") == 0
+
+
+@on_cluster()
+def test_failed_import_leaves_no_keys(world: World) -> None:
+    target, _ = world.nodes
+    faults = {
+        "load the same modules on all nodes": lambda wire: wire.send("TALLY.ADD {a}k 1"),
+        "the source's stream is broken": lambda wire: wire.sock.send(b"*1\r\n$-5\r\n"),
+        "the source's connection was closed": lambda wire: wire.sock.shutdown(socket.SHUT_WR),
+        "the database was flushed": lambda wire: target.call("FLUSHALL"),
+    }
+    for reason, inject in faults.items():
+        inject(wire := begin_import(world, target, "SET {a}k 1"))
+        wire.read()
+        assert reason in last_job(target).message
+        assert wire.sock.is_dead or "modules" in reason
+        assert not (count_keys(target) or target.data.keyspace.importing_slots)
+
+
+@on_cluster()
+def test_batch_may_hold_only_keys_of_the_imported_slots(world: World) -> None:
+    target, _ = world.nodes
+    wire, journal = begin_import(world, target), record_journal(target)
     keys = [(b"{a}k", b"1", 0), (b"{a}l", b"1", None), (b"{b}k", b"1", None)]
-    assert "outside the slots of this migration" in str(source.send(batch_of(*keys)))
-    assert source.send(batch_of(*keys[:2])) == [b"OK"]
-    assert node.propagated() == [[b"SET", b"{a}k", b"1", b"PXAT", b"1"], [b"MSET", b"{a}l", b"1"]]
-    assert node.server.migrations.jobs()[0].keys_moved == 2
+    assert "outside the slots of this migration" in str(wire.send(batch_of(*keys)))
+    assert wire.send(batch_of(*keys[:2])) == [b"OK"]
+    writes = [args for args in journal if args not in ([b"MULTI"], [b"EXEC"])]
+    assert writes == [[b"SET", b"{a}k", b"1", b"PXAT", b"1"], [b"MSET", b"{a}l", b"1"]]
+    assert last_job(target).keys_moved == 2
 
 
-def test_protocol_error_ends_the_import(node: Node, source: ScriptedSource) -> None:
-    source.sock.sendall(b"*1\r\n$-5\r\n")
-    node.server.reactor._handlers[source.connection.fd].on_readable()
-    assert source.connection.closed
-    assert not node.server.keyspace.importing_slots
+@on_cluster()
+def test_an_import_leaves_the_keys_of_an_open_setslot_migration_alone(world: World) -> None:
+    target, source = world.nodes
+    target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.core.myself.id)
+    wire = Caller(world, target)
+    wire.send("ASKING", "SET {a}moved 1")
+    assert "CLUSTER SETSLOT" in str(wire.establish())
+    assert count_keys(target) == 1
 
 
-def test_lost_connection_purges_the_imported_keys(node: Node, source: ScriptedSource) -> None:
-    source.send([b"SET", b"{a}k", b"1"])
-    source.connection.close("lost")
-    purge(node)
-    assert node.ask("EXISTS", "{a}k") == 0
-    assert last_message(node) == "the source's connection was closed"
+@on_cluster()
+def test_source_keeps_its_own_permissions_around_the_import(world: World) -> None:
+    target, _ = world.nodes
+    target.call("ACL", "SETUSER", "peer", "on", "nopass", "+cluster|syncslots")
+    wire, forbidden = Caller(world, target), "ACL SETUSER peer +@all"
+    wire.send("AUTH peer x")
+    assert "NOPERM" in str(wire.establish(forbidden)[1])
+    assert wire.send("SET {a}k 1") == [b"OK"]
+    assert isinstance(wire.finish()[0], bytes)
+    assert "NOPERM" in str(wire.send(forbidden))
 
 
-def test_a_flush_ends_the_import(node: Node, source: ScriptedSource) -> None:
-    source.send([b"SET", b"{a}k", b"1"])
-    node.run(b"FLUSHALL")
-    assert source.connection.closed
-    assert last_message(node) == "the database was flushed"
-
-
-def test_an_import_ends_when_the_source_loses_the_slots(
-    node: Node, cluster: FakeCluster, source: ScriptedSource
-) -> None:
-    cluster.give([SLOT], THIRD)
-    node.server.migrations.cron()
-    assert source.connection.closed
-
-
-@pytest.mark.parametrize("reason", ["a manual failover has started", "this node is a replica now"])
-def test_jobs_end_when_the_role_changes(node: Node, source: ScriptedSource, reason: str) -> None:
-    node.server.migrations.abort_for_role_change(reason)
-    assert source.connection.closed
-    assert last_message(node) == reason
-
-
-def test_imported_keys_do_not_expire_before_the_claim(node: Node, source: ScriptedSource) -> None:
-    when = b"%d" % (node.server.clock.unix_ms + 10)
-    source.send([b"SET", b"{a}k", b"1", b"PXAT", when])
-    node.advance(1000)
-    assert node.server.reclaimer.slice() is False
-    source.send([b"INCR", b"{a}k"], [b"PERSIST", b"{a}k"])
-    assert node.ask("GET", "{a}k") == b"2"
-
-
-def test_an_import_begins_when_the_slots_are_empty(
-    node: Node, cluster: FakeCluster, connect: Callable[[], ScriptedSource]
-) -> None:
-    node.run(b"SET", b"{a}old", b"1")
-    node.server.migrations.purge.add([SLOT])
-    source = connect()
-    assert source.establish([SLOT]) == []
-    assert not node.server.keyspace.importing_slots
-    purge(node)
-    assert node.server.keyspace.importing_slots
-    assert node.ask("EXISTS", "{a}old") == 0
-
-
-def test_an_import_leaves_the_keys_of_an_open_setslot_migration_alone(
-    node: Node, cluster: FakeCluster, connect: Callable[[], ScriptedSource]
-) -> None:
-    cluster.importing = {SLOT}
-    node.run(b"SET", b"{a}moved", b"1")
-    assert "CLUSTER SETSLOT" in str(connect().establish([SLOT])[0])
-    purge(node)
-    assert node.ask("EXISTS", "{a}moved") == 1
-
-
-def test_wait_for_empty_slots_times_out(
-    node: Node, cluster: FakeCluster, connect: Callable[[], ScriptedSource]
-) -> None:
-    cluster.unconfirmed = {SLOT}
-    node.run(b"SET", b"{a}old", b"1")
-    node.server.migrations.purge.add([SLOT])
-    source = connect()
-    source.establish([SLOT])
-    purge(node)
-    node.advance(PURGE_TIMEOUT_MS)
-    node.server.blocking.expire(node.server.clock.monotonic_ms)
-    source.connection.flush()
-    assert "Keys of the slots are still being removed" in str(source.replies()[0])
-    assert node.ask("GET", "{a}old") == b"1"
-
-
-@pytest.mark.parametrize(
-    ("reason", "slots", "hinder"),
-    [
-        ("The source does not own the slots", [OTHER_SLOT], lambda node, cluster: None),
-        ("I can't take over slots now", [SLOT], lambda node, cluster: setattr(cluster, "up", False)),
-        ("Only a master can import", [SLOT], lambda node, cluster: node.server.replication.follow("127.0.0.1", 1)),
-    ],
-)
-def test_import_is_rejected_when_not_possible(
-    node: Node,
-    cluster: FakeCluster,
-    connect: Callable[[], ScriptedSource],
-    reason: str,
-    slots: list[int],
-    hinder: Callable[[Node, FakeCluster], None],
-) -> None:
-    hinder(node, cluster)
-    source = connect()
-    replies = source.establish(slots)
-    source.connection.flush()
-    assert reason in str((replies or source.replies())[0])
-
-
-def test_slot_cannot_be_imported_twice_at_once(
-    node: Node, source: ScriptedSource, connect: Callable[[], ScriptedSource]
-) -> None:
-    second = connect()
-    replies = second.establish([SLOT])
-    assert "already an active migration" in str((replies or second.replies())[0])
-
-
-# Purging keys
-
-
-def test_keys_of_foreign_slots_are_removed_and_propagated(node: Node, cluster: FakeCluster) -> None:
-    for number in range(100):
-        node.run(b"SET", b"{a}%d" % number, b"1")
-    node.run(b"SET", b"{b}k", b"1")
-    node.propagated()
-    node.server.migrations.purge.add([SLOT, OTHER_SLOT])
-    assert node.ask("KEYS", "*") == [b"{b}k"]
-    purge(node)
-    assert node.server.keyspace.count_in_slot(SLOT) == 0
-    assert [args[0] for args in node.propagated()] == [b"DEL", b"DEL"]
-
-
-def test_keys_stay_until_the_new_owner_announces_its_claim(node: Node, cluster: FakeCluster) -> None:
-    node.run(b"SET", b"{a}k", b"1")
-    cluster.unconfirmed = {SLOT}
-    node.server.migrations.purge.add([SLOT])
-    purge(node)
-    assert node.ask("EXISTS", "{a}k") == 1
-    assert node.server.migrations.purge.has_pending([SLOT])
-    cluster.unconfirmed = set()
-    purge(node)
-    assert node.ask("EXISTS", "{a}k") == 0
-    assert not node.server.migrations.purge.has_pending([SLOT])
-
-
-def test_regained_slot_keeps_its_keys(node: Node, cluster: FakeCluster) -> None:
-    node.run(b"SET", b"{a}k", b"1")
-    node.server.migrations.purge.add([SLOT])
-    cluster.give([SLOT], ME)
-    purge(node)
-    assert node.ask("EXISTS", "{a}k") == 1
-    assert not node.server.migrations.purge.has_pending([SLOT])
-
-
-def test_nothing_is_purged_while_the_dataset_is_loading(node: Node, cluster: FakeCluster) -> None:
-    node.run(b"HSET", b"{a}k", b"loaded first", b"1")
-    node.server.migrations.purge.add([SLOT])
-    node.server.loader._set_loading(Mock())
-    purge(node)
-    node.server.loader._set_loading(None)
-    assert node.ask("HLEN", "{a}k") == 1
-    purge(node)
-    assert node.ask("HLEN", "{a}k") == 0
-
-
-def test_a_promoted_replica_removes_foreign_keys_once_the_others_agree(node: Node, cluster: FakeCluster) -> None:
-    node.run(b"SET", b"{a}k", b"1")
-    node.run(b"SET", b"{b}k", b"1")
-    migrations = node.server.migrations
-    migrations.on_promotion()
-    migrations.cron()
-    purge(node)
-    assert (node.server.keyspace.count_in_slot(SLOT), node.ask("DBSIZE")) == (1, 1)
-    cluster.agreed = True
-    migrations.cron()
-    purge(node)
-    assert node.server.keyspace.count_in_slot(SLOT) == 0
-    assert node.ask("EXISTS", "{b}k") == 1
-
-
-def test_keys_are_hidden_until_the_slots_are_claimed(node: Node, source: ScriptedSource) -> None:
-    def visible() -> list[object]:
-        return [node.ask("DBSIZE"), node.ask("KEYS", "*"), node.ask("SCAN", 0)[1], node.ask("RANDOMKEY")]
-
-    source.send([b"SET", b"{a}k", b"1"])
-    assert visible() == [0, [], [], None]
-    source.finish(11)
-    assert visible() == [1, [b"{a}k"], [b"{a}k"], b"{a}k"]
-
-
-def test_source_keeps_its_own_permissions_around_the_import(node: Node, connect: Callable[[], ScriptedSource]) -> None:
-    node.ask("ACL", "SETUSER", "peer", "on", "nopass", "+cluster|syncslots")
-    source, forbidden = connect(), [b"ACL", b"SETUSER", b"peer", b"+@all"]
-    source.send([b"AUTH", b"peer", b""])
-    establish = [b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH", OTHER.encode(), b"job", b"SLOTSRANGE", *[b"%d" % SLOT] * 2]
-    assert "NOPERM" in str(source.send(establish, forbidden)[1])
-    assert source.send([b"SET", b"{a}k", b"1"]) == [b"OK"]
-    assert isinstance(source.finish(9)[0], bytes)
-    assert "NOPERM" in str(source.send(forbidden))
-
-
-def test_nothing_may_follow_finish_in_a_pipeline(node: Node, source: ScriptedSource) -> None:
-    source.send([b"CLUSTER", b"SYNCSLOTS", b"FINISH", b"job", b"9"], [b"FUNCTION", b"LOAD", b"REPLACE", b""])
-    assert "unexpected command" in last_message(node)
-
-
-@pytest.mark.parametrize("subcommand", ["RELOAD", "LOADAOF"])
-def test_reload_is_rejected_during_an_import(node: Node, source: ScriptedSource, subcommand: str) -> None:
-    node.server.config.enable_debug_command = "yes"
-    assert "incoming slot migration" in node.error("DEBUG", subcommand)
+@on_cluster()
+def test_purge_is_propagated_without_events_and_spares_own_slots(world: World) -> None:
+    target, _ = world.nodes
+    target.call("SET", "{b}k", 1)
+    wire = begin_import(world, target, *(f"SET {{a}}{number} 1" for number in range(100)))
+    subscriber, journal = subscribe_to_events(world, target), record_journal(target)
+    run_inside(world, target, partial(target.data.migrations.purge.add, [TARGET_SLOT]))
+    wire.close()
+    assert not (subscriber.read(CRON_S) or count_keys(target) or target.data.migrations.purge.is_active)
+    assert [args[0] for args in journal] == [b"DEL", b"DEL"]
+    assert target.call("GET", "{b}k") == b"1"
 
 
 @pytest.mark.parametrize("purpose", [PausePurpose.FAILOVER, PausePurpose.SHUTDOWN])
-def test_purge_waits_for_a_planned_failover(node: Node, source: ScriptedSource, purpose: PausePurpose) -> None:
-    source.send([b"SET", b"{a}k", b"1"])
-    node.propagated()
-    node.server.blocking.pause(purpose, FOREVER_MS, writes_only=True)
-    node.server.migrations.abort_for_role_change("a manual failover has started")
-    purge(node)
-    assert node.propagated() == []
-    node.server.blocking.unpause(purpose)
-    purge(node)
-    assert node.propagated() == [[b"DEL", b"{a}k"]]
+@on_cluster()
+def test_purge_waits_for_a_planned_failover(world: World, purpose: PausePurpose) -> None:
+    target, _ = world.nodes
+    wire, journal = begin_import(world, target, "SET {a}k 1"), record_journal(target)
+    run_inside(world, target, partial(target.data.blocking.pause, purpose, FOREVER_MS, writes_only=True))
+    wire.close()
+    world.scheduler.sleep(CRON_S)
+    assert journal == []
+    run_inside(world, target, partial(target.data.blocking.unpause, purpose))
+    wait_for(world, lambda: journal == [[b"DEL", b"{a}k"]])
+
+
+@on_cluster()
+def test_nothing_is_purged_while_the_dataset_is_loading(world: World) -> None:
+    target, _ = world.nodes
+    wire = begin_import(world, target, "SET {a}k 1")
+    target.data.state.is_loading = True
+    wire.close()
+    world.scheduler.sleep(CRON_S)
+    assert target.data.migrations.purge.is_active and count_keys(target)
+    target.data.state.is_loading = False
+    wait_for(world, lambda: not count_keys(target))
+
+
+# With a third primary
+
+
+@on_cluster(shards=3)
+def test_an_import_ends_when_the_source_loses_the_slots(world: World) -> None:
+    target, third, _ = world.nodes
+    wire = begin_import(world, target)
+    target.data.cron.remove(target.data.migrations.cron)  # Let FINISH come first.
+    begin_import(world, third).finish()
+    wait_for(world, lambda: not world.find_disagreement())
+    assert "The source does not own the slots" in str(wire.finish(101))
+    target.data.cron.append(target.data.migrations.cron)
+    wait_for(world, lambda: wire.sock.is_dead)
+
+
+def leave_keys_behind(world: World, *commands: str) -> None:
+    """Fail an import whose keys cannot be purged, because their owner is down."""
+    target, _, source = world.nodes
+    wire, world.network.reports_refusals = begin_import(world, target, *commands), True
+    source.process.terminate(signal.SIGKILL)
+    wait_for(world, lambda: target.core.slot_map.owners[SLOT].failed)
+    wire.close()
+
+
+@on_cluster(shards=3)
+def test_an_import_waits_for_the_purge_which_waits_for_a_live_owner(world: World) -> None:
+    target, _, source = world.nodes
+    leave_keys_behind(world, "SET {a}old 1")
+    wire, migrations.PURGE_TIMEOUT_MS = Caller(world, target), 100
+    assert wire.establish() == []
+    assert "Keys of the slots are still being removed" in str(wire.read(CRON_S))
+    assert (count_keys(target), target.call("KEYS", "*")) == (1, [])
+    migrations.PURGE_TIMEOUT_MS = 60_000
+    assert wire.establish() == [] and not target.data.keyspace.importing_slots
+    source.start()
+    wait_for(world, lambda: wire.read() == [b"OK"])
+    assert target.data.keyspace.importing_slots and not count_keys(target)
+
+
+@on_cluster(shards=3)
+def test_copies_that_a_migration_left_behind_expire_silently(world: World) -> None:
+    target, ttl = world.nodes[0], "EX 100 FIELDS 1 f 1"
+    writes = "SET {a}key 1 EX 100", f"HSETEX {{a}}emptied {ttl}", f"HSETEX {{a}}shrunk {ttl}", "HSET {a}shrunk g 1"
+    Caller(world, target).send(*(command.replace("{a}", "{b}") for command in writes))
+    leave_keys_behind(world, *writes)
+    subscriber = subscribe_to_events(world, target)
+    target.machine.clock_error_ns += 200 * 10**9
+    events = sorted(b"%b %b" % (channel.split(b":")[1], key) for *_, channel, key in subscriber.read(1))
+    assert events == [b"del {b}emptied", b"expired {b}key", b"hexpired {b}emptied", b"hexpired {b}shrunk"]
+    assert count_keys(target) == 1
+
+
+# With replicas
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+@on_cluster(replicas=1)
+def test_a_write_is_answered_when_the_responsive_replicas_have_it(world: World, is_silent: bool) -> None:
+    target, _, replica, _ = world.nodes
+    wire = begin_import(world, target)
+    replica.process.freeze()
+    assert wire.send("SET {a}k 1") == wire.send("DEL {a}missing") == []
+    if is_silent:
+        world.scheduler.sleep(migrations.REPLICA_SILENCE_MS / 1000 + CRON_S)
+    else:
+        replica.process.thaw()
+    assert wire.read() == [b"OK", 0]
+
+
+@on_cluster(replicas=1)
+def test_manual_failover_ends_the_import(world: World) -> None:
+    target, _, replica, _ = world.nodes
+    wire = begin_import(world, target)
+    assert "Only a master can import" in str(Caller(world, replica).establish())
+    replica.call("CLUSTER", "FAILOVER")
+    wait_for(world, lambda: wire.sock.is_dead)
+    assert last_job(target).message == "a manual failover has started"
+
+
+@on_cluster(replicas=1)
+def test_a_promoted_replica_removes_foreign_keys_once_the_others_agree(world: World) -> None:
+    target, _, replica, _ = world.nodes
+    target.call("SET", "{b}k", 1)
+    wire = begin_import(world, target, "SET {a}k 1")
+    with partitioned(world, [replica]):
+        replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+        world.scheduler.sleep(CRON_S)
+        assert (count_keys(replica), replica.call("DBSIZE")) == (1, 1)
+    wait_for(world, lambda: wire.sock.is_dead and not count_keys(replica))
+    assert last_job(target).message == "this node is a replica now"
+    assert replica.call("KEYS", "*") == [b"{b}k"]
+
+
+@on_cluster(replicas=1, is_sync=True)
+def test_claim_waits_for_a_commit(world: World) -> None:
+    target, _, replica, _ = world.nodes
+    wire = begin_import(world, target)
+    replica.process.freeze()
+    assert wire.send("SET {a}k 1") == wire.finish() == []
+    assert not is_owner(target)
+    replica.process.thaw()
+    wait_for(world, lambda: is_owner(target))

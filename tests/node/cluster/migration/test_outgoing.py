@@ -1,488 +1,338 @@
-"""The source's side of a slot migration, against a scripted target."""
+"""The source's side of a slot migration, with a proxy that withholds or replaces the messages."""
 
-from __future__ import annotations
-
-import os
 import signal
-import socket
-from collections.abc import AsyncIterator
-from typing import Any
+from functools import partial
 
 import pytest
-import trio.testing
-from pyredis_cluster.gossip.model.slots import key_slot
-from pyredis_cluster.node.cluster.migration import migrations as migrations_module
-from pyredis_cluster.node.cluster.migration import outgoing as export_module
-from pyredis_cluster.node.cluster.migration.job import Job, JobState
-from pyredis_cluster.node.cluster.migration.outgoing import HANDOFF_TIMEOUT_MS, SILENCE_TIMEOUT_MS, VOTES_TIMEOUT_MS
-from pyredis_cluster.node.execution.pausing import PausePurpose
+from hiredis import ReplyError
+from pyredis_cluster.node.cluster.migration import migrations, outgoing
+from pyredis_cluster.node.cluster.migration.job import JobState
+from pyredis_cluster.node.execution.pausing import FOREVER_MS, PausePurpose
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
 
-from tests.support.node import settle
+from tests.simulator.nodes.script import partitioned, run_inside, wait_for
+from tests.simulator.nodes.world import World
+from tests.support.node import Recorder
 
-from .fakes import CLAIM, ME, OTHER, THIRD, FakeCluster, ScriptedTarget, with_cluster
+from .wires import CRON_S, SLOT, TARGET_SLOT, Caller, Proxy, begin_import, is_owner, is_paused, migrate, on_cluster
 
-Node = Any
-
-SLOT = key_slot(b"{a}")
-OTHER_SLOT = key_slot(b"{b}")
-
-
-@pytest.fixture
-def cluster(node: Node) -> FakeCluster:
-    made = with_cluster(node)
-    made.give([SLOT, OTHER_SLOT], ME)
-    return made
+STALE = ReplyError("STALEEPOCH a later configEpoch")
 
 
-@pytest.fixture
-async def begin(node: Node, cluster: FakeCluster, nursery: trio.Nursery) -> AsyncIterator[Any]:
-    """Provide a function that starts an export of some slots and returns its target."""
-    made: list[ScriptedTarget] = []
-    node.serve(nursery)
-
-    async def start(slots: tuple[int, ...] = (SLOT,)) -> ScriptedTarget:
-        made.append(ScriptedTarget(node.server, slots))
-        await made[-1].start()
-        return made[-1]
-
-    yield start
-    for target in made:
-        target.close()
+def assert_no_handoff(world: World, proxy: Proxy) -> None:
+    """Let a job send everything, and check that it then waits without pausing writes."""
+    proxy.forward()
+    world.scheduler.sleep(CRON_S)
+    assert proxy.job.state is JobState.STREAMING
+    assert not is_paused(world.nodes[1])
 
 
-async def advance(node: Node, duration_ms: int) -> None:
-    node.advance(duration_ms)
-    trio.lowlevel.current_clock().jump(duration_ms / 1000)
-    await settle()
+@on_cluster()
+def test_messages_of_a_migration(world: World) -> None:
+    target, source = world.nodes
+    source.call("SET", "{a}k", 1)
+    proxy = Proxy(world)
+    [establish] = proxy.read()
+    expected = f"CLUSTER SYNCSLOTS ESTABLISH {source.core.myself.id} {proxy.job.name} SLOTSRANGE {SLOT} {SLOT}"
+    assert establish == expected.encode().split()
+    proxy.forward(establish)
+    wait_for(world, lambda: is_paused(source))
+    [batch] = proxy.read()
+    assert batch == batch_command(b"\x00\x04{a}k\xc0\x01")
+    assert not source.data.migrations.is_handing_off
+    proxy.forward(batch)
+    finish = proxy.forward_until()
+    with partitioned(world, [source]):
+        source.call("CLUSTER", "CANCELSLOTMIGRATIONS")  # It is too late for that.
+        [claim] = proxy.to_target.send(finish)
+        assert target.core.myself.config_epoch == int(finish[-1])
+        assert is_owner(source) and is_paused(source) and source.data.migrations.is_handing_off
+        proxy.answer(claim)
+        assert not (is_owner(source) or is_paused(source) or source.data.migrations.is_handing_off)
+        [ceded] = proxy.read()
+        assert ceded == [b"CLUSTER", b"SYNCSLOTS", b"CEDED", source.core.myself.record.packed]
+        writer = Caller(world, target)
+        assert writer.send("INCR {a}k") == []
+        proxy.to_target.send(ceded)
+        assert writer.read() == [2]
+    assert proxy.job.state is JobState.SUCCESS
 
 
-def writes_are_held(node: Node) -> bool:
-    return node.server.blocking.pauses.has(PausePurpose.SLOT_MIGRATION)
-
-
-async def test_finish_is_sent_after_all_keys_are_acknowledged(node: Node, begin: Any) -> None:
-    node.run(b"SET", b"{a}k", b"1")
-    target = await begin()
-    introduction = await target.answer_all()
-    assert introduction[0][:4] == [b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH", ME.encode()]
-    assert introduction[0][5:] == [b"SLOTSRANGE", b"%d" % SLOT, b"%d" % SLOT]
-    assert await target.received() == [batch_command(b"\x00\x04{a}k\xc0\x01")]
-    assert writes_are_held(node)
-    assert await target.received() == []
-    await target.answer(b"+OK")
-    assert await target.received() == [[b"CLUSTER", b"SYNCSLOTS", b"FINISH", target.job.name.encode(), b"11"]]
-
-
-@pytest.mark.parametrize("outcome", ["saves", "falls silent", "never ends"])
-async def test_persistent_source_serves_writes_until_the_target_has_saved(
-    node: Node, begin: Any, mock_clock: Any, outcome: str
-) -> None:
-    node.ask("CONFIG", "SET", "save", "3600 1")
-    node.ask("SET", "{a}k", 1)
-    target = await begin()
-    await target.answer_all()
-    *_, save = await target.answer_all()
-    await advance(node, 60_000)
-    await target.cron()
-    assert await target.answer_all() == [save]
-    assert not writes_are_held(node)
+@pytest.mark.parametrize("outcome", ["saves", "no answer in time", "did not save the keys in time"])
+@on_cluster()
+def test_persistent_source_serves_writes_until_the_target_has_saved(world: World, outcome: str) -> None:
+    outgoing.SAVE_REPEAT_MS, outgoing.SILENCE_TIMEOUT_MS, outgoing.CHECKPOINT_TIMEOUT_MS = 100, 300, 1500
+    _, source = world.nodes
+    source.call("CONFIG", "SET", "save", "3600 1")
+    source.call("SET", "{a}k", 1)
+    proxy = Proxy(world)
+    save = proxy.forward_until(b"SAVE")
+    for _ in range(5):
+        proxy.answer(b"OK")
+        assert proxy.forward_until(b"SAVE") == save
+        assert not is_paused(source)
+    proxy.answer(b"OK")
     if outcome == "saves":
-        await target.answer(b"+" + save[-1])
-        assert await target.until_finish()
+        proxy.answer(save[-1])
+        proxy.forward_until()
         return
-    for _ in range(2 if outcome == "falls silent" else 30):
-        await advance(node, 60_000)
-        await target.cron()
-        if outcome == "never ends":
-            await target.answer_all()
-    assert target.job.state is JobState.FAILED
+    for _ in range(150):
+        if proxy.read() and outcome != "no answer in time":
+            proxy.answer(b"OK")
+    assert outcome in proxy.job.message
 
 
-async def test_slots_are_released_after_the_targets_claim(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    target = await begin()
-    await target.until_finish()
-    assert writes_are_held(node)
-    assert cluster.done == []
-    await target.answer(CLAIM)
-    assert cluster.done == ["cede"]
-    assert not writes_are_held(node)
-    assert target.job.state is JobState.CLEANUP
-    assert target.ended == [target.export]
-    assert await target.received() == [[b"CLUSTER", b"SYNCSLOTS", b"CEDED", cluster.my_record()]]
+@on_cluster()
+def test_rejected_claim_resumes_writes_without_a_new_epoch(world: World) -> None:
+    _, source = world.nodes
+    epoch, writer = source.core.myself.config_epoch, Caller(world, source)
+    first, second = Proxy(world), Proxy(world, SLOT + 1)
+    first.forward_until()
+    second.forward_until()
+    assert writer.send("SET {a}k 1") == []
+    first.answer(ReplyError("ERR not now"))
+    assert (first.job.state, first.job.message) == (JobState.FAILED, "the target refused: ERR not now")
+    assert source.call("GET", "{a}k") is None, "the other job still pauses writes"
+    second.answer(ReplyError("ERR not now"))
+    assert (writer.read(), source.core.myself.config_epoch) == ([b"OK"], epoch)
 
 
-async def test_paused_write_runs_when_the_handoff_fails(node: Node, begin: Any) -> None:
-    target = await begin()
-    await target.until_finish()
-    client = node.connect()
-    assert node.run(b"SET", b"{a}k", b"1", client=client) == b""
-    assert client.blocked is not None
-    assert node.ask("GET", "{a}k") is None
-    await target.answer(b"-ERR no")
-    assert client.blocked is None
+@pytest.mark.parametrize("reply", ["on its way", "lost", "overdue"])
+@on_cluster()
+def test_claim_may_arrive_over_the_bus_first(world: World, reply: str) -> None:
+    outgoing.HANDOFF_TIMEOUT_MS = 200 if reply == "overdue" else 60_000
+    target, source = world.nodes
+    source.call("SET", "{a}k", 1)
+    proxy = Proxy(world)
+    finish = proxy.forward_until()
+    with partitioned(world, [source]):
+        proxy.to_target.send(finish)
+        if reply == "lost":
+            proxy.close()
+        world.scheduler.sleep(CRON_S)
+        assert proxy.job.state is JobState.HANDOFF and is_paused(source)
+    wait_for(world, lambda: proxy.job.state is JobState.SUCCESS)
+    assert [b"DEL", b"{a}k"] not in proxy.read(), "the purge must not reach the target"
+    assert is_owner(target) and not is_paused(source)
 
 
-async def test_purge_is_not_forwarded_to_the_target(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    """The claim can arrive over the bus before the reply to FINISH."""
-    node.run(b"SET", b"{a}k", b"1")
-    target = await begin()
-    await target.until_finish()
-    cluster.give([SLOT], OTHER)
-    node.server.migrations.purge.add([SLOT])
-    assert node.server.migrations.purge.run_slice()
-    assert [b"DEL", b"{a}k"] in node.propagated()
-    assert await target.received() == []
+@on_cluster()
+def test_stale_epoch_is_retried_with_a_new_one(world: World) -> None:
+    proxy = Proxy(world)
+    first = proxy.forward_until()
+    proxy.answer(STALE)
+    second = proxy.forward_until()
+    assert int(second[-1]) > int(first[-1])
+    proxy.forward(second)
+    assert proxy.job.state is JobState.SUCCESS
 
 
-async def test_claim_may_arrive_over_the_bus_first(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    target = await begin()
-    await target.until_finish()
-    cluster.give([SLOT], OTHER)
-    await target.cron()
-    assert target.job.state is JobState.CLEANUP
-    assert not writes_are_held(node)
+@on_cluster()
+def test_epoch_that_the_source_has_passed_is_not_offered(world: World) -> None:
+    _, source = world.nodes
+    source.call("SET", "{a}k", 1)
+    proxy = Proxy(world)
+    proxy.forward()
+    wait_for(world, lambda: is_paused(source))
+    assert source.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+    assert int(proxy.forward_until()[-1]) > source.core.myself.config_epoch
 
 
-async def test_stale_epoch_is_retried_with_a_new_one(cluster: FakeCluster, begin: Any) -> None:
-    target = await begin()
-    assert (await target.until_finish())[-1] == b"11"
-    await target.answer(b"-STALEEPOCH a configEpoch above 11")
-    assert (await target.received())[0][-1] == b"12"
-    await target.answer(CLAIM)
-    assert cluster.done == ["cede"]
+@pytest.mark.parametrize("reply", ["none", "stale epoch", "no claim", "disconnect"])
+@on_cluster()
+def test_writes_stay_paused_until_the_slots_are_taken_back(world: World, reply: str) -> None:
+    outgoing.HANDOFF_TIMEOUT_MS = 200 if reply in ("none", "stale epoch") else 600_000
+    _, source = world.nodes
+    proxy = Proxy(world)
+    offered = int(proxy.forward_until()[-1])
+    with partitioned(world, [source]):
+        if reply == "disconnect":
+            proxy.close()
+        elif reply == "none":
+            source.machine.uptime_ns += 100 * 10**9  # The pause must not end by itself, even in a stall.
+        else:
+            proxy.answer(STALE if reply == "stale epoch" else b"OK")
+        world.scheduler.sleep(2 * CRON_S)
+        assert is_paused(source) and not proxy.read()
+    wait_for(world, lambda: not is_paused(source))
+    assert source.core.myself.config_epoch > offered
+    assert proxy.job.state is JobState.FAILED and is_owner(source)
 
 
-async def test_epoch_that_the_source_has_passed_is_not_offered(cluster: FakeCluster, begin: Any) -> None:
-    cluster.config_epoch = 11
-    target = await begin()
-    assert (await target.until_finish())[-1] == b"12"
+@on_cluster()
+def test_taking_slots_back_fails_the_other_handoffs(world: World) -> None:
+    first, second = Proxy(world), Proxy(world, SLOT + 1)
+    first.forward_until()
+    second.forward_until()
+    first.close()
+    wait_for(world, lambda: not is_paused(world.nodes[1]))
+    assert "another migration failed" in second.job.message
 
 
-async def test_rejected_claim_ends_the_job_without_a_new_epoch(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    target = await begin()
-    await target.until_finish()
-    await target.answer(b"-ERR I can't take over slots now")
-    assert target.job.state is JobState.FAILED
-    assert "I can't take over slots now" in target.job.message
-    assert cluster.done == []
-    assert not writes_are_held(node)
+@on_cluster()
+def test_job_times_out_without_an_epoch(world: World) -> None:
+    outgoing.VOTES_TIMEOUT_MS = 500
+    proxy = Proxy(world)
+    with partitioned(world, world.nodes[:1]):
+        assert_no_handoff(world, proxy)
+        world.scheduler.sleep(CRON_S)
+    assert "no majority" in proxy.job.message
 
 
-async def test_wait_for_a_new_epoch_has_the_handoff_timeout(
-    node: Node, cluster: FakeCluster, begin: Any, mock_clock: Any
-) -> None:
-    target = await begin()
-    await target.until_finish()
-    cluster.votes = False
-    await target.answer(b"-STALEEPOCH a configEpoch above 11")
-    assert await target.received() == []
-    assert writes_are_held(node)
-    await advance(node, HANDOFF_TIMEOUT_MS)
-    await target.cron()
-    cluster.agreed = True
-    await target.cron()
-    assert target.job.state is JobState.FAILED
-    assert not writes_are_held(node)
+@on_cluster()
+def test_unreleased_slots_are_not_handed_off(world: World) -> None:
+    _, source = world.nodes
+    proxy = Proxy(world)
+    with partitioned(world, [source]):
+        begin_import(world, source, slot=TARGET_SLOT).finish()
+        wait_for(world, lambda: not is_paused(source))
+        assert_no_handoff(world, proxy)
+        assert source.core.current_epoch == source.core.myself.config_epoch, "no epoch may be requested"
+    proxy.forward_until()
 
 
-async def begin_and_wait(node: Node, begin: Any) -> ScriptedTarget:
-    """Return the target of a job that has sent everything but cannot start its handoff."""
-    target: ScriptedTarget = await begin()
-    await target.answer_all()
-    await target.answer_all()
-    assert target.job.state is JobState.STREAMING
-    assert not writes_are_held(node)
-    return target
+@on_cluster()
+def test_handoff_waits_for_a_failover(world: World) -> None:
+    _, source = world.nodes
+    blocking = source.data.blocking
+    run_inside(world, source, partial(blocking.pause, PausePurpose.FAILOVER, FOREVER_MS, writes_only=True))
+    assert_no_handoff(world, proxy := Proxy(world))
+    run_inside(world, source, partial(blocking.unpause, PausePurpose.FAILOVER))
+    proxy.forward_until()
 
 
-async def test_writes_are_not_paused_before_an_epoch_is_reserved(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    cluster.votes = False
-    target = await begin_and_wait(node, begin)
-    cluster.votes = True
-    node.server.migrations._outgoing["j"] = target.export
-    node.server.migrations.advance_outgoing()
-    await settle()
-    assert (await target.received())[0][2] == b"FINISH"
+@on_cluster()
+def test_handoff_waits_for_an_open_transaction(world: World) -> None:
+    _, source = world.nodes
+    outgoing.HANDOFF_BACKLOG_BYTES = 0
+    proxy, server = Proxy(world), source.data
+    assert_no_handoff(world, proxy)
+    assert run_inside(world, source, partial(server.cluster.reserve_epoch, proxy.job.target_id)) == 0
+    proxy.read()  # The votes arrive.
+
+    def wake_in_a_transaction() -> None:
+        outgoing.HANDOFF_BACKLOG_BYTES = 1000
+        server.journal.begin()
+        server.journal.append(0, [b"SET", b"{a}k", b"1"])
+        server.migrations.advance_outgoing()
+        server.journal.commit()
+
+    run_inside(world, source, wake_in_a_transaction)
+    assert (proxy.read()[-1], proxy.job.state) == ([b"SET", b"{a}k", b"1"], JobState.PAUSED)
 
 
-async def test_handoff_waits_until_the_sources_own_epoch_is_confirmed(cluster: FakeCluster, begin: Any) -> None:
-    cluster.is_confirmed = False
-    target = await begin()
-    await target.answer_all()
-    assert (target.job.state, await target.received()) == (JobState.PAUSED, [])
-    cluster.is_confirmed = True
-    target.export.wake()
-    assert (await target.received())[0][2] == b"FINISH"
+@pytest.mark.parametrize("reason", ["the target: ", "does not own the slots any more", "the database was flushed"])
+@on_cluster()
+def test_job_that_fails_before_the_handoff_needs_no_votes(world: World, reason: str) -> None:
+    _, source = world.nodes
+    proxy = Proxy(world)
+    with partitioned(world, [source]):
+        assert_no_handoff(world, proxy)
+        if "flushed" in reason:
+            source.call("SET", "{a}k", 1)
+            source.data.journal.subscribe(later_subscriber := Recorder())
+            source.call("FLUSHALL")
+            assert [b"FLUSHALL"] in later_subscriber.commands
+        elif "slots" in reason:
+            source.call("CLUSTER", "DELSLOTS", SLOT)
+        else:
+            proxy.close()
+        world.scheduler.sleep(CRON_S)
+    assert reason in proxy.job.message
+    assert proxy.job.state is JobState.FAILED and not is_paused(source)
 
 
-async def test_job_times_out_without_an_epoch(node: Node, cluster: FakeCluster, begin: Any, mock_clock: Any) -> None:
-    cluster.votes = False
-    target = await begin_and_wait(node, begin)
-    await advance(node, VOTES_TIMEOUT_MS - 1)
-    await target.cron()
-    assert target.job.state is JobState.STREAMING
-    await advance(node, 1)
-    await target.cron()
-    assert target.job.state is JobState.FAILED
-    assert "no majority" in target.job.message
+@pytest.mark.parametrize("step_s", [10_000, -10_000])
+@on_cluster()
+def test_silent_target_ends_the_job_whatever_the_wall_clock_does(world: World, step_s: int) -> None:
+    outgoing.SILENCE_TIMEOUT_MS = 500
+    proxy = Proxy(world)
+    assert proxy.read()
+    world.nodes[1].machine.clock_error_ns += step_s * 10**9
+    world.scheduler.sleep(0.45)
+    assert not proxy.job.state.is_final
+    world.scheduler.sleep(CRON_S)
+    assert proxy.job.message == "the target: no answer in time"
 
 
-async def test_writes_stay_paused_when_the_connection_is_lost_in_the_handoff(
-    node: Node, cluster: FakeCluster, begin: Any
-) -> None:
-    target = await begin()
-    await target.until_finish()
-    target.sock.close()
-    await settle()
-    assert target.job.state is JobState.HANDOFF
-    assert writes_are_held(node)
-    cluster.give([SLOT], OTHER)
-    await target.cron()
-    assert target.job.state is JobState.CLEANUP
+@on_cluster()
+def test_a_tail_that_grows_too_long_ends_the_job(world: World) -> None:
+    outgoing.TAIL_MAX_BYTES, outgoing.WINDOW_BYTES, outgoing.HANDOFF_BACKLOG_BYTES = 1000, 1, 0
+    assert_no_handoff(world, proxy := Proxy(world))
+    size = outgoing.PIPELINE_BYTES
+    for count in range(1, 4):
+        assert world.nodes[1].call("APPEND", "{a}k", "x" * size) == size * count
+    assert "of writes behind" in proxy.job.message
 
 
-async def test_source_takes_slots_back_as_soon_as_the_target_is_lost(
-    node: Node, cluster: FakeCluster, begin: Any
-) -> None:
-    target = await begin()
-    await target.until_finish()
-    node.server.migrations._outgoing["j"] = target.export
-    target.sock.close()
-    await settle()
-    cluster.agreed = True
-    node.server.migrations.advance_outgoing()
-    await settle()
-    assert cluster.done == ["take back"]
-    assert target.job.state is JobState.FAILED
-    assert not writes_are_held(node)
-
-
-async def test_writes_stay_paused_until_the_slots_are_taken_back(
-    node: Node, cluster: FakeCluster, begin: Any, mock_clock: Any
-) -> None:
-    target = await begin()
-    await target.until_finish()
-    for _ in range(3):
-        await advance(node, 10 * HANDOFF_TIMEOUT_MS)
-        node.server.blocking.expire(node.server.clock.monotonic_ms)
-        assert writes_are_held(node), "the pause must not end by itself, even in a stall"
-        await target.cron()
-    assert cluster.done == []
-    cluster.agreed = True
-    released: list[list[str]] = []
-    release = node.server.migrations.resume_writes
-    node.server.migrations.resume_writes = lambda job: (released.append([*cluster.done]), release(job))
-    await target.cron()
-    assert target.job.state is JobState.FAILED
-    assert released == [["take back"]]
-    assert not writes_are_held(node)
-
-
-async def test_claim_that_arrives_in_time_is_not_overridden(
-    node: Node, cluster: FakeCluster, begin: Any, mock_clock: Any
-) -> None:
-    target = await begin()
-    await target.until_finish()
-    await advance(node, HANDOFF_TIMEOUT_MS)
-    await target.cron()
-    cluster.give([SLOT], OTHER)
-    cluster.agreed = True
-    await target.cron()
-    assert target.job.state is JobState.CLEANUP
-    assert cluster.done == []
-
-
-async def test_unreleased_slots_are_not_handed_off(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    cluster.is_releasing = True
-    target = await begin()
-    await target.answer_all()
-    await target.answer_all()
-    assert target.job.state is JobState.STREAMING
-    cluster.is_releasing = False
-    await target.cron()
-    assert (await target.received())[0][2] == b"FINISH"
-
-
-async def test_a_node_that_became_a_replica_takes_no_epoch(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    target = await begin()
-    await target.until_finish()
-    node.server.replication.follow("127.0.0.1", 1)
-    target.export.fail("this node is a replica now")
-    assert target.job.state is JobState.FAILED
-    assert cluster.done == []
-
-
-async def test_handoff_cannot_be_cancelled(begin: Any) -> None:
-    target = await begin()
-    await target.until_finish()
-    target.export.cancel()
-    assert target.job.state is JobState.HANDOFF
-
-
-async def test_lost_connection_before_the_handoff_ends_the_job(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    cluster.up = False
-    target = await begin()
-    await target.answer_all()
-    target.sock.close()
-    await settle()
-    assert target.job.state is JobState.FAILED
-    assert cluster.done == []
-    assert not writes_are_held(node)
-
-
-@pytest.mark.parametrize("step_ms", [10**7, -(10**7)])
-async def test_silent_target_ends_the_job_whatever_the_wall_clock_does(
-    node: Node, begin: Any, mock_clock: Any, step_ms: int
-) -> None:
-    target = await begin()
-    await target.received()
-    node.server.clock.unix_ms += step_ms
-    await advance(node, SILENCE_TIMEOUT_MS)
-    await target.cron()
-    assert not target.ended
-    await advance(node, 1)
-    await target.cron()
-    assert target.job.message == "the target: no answer in time"
-
-
-async def test_slots_that_were_lost_meanwhile_end_the_job(cluster: FakeCluster, begin: Any) -> None:
-    target = await begin()
-    await target.answer_all()
-    cluster.give([SLOT], THIRD)
-    await target.cron()
-    cluster.agreed = True
-    await target.cron()
-    assert target.job.message == "this node does not own the slots any more"
-
-
-async def test_a_tail_that_grows_too_long_ends_the_job(node: Node, begin: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(export_module, "TAIL_MAX_BYTES", 1000)
-    monkeypatch.setattr(export_module, "HANDOFF_BACKLOG_BYTES", 0)
-    node.run(b"SET", b"{a}k", b"1")
-    target = await begin()
-    await target.answer_all()
-    for _ in range(30):
-        node.run(b"APPEND", b"{a}k", b"x" * (1 << 20))
-    assert "of writes behind" in target.job.message
-    assert node.ask("STRLEN", "{a}k") == 30 * (1 << 20) + 1
-
-
-async def test_writers_that_outpace_the_target_are_slowed_until_it_catches_up(
-    node: Node, begin: Any, mock_clock: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(export_module, "HANDOFF_BACKLOG_BYTES", 1)
-    monkeypatch.setattr(export_module, "PIPELINE_BYTES", 1)
-    node.run(b"SET", b"{a}k", b"1")
-    target, blocking = await begin(), node.server.blocking
-    await target.answer_all()
-    last_write_ms = 0
-    for now_ms in range(0, 10_000, 10):
-        for _ in range(0 if blocking.pauses.active else 2):
-            node.run(b"INCR", b"{a}k")
-            last_write_ms = now_ms
-        assert now_ms - last_write_ms < 100
-        await target.received()
-        await target.answer(b"+OK")
-        if target.job.state is not JobState.STREAMING:
+@on_cluster()
+def test_writers_that_outpace_the_target_are_slowed_until_it_catches_up(world: World) -> None:
+    outgoing.HANDOFF_BACKLOG_BYTES = outgoing.PIPELINE_BYTES = 1
+    _, source = world.nodes
+    source.call("SET", "{a}k", 1)
+    proxy, writer, idle_steps = Proxy(world), Caller(world, source), 0
+    proxy.forward()
+    unanswered = len(proxy.read())
+    for _ in range(1000):
+        replies = writer.read() if idle_steps else writer.send("INCR {a}k", "INCR {a}k")
+        idle_steps = 0 if replies else idle_steps + 1
+        assert idle_steps < 10
+        unanswered += len(proxy.read(wait_s=0))
+        if proxy.job.state is JobState.HANDOFF:
             break
-        await advance(node, 10)
-        blocking.expire(node.server.clock.monotonic_ms)
-    assert target.job.state is JobState.HANDOFF
+        if unanswered:
+            unanswered -= 1
+            proxy.sock.send(b"+OK\r\n")
+    assert proxy.job.state is JobState.HANDOFF
 
 
-async def test_handoff_waits_for_an_open_transaction(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    cluster.votes = False
-    target = await begin_and_wait(node, begin)
-    cluster.votes = True
-    node.server.journal.begin()
-    node.ask("SET", "{a}k", 1)
-    target.export.wake()
-    node.server.journal.commit()
-    assert (await target.received())[-1] == [b"SET", b"{a}k", b"1"]
-    assert target.job.state is JobState.PAUSED
+@on_cluster()
+def test_a_snapshot_child_that_dies_fails_the_job(world: World) -> None:
+    _, source = world.nodes
+    source.call("SETRANGE", "{a}k", 16 << 20, "x")
+    proxy = Proxy(world)
+    proxy.forward()
+    [child] = source.process.children.values()
+    child.terminate(signal.SIGKILL)
+    wait_for(world, lambda: proxy.job.state.is_final)
+    assert proxy.job.message == "the snapshot failed: terminated by signal 9"
+    assert not source.data.state.shares_memory
 
 
-async def test_a_snapshot_child_that_dies_fails_the_job(node: Node, begin: Any) -> None:
-    node.ask("SET", "{a}k", b"x" * (16 << 20))
-    target = await begin()
-    await target.answer_all()
-    child = target.export._snapshot._child
-    os.kill(child.pid, signal.SIGKILL)
-    child.wait()
-    await settle()
-    assert target.job.message == "the snapshot failed: terminated by signal 9"
-    assert not node.server.state.shares_memory
+@on_cluster(replicas=1)
+def test_role_change_ends_queued_jobs(world: World) -> None:
+    migrations.OUTGOING_ACTIVE_MAX = 1
+    target, source, _, replica = world.nodes
+    jobs = Proxy(world).job, migrate(source, target, SLOT + 1)
+    replica.call("CLUSTER", "FAILOVER")
+    wait_for(world, lambda: is_owner(replica))
+    assert [job.message for job in jobs] == ["a manual failover has started"] * 2
 
 
-async def test_handoff_waits_for_a_failover(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    cluster.up = False
-    target = await begin_and_wait(node, begin)
-    cluster.up = True
-    await target.cron()
-    assert (await target.received())[0][2] == b"FINISH"
+@on_cluster(replicas=1)
+def test_a_node_that_became_a_replica_takes_no_epoch(world: World) -> None:
+    _, source, _, replica = world.nodes
+    proxy = Proxy(world)
+    proxy.forward_until()
+    replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+    wait_for(world, lambda: source.data.state.is_replica)
+    world.scheduler.sleep(CRON_S)
+    assert proxy.job.state is JobState.FAILED and is_owner(replica) and not is_paused(source)
 
 
-async def test_flush_that_ends_the_job_still_reaches_later_subscribers(
-    node: Node, cluster: FakeCluster, begin: Any
-) -> None:
-    cluster.up = False
-    node.run(b"SET", b"{a}k", b"1")
-    target = await begin()
-    await target.answer_all()
-    journal = node.server.journal
-    journal.unsubscribe(node.recorder)
-    journal.subscribe(node.recorder)  # Subscribed after the export.
-    node.propagated()
-    node.run(b"FLUSHALL")
-    assert target.job.message == "the database was flushed"
-    assert node.propagated() == [[b"FLUSHALL"]]
+@on_cluster(replicas=1, is_sync=True)
+def test_handoff_waits_until_the_sources_own_epoch_is_confirmed(world: World) -> None:
+    def bump_epoch() -> None:
+        with source.data.cluster.bus.changing() as core:
+            core.config_epoch.raise_epoch(core.current_epoch + 1, 0)
 
-
-def test_writes_stay_paused_until_the_last_of_two_jobs_ends(node: Node, cluster: FakeCluster) -> None:
-    migrations = node.server.migrations
-    first, second = (Job(name, True, (SLOT,), ME, OTHER, 0, 0) for name in "xy")
-    migrations.pause_writes(first)
-    migrations.pause_writes(second)
-    migrations.resume_writes(first)
-    assert writes_are_held(node)
-    migrations.resume_writes(second)
-    assert not writes_are_held(node)
-
-
-async def test_invalid_reply_to_finish_keeps_the_slots(cluster: FakeCluster, begin: Any) -> None:
-    target = await begin()
-    await target.until_finish()
-    await target.answer(b"+OK")
-    cluster.agreed = True
-    await target.cron()
-    assert target.job.state is JobState.FAILED
-    assert cluster.done == ["take back"]
-
-
-async def test_taking_slots_back_fails_the_other_handoffs(node: Node, cluster: FakeCluster, begin: Any) -> None:
-    target = await begin()
-    await target.until_finish()
-    node.server.migrations._outgoing["other"] = target.export
-    node.server.migrations.fail_overridden_handoffs()
-    assert target.job.state is JobState.FAILED
-    assert not writes_are_held(node)
-
-
-async def test_claim_is_possible_only_during_the_handoff(node: Node, begin: Any) -> None:
-    target = await begin()
-    assert not node.server.migrations.is_handing_off
-    await target.until_finish()
-    assert node.server.migrations.is_handing_off
-    await target.answer(CLAIM)
-    assert not node.server.migrations.is_handing_off
-
-
-def test_role_change_ends_queued_jobs(node: Node, monkeypatch: pytest.MonkeyPatch, cluster: FakeCluster) -> None:
-    monkeypatch.setattr(migrations_module, "OUTGOING_ACTIVE_MAX", 1)
-    migrations = node.server.migrations
-    with socket.create_server(("127.0.0.1", 0)) as target:
-        monkeypatch.setattr(cluster, "primary_address", lambda node_id: target.getsockname())
-        jobs = [migrations.start([slot], OTHER) for slot in (SLOT, OTHER_SLOT)]
-        migrations.abort_for_role_change("a manual failover has started")
-    assert [job.state for job in jobs] == [JobState.FAILED] * 2
+    source = world.nodes[1]
+    source.call("SET", "{a}k", 1)
+    proxy = Proxy(world)
+    proxy.forward()
+    wait_for(world, lambda: is_paused(source))
+    with partitioned(world, [source]):
+        run_inside(world, source, bump_epoch)  # The command would be paused.
+        proxy.forward()
+        assert (proxy.read(), proxy.job.state) == ([], JobState.PAUSED)
+    proxy.forward_until()

@@ -1,26 +1,24 @@
-"""CLUSTER MIGRATION against a scripted source in virtual time, and between real nodes."""
+"""CLUSTER MIGRATION, in virtual time and between real processes."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import closing
+import signal
 from typing import Any
 
 import pytest
 import redis
-import trio
 from pyredis_cluster.errors import NodeRefused
-from pyredis_cluster.gossip.model.slots import key_slot
-from pyredis_cluster.node.cluster.migration.requests import POLL_INTERVAL_MS, RETRY_STEP_MS
-from pyredis_cluster.node.protocol.errors import CommandError
+from pyredis_cluster.node.cluster.migration import migrations
+from pyredis_cluster.node.cluster.migration.requests import RETRY_STEP_MS
 from pyredis_cluster.testing import LocalCluster
 
-from tests.support.node import Node, settle
+from tests.simulator.nodes.script import partitioned, wait_for
+from tests.simulator.nodes.world import World
 from tests.support.processes import wait_until
 
-from .fakes import ME, OTHER, THIRD, ScriptedSource, with_cluster
+from .wires import CRON_S, SLOT, Caller, begin_import, on_cluster
 
-SLOT = key_slot(b"a")
+RETRY_S = RETRY_STEP_MS / 1000 + CRON_S
 ARITY = "wrong number of arguments for 'cluster|migration' command"
 
 
@@ -29,53 +27,34 @@ def parse_task(reply: list[Any]) -> dict[str, Any]:
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
-class Target:
-    """A node that has started to import SLOT."""
+class Task:
+    """An import of SLOT by the first node. Sources leave its jobs in their queues, so that the test can deliver."""
 
-    def __init__(self, node: Node) -> None:
-        self.node = node
-        self.cluster = with_cluster(node)
-        self.cluster.give([SLOT, 1, 2], OTHER)
-        self.cluster.give(range(10, 20), ME)
-        self.cluster.importing.add(2)
-        self.source = ScriptedSource(node.server)
+    def __init__(self, world: World) -> None:
+        migrations.OUTGOING_ACTIVE_MAX = 0
+        self.target, *_, self.source = world.nodes
+        self._operator, self.wire = Caller(world, self.target), Caller(world, self.target)
         self.name = self.ask(f"IMPORT {SLOT} {SLOT}").decode()
 
     def ask(self, words: str) -> Any:
-        return self.node.ask("CLUSTER", "MIGRATION", *words.split())
+        return self._operator.send(f"CLUSTER MIGRATION {words}")[0]
 
     def status(self, *fields: str) -> list[Any]:
         [task] = map(parse_task, self.ask(f"STATUS ID {self.name}"))
         return [task[field] for field in fields]
 
-    async def wait(self, duration_ms: int) -> None:
-        self.node.server.migrations.cron()
-        await trio.sleep(duration_ms / 1000)
-        await settle()
-
-    async def answer(self, reply: Any) -> None:
-        answered, replies = self.cluster.requests.pop()
-        replies.append(reply)
-        answered.set()
-        await settle()
-
     def send(self, words: str) -> Any:
-        return self.source.send(f"CLUSTER SYNCSLOTS {words}".encode().split())[0]
+        return self.wire.send(f"CLUSTER SYNCSLOTS {words}")[0]
 
     def deliver(self) -> Any:
-        return self.send(f"DELIVER {OTHER} {self.name} SLOTSRANGE {SLOT} {SLOT}")
+        return self.send(f"DELIVER {self.source.core.myself.id} {self.name} SLOTSRANGE {SLOT} {SLOT}")
 
 
-@pytest.fixture
-async def target(node: Node, nursery: trio.Nursery) -> AsyncIterator[Target]:
-    node.serve(nursery)
-    made = Target(node)
-    await settle()
-    with closing(made.source):
-        yield made
-
-
-async def test_invalid_requests_get_the_errors_of_redis(target: Target) -> None:
+@on_cluster()
+def test_invalid_requests_get_the_errors_of_redis(world: World) -> None:
+    task = Task(world)
+    task.target.call("CLUSTER", "DELSLOTS", 20)
+    task.target.call("CLUSTER", "SETSLOT", 9002, "IMPORTING", task.source.core.myself.id)
     errors = {
         **dict.fromkeys(("STATUS", "STATUS ID", "CANCEL ALL x", "CANCEL ID x y", "IMPORT 1", "IMPORT 1 2 3"), ARITY),
         **dict.fromkeys(("STATUS x", "CANCEL x y", "x ALL"), "unknown argument"),
@@ -83,86 +62,94 @@ async def test_invalid_requests_get_the_errors_of_redis(target: Target) -> None:
         "IMPORT 5 1": "start slot number 5 is greater than end slot number 1",
         "IMPORT 0 5 3 8": "Slot 3 specified multiple times",
         "IMPORT 10 11": "this node is already the owner of the slot range",
-        "IMPORT 1 1 10 10": "slots belong to different source nodes",
+        "IMPORT 10 10 9001 9001": "slots belong to different source nodes",
         "IMPORT 19 20": "slot has no owner: 20",
-        "IMPORT 2 2": "all slot states must be STABLE to start a slot migration task.",
-        f"IMPORT 1 1 {SLOT} {SLOT}": f"overlapping import exists for slot range: {SLOT}-{SLOT}",
-        "IMPORT 1 1": "another ASM task is already in progress",
+        "IMPORT 9002 9002": "all slot states must be STABLE to start a slot migration task.",
+        f"IMPORT 9001 9001 {SLOT} {SLOT}": f"overlapping import exists for slot range: {SLOT}-{SLOT}",
+        "IMPORT 9001 9001": "another ASM task is already in progress",
     }
-    assert {words: str(target.ask(words)).removeprefix("ERR ") for words in errors} == errors
-    assert (target.ask("STATUS ID x"), target.ask("CANCEL ID x")) == ([], 0)
-    assert target.status("state", "end_time") == ["connecting", -1]
+    assert {words: str(task.ask(words)).removeprefix("ERR ") for words in errors} == errors
+    assert (task.ask("STATUS ID x"), task.ask("CANCEL ID x")) == ([], 0)
+    assert task.status("state", "end_time") == ["connecting", -1]
 
 
-@pytest.mark.parametrize(("owner", "state"), [(ME, "completed"), (OTHER, "failed")])
-async def test_claim_counts_only_once_the_source_has_released_the_slots(target: Target, owner: str, state: str) -> None:
-    target.cluster.claim_awaits_release = True
-    assert target.deliver() == b"OK"
-    await target.answer(None)
-    assert target.status("state") == ["accumulate-buffer"]
-    target.send(f"FINISH {target.name} 11")
-    assert (target.ask("CANCEL ALL"), target.status("state")) == (0, ["takeover"])
-    target.cluster.is_releasing = False
-    target.cluster.give([SLOT], owner)
-    assert target.status("state") == [state]
+@pytest.mark.parametrize("state", ["completed", "failed"])
+@on_cluster()
+def test_claim_counts_only_once_the_source_has_released_the_slots(world: World, state: str) -> None:
+    task = Task(world)
+    assert task.deliver() == b"OK"
+    assert task.status("state") == ["accumulate-buffer"]
+    with partitioned(world, [task.target]):
+        task.send(f"FINISH {task.name} 100")
+        assert (task.ask("CANCEL ALL"), task.status("state")) == (0, ["takeover"])
+        if state == "failed":
+            task.source.call("CLUSTER", "CANCELSLOTMIGRATIONS")
+            begin_import(world, task.source, slot=0).finish(101)  # This epoch overrides the claim.
+    wait_for(world, lambda: task.status("state") != ["takeover"])
+    assert task.status("state") == [state]
 
 
-async def test_cancelled_task_refuses_a_late_source(target: Target) -> None:
-    assert target.ask(f"CANCEL ID {target.name}") == 1
-    await target.answer(b"OK")
-    assert "has ended" in str(target.deliver())
-    assert (target.ask("CANCEL ALL"), target.status("state")) == (0, ["canceled"])
+@on_cluster()
+def test_cancelled_task_refuses_a_late_source(world: World) -> None:
+    task = Task(world)
+    assert task.ask(f"CANCEL ID {task.name}") == 1
+    assert "has ended" in str(task.deliver())
+    assert (task.ask("CANCEL ALL"), task.status("state")) == (0, ["canceled"])
 
 
 @pytest.mark.parametrize("reason", ["user request", "OOM"])
-async def test_task_that_ends_in_the_transfer_leaves_no_keys(target: Target, autojump_clock: Any, reason: str) -> None:
-    migrations = target.node.server.migrations
-    await target.answer(b"OK")
-    target.deliver()
-    assert target.source.send([b"SET", b"a", b"1"]) == [b"OK"]
+@on_cluster()
+def test_task_that_ends_in_the_transfer_leaves_no_keys(world: World, reason: str) -> None:
+    task = Task(world)
+    task.deliver()
+    assert task.wire.send("SET a 1") == [b"OK"]
     if reason == "OOM":
-        migrations.reject_incoming()
+        task.target.call("CONFIG", "SET", "maxmemory", 1)
+        task.wire.send("SET a 2")
     else:
-        assert target.ask("CANCEL ALL") == 1
-    while migrations.purge.run_slice():
-        pass
-    await target.wait(RETRY_STEP_MS)
-    assert target.status("last_error")[0].startswith(f"Cancelled due to {reason}")
-    assert (target.node.ask("GET", "a"), target.cluster.requests) == (None, [])
+        assert task.ask("CANCEL ALL") == 1
+    world.scheduler.sleep(RETRY_S)
+    assert task.status("last_error")[0].startswith(f"Cancelled due to {reason}")
+    assert (task.target.data.keyspace.count_in_slot(SLOT), task.status("retries")) == (0, [0])
 
 
-async def test_failed_task_asks_the_current_owner_until_it_is_replaced(target: Target, autojump_clock: Any) -> None:
-    await target.answer(b"OK")
-    await target.wait(POLL_INTERVAL_MS)
-    await target.answer(CommandError("no fork"))
-    assert target.status("state", "last_error", "retries", "end_time") == ["failed", "no fork", 0, -1]
-    target.cluster.give([SLOT], THIRD)
-    await target.wait(RETRY_STEP_MS)
-    assert target.status("state", "source", "retries") == ["connecting", THIRD, 1]
-    await target.answer(None)
-    await target.wait(RETRY_STEP_MS)
-    assert not target.cluster.requests
-    assert len(target.ask("IMPORT 1 1")) == 40
-    assert target.status("last_error") == ["Cancelled due to new import requested"]
+@on_cluster()
+def test_task_ends_when_its_slots_have_no_other_owner(world: World) -> None:
+    task = Task(world)
+    begin_import(world, task.target).finish()
+    world.scheduler.sleep(RETRY_S)
+    assert task.status("state") == ["canceled"]
 
 
-async def test_task_ends_when_its_slots_have_no_other_owner(target: Target, autojump_clock: Any) -> None:
-    await target.answer(None)
-    target.cluster.give([SLOT], ME)
-    await target.wait(RETRY_STEP_MS)
-    assert target.status("state") == ["canceled"]
-
-
-def test_source_starts_each_attempt_once_and_reports_its_failure(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyredis_cluster.node.cluster.migration.migrations.OUTGOING_ACTIVE_MAX", 0)
-    with_cluster(node).give([1], ME)
-    request = "CLUSTER", "SYNCSLOTS", "REQUEST", OTHER, "task"
-    assert node.ask(*request, 0, 1, 1) == node.ask(*request, 0, 1, 1) == b"OK"
-    assert node.ask("CLUSTER", "MIGRATION", "CANCEL", "ID", "task") == 1
-    assert "cancelled by the operator" in str(node.ask(*request, 0, 1, 1))
-    assert node.ask(*request, 1, 1, 1) == b"OK"
-    [task] = map(parse_task, node.ask("CLUSTER", "MIGRATION", "STATUS", "ALL"))
+@on_cluster()
+def test_source_starts_each_attempt_once_and_reports_its_failure(world: World) -> None:
+    migrations.OUTGOING_ACTIVE_MAX = 0
+    target, source = world.nodes
+    request = "CLUSTER", "SYNCSLOTS", "REQUEST", target.core.myself.id, "task"
+    assert source.call(*request, 0, SLOT, SLOT) == source.call(*request, 0, SLOT, SLOT) == b"OK"
+    assert source.call("CLUSTER", "MIGRATION", "CANCEL", "ID", "task") == 1
+    with pytest.raises(NodeRefused, match="cancelled by the operator"):
+        source.call(*request, 0, SLOT, SLOT)
+    assert source.call(*request, 1, SLOT, SLOT) == b"OK"
+    [task] = map(parse_task, source.call("CLUSTER", "MIGRATION", "STATUS", "ALL"))
     assert (task["operation"], task["state"], task["retries"]) == ("migrate", "none", 1)
+
+
+@on_cluster(shards=3)
+def test_failed_task_asks_the_current_owner_until_it_is_replaced(world: World) -> None:
+    task, third = Task(world), world.nodes[1]
+    task.source.call("CLUSTER", "CANCELSLOTMIGRATIONS")
+    world.scheduler.sleep(RETRY_S)
+    assert task.status("state", "retries", "end_time") == ["failed", 0, -1]
+    assert "cancelled by the operator" in task.status("last_error")[0]
+    begin_import(world, third).finish()
+    wait_for(world, third.data.migrations._active_jobs)
+    assert task.status("state", "source", "retries") == ["connecting", third.core.myself.id, 1]
+    third.process.terminate(signal.SIGKILL)
+    world.scheduler.sleep(2 * RETRY_S)
+    assert task.status("state", "retries") == ["failed", 1], "the delay grows"
+    assert len(task.ask("IMPORT 16000 16000")) == 40
+    assert task.status("last_error") == ["Cancelled due to new import requested"]
 
 
 def start_import(node: Any) -> Any:

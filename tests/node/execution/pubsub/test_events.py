@@ -8,11 +8,8 @@ from typing import Any
 
 import hiredis
 import pytest
-from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.execution.dispatch.replay import Replayer
 from pyredis_cluster.node.storage.keyspace.expiry_rule import ExpiryPolicy
-
-from tests.node.cluster.migration.fakes import ME, OTHER, with_cluster
 
 Events = Callable[[], list[str]]
 
@@ -127,31 +124,3 @@ def test_loading_publishes_no_events(node: Any, heard: Events) -> None:
     node.ask("CONFIG", "SET", "enable-debug-command", "yes")
     node.ask("DEBUG", "RELOAD")
     assert heard() == []
-
-
-def test_purging_migrated_keys_publishes_no_events(node: Any, heard: Events) -> None:
-    cluster = with_cluster(node)
-    node.ask("SET", "k", "v")
-    heard()
-    cluster.give([key_slot(b"k")], OTHER)
-    node.server.migrations.purge.add([key_slot(b"k")])
-    assert node.server.migrations.purge.run_slice()
-    assert len(node.server.keyspace.databases[0]) == 0
-    assert heard() == []
-
-
-@pytest.mark.parametrize("is_leftover", [False, True])
-def test_copies_that_a_migration_left_behind_expire_silently(node: Any, heard: Events, is_leftover: bool) -> None:
-    node.ask("SET", "{a}key", 1, "PX", 10)
-    node.ask("HSETEX", "{a}emptied", "PX", 10, "FIELDS", 1, "f", 1)
-    node.ask("HSET", "{a}shrunk", "f", 1, "g", 1)
-    node.ask("HPEXPIRE", "{a}shrunk", 10, "FIELDS", 1, "f")
-    with_cluster(node).give([key_slot(b"a")], OTHER if is_leftover else ME)
-    node.server.migrations.purge.add([key_slot(b"a")])
-    heard()
-    node.advance(20_000)
-    while node.server.reclaimer.slice():
-        pass
-    assert node.server.keyspace.count_in_slot(key_slot(b"a")) == node.ask("HLEN", "{a}shrunk") == 1
-    events = ["del {a}emptied", "expired {a}key", "hexpired {a}emptied", "hexpired {a}shrunk"]
-    assert sorted(heard()) == ([] if is_leftover else events)
