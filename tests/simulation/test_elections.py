@@ -10,7 +10,6 @@ import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model.config import ClusterConfig
 
-from tests.simulator import key_moves
 from tests.simulator.cluster import Simulation
 from tests.simulator.disk import DataFiles
 from tests.simulator.hosts import SimNode
@@ -319,16 +318,3 @@ def test_node_that_hears_of_its_successor_before_its_own_promotion_follows_it() 
         node.live_core().merge(record)
     node.apply()
     run_until_stable(simulation)
-
-
-def test_source_of_a_slot_keeps_it_when_it_replaces_the_target() -> None:
-    simulation = created(1, nodes=2, replicas=0)
-    source, target = simulation.nodes
-    assert SlotMove(simulation, source, target, source.served & ~1).start(10)
-    simulation.run(1000)
-    while source.served:
-        assert key_moves.advance(simulation, 0, target)
-    run_until_stable(simulation)
-    assert simulation.operator.fail_over(source, "")
-    expect_promotions(simulation, 1, 1000)
-    assert source.served & 1

@@ -26,7 +26,6 @@ from pyredis_cluster.gossip.model.messages import Evidence, Kind
 from pyredis_cluster.gossip.model.position import CopyStatus
 from pyredis_cluster.gossip.ownership import epoch_reservation
 from pyredis_cluster.gossip.ownership.ballot import Ballot
-from pyredis_cluster.gossip.ownership.key_migration import KeyMigration
 from pyredis_cluster.gossip.ownership.slot_handoff import SlotHandoff
 from pyredis_cluster.gossip.ownership.voting import Voter
 from pyredis_cluster.gossip.recovery import rule
@@ -34,7 +33,6 @@ from pyredis_cluster.gossip.recovery.copies import Copies
 from pyredis_cluster.gossip.state.clock import Clock
 from pyredis_cluster.gossip.state.outbox import Outbox
 
-from tests.simulator import key_moves
 from tests.simulator.cluster import Simulation
 from tests.simulator.faults import Faults
 from tests.simulator.hosts import SimNode
@@ -302,21 +300,6 @@ def kill_primary_of_a_full_replica(seed: int) -> None:
     simulation.run_until(lambda: simulation.report.promotions > 0, 5000, "failed over")
 
 
-def restart_target_with_old_config(seed: int) -> None:
-    """Restart the target of MIGRATE with its current data, and a nodes.conf from before the migration."""
-    simulation = Simulation(seed, 2, 0)
-    simulation.create()
-    simulation.run(1000)
-    target = simulation.nodes[1]
-    old_config = target.nodes_file.text
-    while not target.count_keys(0):
-        assert key_moves.advance(simulation, 0, target)
-    simulation.crash(target)
-    target.nodes_file.text = old_config
-    run_until_stable(simulation)
-    simulation.run(1000)
-
-
 # Mutations
 
 
@@ -342,10 +325,6 @@ def resume_without_comparing(patch: Patch) -> None:
 def ignore_disk_health(patch: Patch) -> None:
     rank = rule._rank
     patch.setattr(rule, "_rank", lambda copy: rank(replace(copy, is_healthy=True)))
-
-
-def ignore_open_slots_in_the_data(patch: Patch) -> None:
-    patch.setattr(KeyMigration, "inherit", lambda self: None)
 
 
 def serve_unreleased_slots(patch: Patch) -> None:
@@ -459,7 +438,6 @@ CASES = [
     Case(resume_without_comparing, restart_empty, "resumes as a primary although"),
     Case(forget_the_offset_rank, kill_primary_of_a_stale_replica, "was elected although"),
     Case(ignore_disk_health, kill_primary_of_a_full_replica, "elected with a full disk"),
-    Case(ignore_open_slots_in_the_data, restart_target_with_old_config, "deletes the imported key"),
 ]
 DRIVES = list(dict.fromkeys(case.drive for case in CASES))
 

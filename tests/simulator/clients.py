@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from .journal import KEY_SLOTS, MISSING, Entry, Value, keys_in
+from .journal import Entry, Value, keys_in
 from .prng import Prng
 
 if TYPE_CHECKING:
@@ -60,23 +60,10 @@ class Clients:
         if slots != self._keys[0]:
             self._keys = slots, keys_in(slots)
         keys = self._keys[1]
-        if core.slot_map.migrating:
-            keys = [key for key in keys if not self._redirect(core, key)]
         if keys and is_write and host.accepts_writes() and not slots & host.held:
             self._write(keys)
         if keys and self._simulation.config.sync_durability:
             self._answer(keys)
-
-    def _redirect(self, core: ClusterCore, key: int) -> bool:
-        """Follow ASK if the key has left a migrating slot, and return whether it has."""
-        slot = KEY_SLOTS[key]
-        if slot not in core.slot_map.migrating or self._host.head.values[key] is not MISSING:
-            return False
-        target = self._simulation.find_node(core.slot_map.migrating[slot].id)
-        if target is not None and target.accepts_writes() and slot in target.live_core().slot_map.importing:
-            self._simulation.ledger.on_import(self._host, target, [key], is_atomic=False)
-            target.clients._write([key])
-        return True
 
     def _write(self, keys: list[int]) -> None:
         host, ledger = self._host, self._simulation.ledger

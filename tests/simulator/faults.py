@@ -70,8 +70,6 @@ class Faults:
     shutdowns: float = 0.0
     failed_commands: float = 0.0
     """A replica applies only part of a transaction, and its full syncs fail for a while."""
-    key_migrations: float = 0.0
-    """The operator moves a slot with CLUSTER SETSLOT and MIGRATE, which sync mode rejects."""
     tool_failovers: float = 0.0
     """The operator runs `failover --force` on a primary, so that the tool chooses the replica."""
 
@@ -83,7 +81,7 @@ class Faults:
             isolations=2, pauses=4, crashes=4, old_disks=2, torn_disks=0.5, lost_disks=0.5, replacements=0.5,
             meets=0.3, forgets=0.5, failovers=3, forced_failovers=1, reshards=6, rejections=1, lost_tails=2,
             lost_data=1, shard_crashes=1.5, old_configs=4, full_disks=1, shutdowns=1, failed_commands=1,
-            key_migrations=4, tool_failovers=1,
+            tool_failovers=1,
         )  # fmt: skip
 
     def text(self) -> str:
@@ -94,7 +92,7 @@ class Faults:
         return ",".join(given) or "none"
 
 
-SYNC_FAULTS = replace(Faults.all(), drift=0.05, key_migrations=0, switches=0.5)
+SYNC_FAULTS = replace(Faults.all(), drift=0.05, switches=0.5)
 """The meaning of "all" in sync mode."""
 DEFAULT_RATES = replace(Faults.all(), switches=SYNC_FAULTS.switches, forgotten_writes=2, takeovers=1)
 """The rates of faults that are named without one."""

@@ -138,7 +138,7 @@ class SimNode(LocalReplication):
         return any(move.source is self and move.is_handing_off for move in self.simulation.moves)
 
     def open_slots(self) -> dict[int, OpenSlot]:
-        return {} if self._is_loading else self.head.open_slots
+        return {}
 
     def age_ms(self) -> float:
         return self.replication.age_ms()
@@ -192,7 +192,7 @@ class SimNode(LocalReplication):
             self._become_primary(effects.BecomePrimary(""))
         else:
             self._end_epoch()
-        foreign = ALL_SLOTS & ~core.myself.owned & ~mask_of(core.slot_map.importing)
+        foreign = ALL_SLOTS & ~core.myself.owned
         if free := foreign & mask_of(slot for slot in self._slots_with_keys() if core.slot_map.owners[slot] is None):
             core.change_self(slots=core.myself.record.slots | free)
         self.purge.add(foreign)
@@ -471,7 +471,6 @@ class SimNode(LocalReplication):
             self.promoted_at_ms, self._has_led = self.simulation.now_ms, True
             self.simulation.on_promotion(self, effect.replaces)
         self._end_epoch()
-        self._journal_open_slots()
         self.purge.on_promotion()
         self.refresh()
         self.simulation.relink()
@@ -486,7 +485,6 @@ class SimNode(LocalReplication):
         self.simulation.relink()
 
     def _slot_map_changed(self, effect: effects.SlotMapChanged) -> None:
-        self._journal_open_slots()
         self.refresh()
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
@@ -523,7 +521,6 @@ class SimNode(LocalReplication):
 
     def _start_epoch(self, effect: effects.EpochStarted) -> None:
         self.simulation.choices.on_epoch(self)
-        self._journal_open_slots()
         entry = Entry(self.head)
         entry.shard_id, entry.config_epoch = effect.shard_id, effect.config_epoch
         entry.epoch, entry.epoch_end = effect.epoch, -1
@@ -546,10 +543,3 @@ class SimNode(LocalReplication):
             entry.records = [owner.record for owner in core.slot_map.owners_of(effect.slots)]
             self.append(entry)
         self.purge.add(effect.slots)
-
-    def _journal_open_slots(self) -> None:
-        open_slots = self.live_core().slot_map.open_slots()
-        if open_slots != self.head.open_slots and not self.is_halted():
-            entry = Entry(self.head)
-            entry.open_slots = open_slots
-            self.append(entry)

@@ -7,9 +7,7 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.gossip.model.effects import Persist
 
-from . import key_moves
 from .faults import ScheduledFault
-from .journal import KEY_SLOTS, KEYS
 from .moves import SlotMove
 from .prng import Prng
 
@@ -246,15 +244,6 @@ def _fail_command(simulation: Simulation, rng: Prng) -> str | None:
     return f"{node.index} for {duration_ms:.0f} ms"
 
 
-def _migrate_keys(simulation: Simulation, rng: Prng) -> str | None:
-    slot = KEY_SLOTS[rng.randrange(KEYS)]
-    targets = [node for node in simulation.nodes if node.served and not node.served >> slot & 1]
-    if not targets or slot in key_moves.open_slots(simulation.nodes):
-        return None
-    target = targets[rng.randrange(len(targets))]
-    return f"slot {slot} to {target.index}" if key_moves.advance(simulation, slot, target) else None
-
-
 def _fail_over_with_tool(simulation: Simulation, rng: Prng) -> str | None:
     node = simulation.operator.choose_successor(_random_node(simulation, rng).shard())
     return str(node.index) if node is not None and simulation.operator.fail_over(node, "force") else None
@@ -310,6 +299,5 @@ _INJECTORS: dict[str, Callable[[Simulation, Prng], str | None]] = {
     "full_disks": _fill_disk,
     "shutdowns": _shut_down,
     "failed_commands": _fail_command,
-    "key_migrations": _migrate_keys,
     "tool_failovers": _fail_over_with_tool,
 }

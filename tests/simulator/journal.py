@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyredis_cluster.gossip.model.interfaces import OpenSlot
 from pyredis_cluster.gossip.model.member import NodeRecord
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
@@ -66,7 +65,6 @@ class Entry:
         self.config_epoch: int = parent.config_epoch if parent is not None else 0
         self.epoch: int = parent.epoch if parent is not None else 0
         self.epoch_end: int = parent.epoch_end if parent is not None else -1
-        self.open_slots: dict[int, OpenSlot] = parent.open_slots if parent is not None else {}
         self.records: list[NodeRecord] | None = None
         self.truth: Truth = parent.truth if parent is not None else Truth("", (0, 0.0), (0, 0.0), 0)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .journal import EMPTY, KEY_SLOTS, KEYS, MISSING, Truth
+from .journal import EMPTY, KEY_SLOTS, KEYS, Truth
 
 if TYPE_CHECKING:
     from .cluster import Simulation
@@ -25,8 +25,6 @@ class Ledger:
         self._latest = EMPTY.copy()
         self._writers = [0] * KEYS
         self._losses = [0] * KEYS
-        self._migrated_to = [""] * KEYS
-        """The shard that has each key, if it got there without its slot."""
 
     def permit_loss(self, node: SimNode) -> None:
         node.losses |= 1 << self.loss_count
@@ -47,30 +45,15 @@ class Ledger:
         losses = node.head.truth.losses
         for key in keys:
             value, latest = node.head.values[key], self._latest[key]
-            if value.parent is not latest:
-                if not (losses ^ self._losses[key]) >> value.common_ancestor(latest).losses_before:
-                    problem = f"serves slot {KEY_SLOTS[key]} without what {self._writers[key]} acknowledged"
-                    self._simulation.fail(f"{node.index} {problem}")
-                self._migrated_to[key] = ""
+            is_lost = value.parent is not latest
+            if is_lost and not (losses ^ self._losses[key]) >> value.common_ancestor(latest).losses_before:
+                problem = f"serves slot {KEY_SLOTS[key]} without what {self._writers[key]} acknowledged"
+                self._simulation.fail(f"{node.index} {problem}")
             self._latest[key], self._writers[key], self._losses[key] = value, node.index, losses
 
-    def on_import(self, source: SimNode, target: SimNode, keys: list[int], *, is_atomic: bool) -> None:
-        """Record that `target` has taken over `keys` in the state that `source` had."""
+    def on_import(self, source: SimNode, target: SimNode) -> None:
+        """Record that `target` has taken over keys in the state that `source` had."""
         target.losses |= source.head.truth.losses | source.losses
-        for key in keys:
-            self._migrated_to[key] = "" if is_atomic else target.live_core().myself.record.shard_id
-
-    def on_purge(self, node: SimNode, keys: list[int]) -> None:
-        """Check that `node` is not about to delete a key that MIGRATE has removed from the slot's owner."""
-        core = node.live_core()
-        shard_id = core.myself.record.shard_id
-        for key in keys:
-            owner = core.slot_map.owners[KEY_SLOTS[key]]
-            if owner is None or owner.record.shard_id == shard_id or self._migrated_to[key] != shard_id:
-                continue
-            host = self._simulation.find_node(owner.id)
-            if node.head.values[key] is self._latest[key] and host is not None and host.head.values[key] is MISSING:
-                self._simulation.fail(f"{node.index} deletes the imported key of slot {KEY_SLOTS[key]}")
 
     def on_served(self, node: SimNode, gained: int) -> None:
         """Check that no other node serves the `gained` slots under the same config epoch."""

@@ -1,7 +1,7 @@
-"""A model of atomic slot migration: stream, pause writes, claim, release.
+"""Drive the cores through the handoff of an atomic slot migration, to check the ownership rules of `gossip/`.
 
-It mirrors `node.migration`, and its messages depend on the simulated network's reachability. In the handoff, the source
-sends FINISH, the target claims the slots under a new epoch, and the source releases them.
+The source sends FINISH, the target claims the slots under a new epoch, and the source releases them. These messages
+depend on the simulated network's reachability. The migration code of a node runs in `tests.simulator.nodes`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
 
 from .journal import EMPTY, keys_in
-from .key_moves import open_slots
 
 if TYPE_CHECKING:
     from pyredis_cluster.gossip.core import ClusterCore
@@ -56,8 +55,6 @@ class SlotMove:
         if not self._is_source_alive() or not self._is_connected() or not self._owns_all():
             return False
         if any(move.slots & self.slots for move in self._simulation.moves):
-            return False
-        if any(self.slots >> slot & 1 for slot in open_slots([self.source, self.target])):
             return False
         self._simulation.moves.append(self)
         self._deadline_ms = self._simulation.now_ms + stream_ms + STREAM_TIMEOUT_MS
@@ -134,7 +131,7 @@ class SlotMove:
             self._require_claimable()
             now_ms = self._simulation.now_ms
             if not offset:
-                self._simulation.ledger.on_import(self.source, target, keys_in(self.slots), is_atomic=True)
+                self._simulation.ledger.on_import(self.source, target)
                 target.arriving |= self.slots
                 target.store(keys_in(self.slots), self._exported)
                 offset, until_ms = target.head.offset, now_ms + COMMIT_TIMEOUT_MS

@@ -14,8 +14,6 @@ from pyredis_cluster.gossip.model.errors import ClusterError
 from pyredis_cluster.gossip.model.position import UNHEALTHY
 from pyredis_cluster.gossip.recovery.rule import Copy, choose
 
-from . import key_moves
-
 if TYPE_CHECKING:
     from pyredis_cluster.gossip.core import ClusterCore
 
@@ -25,8 +23,6 @@ if TYPE_CHECKING:
 POLL_MS = 250.0
 TAKEOVER_AFTER_MS = 8000.0
 """How long after the permanent loss of a primary the operator resorts to TAKEOVER."""
-KEY_MOVE_SHARE = 0.4
-"""The probability that a poll advances an open slot."""
 LOSSES_MAX = 1
 """How many nodes may be replaced at a time."""
 
@@ -48,7 +44,7 @@ class Operator:
 
     def done(self) -> bool:
         """Return whether no task is pending."""
-        if self._simulation.history.is_suspended or key_moves.open_slots(self._simulation.nodes):
+        if self._simulation.history.is_suspended:
             return False
         return not self._resets and not self._joining and not self._is_removal_pending()
 
@@ -151,9 +147,6 @@ class Operator:
 
     def _work_on_tasks(self) -> None:
         self._forget_gone()
-        for slot in key_moves.open_slots(self._simulation.nodes):
-            if self._simulation.rng.random() < KEY_MOVE_SHARE:
-                key_moves.advance(self._simulation, slot)
         if self._simulation.history.is_suspended and self._simulation.now_ms >= self._async_until_ms:
             self._restore_sync_mode()
         for node in list(self._resets):

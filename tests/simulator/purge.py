@@ -42,11 +42,10 @@ class Purge:
         left = [key for key in self._keys if host.head.values[key] is not MISSING]
         self._keys = [key for key in left if not self._is_ours(core, KEY_SLOTS[key])]
         if foreign := [key for key in self._keys if _is_foreign(core, KEY_SLOTS[key])]:
-            host.simulation.ledger.on_purge(host, foreign)
             host.store(foreign, EMPTY)
 
     def _is_ours(self, core: ClusterCore, slot: int) -> bool:
-        is_importing = slot in core.slot_map.importing or bool(self._host.arriving >> slot & 1)
+        is_importing = bool(self._host.arriving >> slot & 1)
         return is_importing or core.slot_map.owners[slot] is core.myself
 
 
