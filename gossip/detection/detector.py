@@ -277,6 +277,11 @@ class Detector:
         if self._is_odd_period or (is_quiet and self._view.is_serving()):
             self._probe_next_in_round()
 
+    def align_probes(self) -> None:
+        """Probe at multiples of the period, which shares the wakeups with the cron and with other nodes of the host."""
+        period_ms = self._config.probe_period_ms
+        self.next_probe_at_ms = (self._clock.now_ms // period_ms + 1) * period_ms
+
     def period_ms(self) -> float:
         """Return the longest time between two ticks. Wakeups are most of what an idle node costs."""
         return self._config.probe_period_ms * (2 if self._view.is_large() else 1)

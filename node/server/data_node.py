@@ -21,6 +21,7 @@ from ..execution.pubsub.events import KeyspaceEvents
 from ..execution.pubsub.peers import Peers
 from ..host import logging as log_format
 from ..host.allocated import LibraryMemory
+from ..host.controlled_clock import ControlledClock
 from ..host.platform import IS_FORK_SAFE
 from ..host.system import HOST
 from ..modules.builtin import BUILT_IN_MODULES
@@ -41,12 +42,14 @@ from ..storage.codecs.errors import DamageError, LoadError
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.metadata import Changes, Entries
 from .base import Server
+from .clock_jumps import ClockJumps
 from .process import oom_score
 from .process.affinity import set_cpu_affinity
 from .shutdown import Shutdown, ShutdownOptions
 from .startup import Loader
 
 IDLE_CRON_SLOWDOWN = 5
+IDLE_AFTER_MS = 2000
 IDLE_COMMANDS_PER_SECOND = 10
 
 
@@ -64,6 +67,7 @@ class DataNode(Server):
         self._create_extensions()
         self._create_copies()
         self._create_memory_management()
+        self.clock_jumps = self._watch_clock(self.clock) if isinstance(self.clock, ControlledClock) else None
         if config.cluster_enabled:
             self._create_cluster()
         self.shutdown: Shutdown = Shutdown(
@@ -179,6 +183,12 @@ class DataNode(Server):
         self.tasks += [self.reclaimer.run, self.reclaimer.run_defragmenter]
         self.cron.append(self.eviction.cron)
 
+    def _watch_clock(self, clock: ControlledClock) -> ClockJumps:
+        jumps = ClockJumps(clock, self.keyspace, self.blocking, self.reclaimer, self.observers)
+        self.cron.append(lambda: self.reactor.batch(jumps.catch_up))  # A frozen node misses DEBUG CLOCK-MOVED.
+        self.eviction.access_metadata()  # Otherwise idle times would be exact only after the first OBJECT command.
+        return jumps
+
     def _create_cluster(self) -> None:
         bus = Bus(
             self.context,
@@ -215,6 +225,7 @@ class DataNode(Server):
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
         self.cron.append(self.blocking.check_conditions)
         self.cron += [self.gateway.cron, peers.cron, bus.shard_links.cron, bus.metadata_sharing.on_time_slice]
+        self._idle_from_ms = self.clock.monotonic_ms + IDLE_AFTER_MS
         self.cron.append(self._pace_cron)
         self.at_exit += [bus.shard_links.close, bus.close]
 
@@ -397,12 +408,19 @@ class DataNode(Server):
         return self.shutdown.request(options)
 
     def _pace_cron(self) -> None:
-        """Let an idle member of a large cluster wake up less often, because it may share its CPU with the others."""
+        """Let an idle member of a cluster wake up less often, because it may share its CPU with the others."""
+        replication, core, rate = self.replication, self.cluster.core, self.sampler.commands_rate.per_second()
+        is_settled = core.health.ok and not core.failed and replication.link_up == self.state.is_replica
+        if not is_settled or rate > 2 * (1 + len(replication.primary.links)):  # Each link has its ACKs and PINGs.
+            self._idle_from_ms = self.clock.monotonic_ms + IDLE_AFTER_MS
         is_idle = (
-            self.cluster.core.view.is_large()
-            and self.sampler.commands_rate.per_second() < IDLE_COMMANDS_PER_SECOND
+            (rate < IDLE_COMMANDS_PER_SECOND if core.view.is_large() else self.clock.monotonic_ms > self._idle_from_ms)
             and self.append_only.synced_offset in (-1, self.journal.offset)
             and not self.config.watchdog_period
             and not any(database.expires or database.subexpires for database in self.keyspace.databases)
         )
+        if is_idle and self.state.cron_slowdown == 1 and not core.view.is_large():
+            with self.cluster.bus.changing():
+                core.advance(self.cluster.bus.now_ms())
+                core.detector.align_probes()
         self.state.cron_slowdown = IDLE_CRON_SLOWDOWN if is_idle else 1

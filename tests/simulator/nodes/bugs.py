@@ -102,7 +102,7 @@ BUGS = {
     ),
     "torn-transaction-kept": Bug(
         "persistence.aof.load:AofLoad._handle_truncation",
-        "HOST.truncate(path, valid_size)",
+        "self._files.trim(entry, valid_size)",
         "HOST.truncate(path, commands.end)",
         lambda settings: settings.persistence == "no" and settings.topology == "standalone",
         "power-cut",
@@ -184,6 +184,28 @@ BUGS = {
         "set(slots if isinstance(slots, tuple) else ())",
         lambda settings: _has_shards(settings) and not settings.is_sync,
         "migrate-keys migrate-slots",
+    ),
+    # Recovery
+    "checksum-ignored": Bug(
+        "persistence.aof.blocks:BlockReader.read_blocks",
+        "self._buffer_offset, crc32)",
+        "self._buffer_offset, lambda *_: __import__('unittest.mock').mock.ANY)",
+        lambda settings: settings.has_aof,
+        "damage-file",
+    ),
+    "empty-primary-leads": Bug(
+        "cluster.bus:Bus.is_persistent",
+        "return bool",
+        "return not bool",
+        lambda settings: settings.is_cluster and settings.has_aof and settings.replicas == 1 and not settings.is_sync,
+        "empty-disk power-cut",
+    ),
+    "restarted-primary-serves-at-once": Bug(
+        "replication.leadership:Leadership._reject",
+        "_WAITING if is_rejected else None",
+        "None",
+        _has_sentinels,
+        "restart sentinel-failover",
     ),
     # The gateway
     "gateway-repeats-a-write": Bug(

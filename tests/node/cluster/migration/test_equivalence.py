@@ -28,7 +28,7 @@ from .wires import SLOT, Caller, is_owner, make_network_fast, migrate, on_cluste
 
 TAGS = ("{a}", "{d}", "{e}")
 """The source has all three, and keeps the last."""
-UNSHARDED = next(index for index in range(2, 16) if pinned_slot_of(index) >= SLOT_COUNT // 2)
+UNSHARDED = 2
 SLOTS = (key_slot(b"{a}"), key_slot(b"{d}"), pinned_slot_of(UNSHARDED))
 
 # A capital letter is a key of some type, K any key, N a small number, T a TTL, I a stream ID and G a consumer group.
@@ -125,7 +125,7 @@ def run_migration(world: World) -> Job:
         *(pytest.param(case, marks=pytest.mark.exhaustive if case < 8 else pytest.mark.long) for case in range(2, 100)),
     ],
 )
-@on_cluster(replicas=1, directives={"cluster-unsharded-databases": UNSHARDED})
+@on_cluster(replicas=1, directives={"cluster-databases": UNSHARDED + 1, "cluster-unsharded-databases": UNSHARDED})
 def test_target_and_replica_equal_the_source(world: World, case: int) -> None:
     rng, is_forked = Random(case), case % 4 != 0
     snapshot.INLINE_MAX_ARGUMENTS, snapshot.PIPELINE_BYTES = 0 if is_forked else 1 << 30, 2000

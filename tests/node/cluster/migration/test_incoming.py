@@ -281,11 +281,9 @@ def test_a_write_is_answered_when_the_responsive_replicas_have_it(world: World, 
     wire = begin_import(world, target)
     replica.process.freeze()
     assert wire.send("SET {a}k 1") == wire.send("DEL {a}missing") == []
-    if is_silent:
-        world.scheduler.sleep(migrations.REPLICA_SILENCE_MS / 1000 + CRON_S)
-    else:
+    if not is_silent:
         replica.process.thaw()
-    assert wire.read() == [b"OK", 0]
+    assert wire.read(2 * migrations.REPLICA_SILENCE_MS / 1000 if is_silent else CRON_S) == [b"OK", 0]
 
 
 @on_cluster(replicas=1)
