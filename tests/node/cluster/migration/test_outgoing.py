@@ -111,6 +111,9 @@ def test_claim_may_arrive_over_the_bus_first(world: World, reply: str) -> None:
             proxy.close()
         world.scheduler.sleep(CRON_S)
         assert proxy.job.state is JobState.HANDOFF and is_paused(source)
+    source.data.cron.remove(source.data.migrations.cron)  # Let the purge run before the job notices the claim.
+    wait_for(world, lambda: not source.data.keyspace.count_in_slot(SLOT))
+    source.data.cron.append(source.data.migrations.cron)
     wait_for(world, lambda: proxy.job.state is JobState.SUCCESS)
     assert [b"DEL", b"{a}k"] not in proxy.read(), "the purge must not reach the target"
     assert is_owner(target) and not is_paused(source)
