@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot, pinned_slot_of
+from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 from pyredis_cluster.node.cluster.migration import outgoing, snapshot
 from pyredis_cluster.node.cluster.migration.job import Job, JobState
 from pyredis_cluster.node.persistence.rdb import batch
