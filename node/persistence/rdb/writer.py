@@ -136,7 +136,7 @@ class EntryWriter:
         """Yield the entries of `mappings` in pure Python. The C version calls this for slots that it cannot encode."""
         out = bytearray()
         after_key = self.progress.after_key
-        for keys in mappings:
+        for keys in filter(None, mappings):
             for key, value in keys.items():
                 if (when_ms := self.expires.get(key)) is not None:
                     out += b"%c%b" % (rdb.OPCODE_EXPIRETIME_MS, rdb.INT64.pack(when_ms))
