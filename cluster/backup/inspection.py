@@ -148,7 +148,9 @@ def _plan_repair(files: ReadOnlyAof, damaged: Path, offset: int) -> Repair | Non
     later = paths[paths.index(damaged) :]
     lost_bytes = sum(each.stat().st_size for each in later if each.exists()) - offset
     is_total = later == paths and not offset
-    loss = "all of its keys" if is_total else f"every write after offset {offset} of {damaged.name}"
+    loss = (
+        "all of its keys" if is_total else f"every write after offset {offset} of {damaged.name} that no RDB file has"
+    )
     sizes = dict.fromkeys(reversed(later), 0) | {damaged: offset}  # An interrupted repair must leave the damage.
     return Repair(
         f"{loss} ({counted(lost_bytes, 'byte')})" if lost_bytes else loss,
@@ -180,6 +182,7 @@ def apply_repair(path: Path, repair: Repair) -> Path:
         for each, size in repair.sizes.items():
             each.touch()
             os.truncate(each, size)
+            os.utime(each, (0, 0))  # A node prefers a later snapshot, unless the AOF seems to have been cut after it.
             sync_path(each)
         for each, content in repair.contents.items():
             write_atomically(each, [content])

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ..errors import LaunchError
@@ -63,11 +64,26 @@ def open_for_good(path: Path) -> int:
         return fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 3)
 
 
-def require_trusted(directory: Path) -> None:
-    """Raise LaunchError if a stranger could have planted files or links, to which the server would then write."""
-    found = directory.stat()
-    if found.st_uid not in (0, os.geteuid()) or found.st_mode & stat.S_IWOTH:
-        raise LaunchError(f"another user can write to {directory}. Open a new subdirectory of it instead.")
+def require_trusted_path(path: Path) -> None:
+    """Raise LaunchError if a stranger owns a part of an absolute path, and could redirect the files or the socket."""
+    for part in filter(os.path.lexists, [path, *path.parents]):
+        owner = part.lstat().st_uid
+        # Whoever owns this program's code, as of a project mounted in a container, can act as its user anyway.
+        if owner not in (0, os.geteuid()) and not any(Path(each).absolute().is_relative_to(part) for each in sys.path):
+            raise LaunchError(f"{part} belongs to another user, who could replace the database. Choose another path.")
+
+
+def secure_directory(directory: Path) -> None:
+    """Keep strangers from planting files or links that the server would use, or raise LaunchError if they may have."""
+    require_trusted_path(directory)
+    if (found := directory.stat()).st_mode & stat.S_IWOTH:
+        if found.st_mode & stat.S_ISVTX or found.st_uid != os.geteuid():
+            raise LaunchError(f"another user can write to {directory}. Open a new subdirectory of it instead.")
+        directory.chmod(stat.S_IMODE(found.st_mode) & ~stat.S_IWOTH)
+    for path in directory.iterdir():
+        with suppress(FileNotFoundError):  # The server's temporary files come and go.
+            if path.lstat().st_uid not in (0, os.geteuid(), found.st_uid):
+                raise LaunchError(f"{path} belongs to another user. Remove it, or change its owner.")
     if os.path.lexists(directory / AOF):
         make_owned_directory(directory / AOF)
 
@@ -77,6 +93,6 @@ def make_owned_directory(path: Path) -> None:
     path.mkdir(mode=0o700, exist_ok=True)
     found = path.lstat()
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid():
-        raise LaunchError(f"{path} is a link or belongs to another user. It must be a directory of user {os.geteuid()}")
+        raise LaunchError(f"{path} is a link or belongs to another user. Remove it, or change its owner.")
     if stat.S_IMODE(found.st_mode) != 0o700:  # A copy may have lost its permissions.
         path.chmod(0o700)

@@ -22,10 +22,9 @@ from pyredis_cluster.node.server.data_node import DataNode
 from pyredis_cluster.node.storage.codecs.errors import LoadError
 
 from ..errors import LaunchError
-from .files import AOF, SETTINGS, USERS_LOCK, require_trusted
+from .files import AOF, SETTINGS, USERS_LOCK
 from .settings import FIXED, RESERVED, RESERVED_REASON, normalize, read_stored
 
-_MANIFEST = AOF / "appendonly.aof.manifest"
 EXIT_TIMEOUT_S = 20
 """After this long, a server without users is killed. A script may be keeping it from shutting down."""
 
@@ -40,7 +39,6 @@ def main(directory: str, link: str) -> None:
     config = Config()
     try:
         os.chdir(directory)
-        require_trusted(Path.cwd())  # Whoever owns its parent may have replaced it meanwhile.
         _check_directory()
         settings = read_stored(Path()) | json.loads(os.environ["PYREDIS_EMBEDDED_SETTINGS"])
         config.load_args([word for name, value in normalize(settings | FIXED).items() for word in (f"--{name}", value)])
@@ -54,8 +52,8 @@ def main(directory: str, link: str) -> None:
 def _check_directory() -> None:
     if Path("nodes.conf").exists() or Path("cluster.json").exists():
         raise LaunchError("The directory belongs to a cluster or to `pyredis-cluster create`. Choose another one.")
-    if SETTINGS.exists() and not _MANIFEST.exists():
-        raise LaunchError(f"{_MANIFEST} is missing. Restore it, or delete {SETTINGS} to start without the AOF.")
+    if SETTINGS.exists() and not any(AOF.glob("*.incr.aof")) and not any(AOF.glob("*.manifest")):
+        raise LaunchError(f"The files in {AOF} are missing. Restore them, or delete {SETTINGS} to start without them.")
 
 
 def _reject_change() -> None:

@@ -49,6 +49,8 @@ class EmbeddedServer(Closeable):
         self._users_lock: int | None = None
         wanted = {name: str(value) for name, value in (settings or {}).items()}
         try:
+            for path in (Path(directory).absolute(), self.directory):
+                files.require_trusted_path(path)
             if not self._has_stored(wanted):
                 from .settings import validate
 
@@ -75,7 +77,7 @@ class EmbeddedServer(Closeable):
 
     def _open(self, settings: Mapping[str, str]) -> None:
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        files.require_trusted(self.directory)
+        files.secure_directory(self.directory)
         files.make_owned_directory(self.directory / files.PRIVATE)
         self._users_lock = files.open_for_good(self.directory / files.USERS_LOCK)
         for _ in self._poll("exit"):

@@ -13,7 +13,8 @@ import redis.connection
 from pyredis_cluster.node.host.controlled_clock import ClockSetting
 from pyredis_cluster.node.host.system import HOST
 
-from .group import Lifecycle
+from .group import Lifecycle, NodeGroup
+from .supervisor import Supervisor
 
 _TOLERANCE_US = 1000
 """A running clock that is this close to the expected time has not been moved."""
@@ -52,24 +53,35 @@ def _read_setting(previous: ClockSetting) -> ClockSetting:
 
 def follow_time(nodes: Lifecycle, patch: pytest.MonkeyPatch) -> None:
     """Until `patch` is undone, pass on any change of the mocked time before the test uses the data clock."""
-    followed, reset_nodes = ClockSetting(), nodes.reset
+    followed, elapsed_us, call_supervisor = ClockSetting(), 0, Supervisor.call
 
-    def wrap(function: Callable[..., Any]) -> Callable[..., Any]:
-        def call(*args: object, **options: object) -> Any:
-            nonlocal followed
-            if (setting := _read_setting(followed)) != followed and nodes.is_started:
-                nodes._set_clock(setting)
-                followed = setting
-            return function(*args, **options)
+    def catch_up() -> None:
+        nonlocal followed, elapsed_us
+        if (setting := _read_setting(followed)) != followed and nodes.is_started:
+            elapsed_us = 0 if setting == ClockSetting() else elapsed_us  # The mock has ended.
+            nodes._set_clock(setting._replace(value_us=setting.value_us + elapsed_us))
+            followed = setting
 
-        return call
+    def wrap(send: Callable[..., Any]) -> Callable[..., Any]:
+        def send_packed_command(*args: object, **options: object) -> Any:
+            catch_up()
+            return send(*args, **options)
 
-    def reset() -> None:
-        nonlocal followed
-        reset_nodes()
-        followed = ClockSetting()
+        return send_packed_command
 
+    def call(supervisor: Supervisor, group: NodeGroup, request: Any) -> Any:
+        nonlocal followed, elapsed_us
+        _, method, args, _ = request
+        if group is not nodes._group or method == "_set_clock":
+            return call_supervisor(supervisor, group, request)
+        catch_up()
+        result = call_supervisor(supervisor, group, request)
+        if method == "_advance_clock":
+            elapsed_us += args[0]
+        elif method == "reset":
+            followed, elapsed_us = ClockSetting(), 0
+        return result
+
+    patch.setattr(Supervisor, "call", call)
     for cls in (redis.connection.AbstractConnection, redis.asyncio.connection.AbstractConnection):
         patch.setattr(cls, "send_packed_command", wrap(cls.send_packed_command))
-    for name, method in {"elapse": wrap(nodes.elapse), "set_time": wrap(nodes.set_time), "reset": reset}.items():
-        patch.setitem(vars(nodes), name, method)

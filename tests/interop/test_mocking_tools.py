@@ -95,6 +95,8 @@ def test_explicit_changes(travel, redis_node, redis_client):
         clock.move_to(START + timedelta(seconds=50))
         redis_node.elapse(10)
         assert redis_client.time()[0] == 10**9 + 60
+        clock.move_to(START + timedelta(seconds=55))
+        assert int(redis_node.call("TIME")[0]) == 10**9 + 65
 
 def test_ordinary_mock(travel, redis_client):
     from unittest.mock import patch

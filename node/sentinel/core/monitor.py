@@ -95,7 +95,8 @@ class Monitor:
         if instance is not primary:
             return False
         if primary.report.upstream is not None:
-            grace_ms = settings.down_after_ms + 2 * context.timing.info_period_ms
+            has_synced = primary.report.link_down_ms >= 0  # Otherwise it has probably restarted in an old role.
+            grace_ms = settings.down_after_ms + (2 * context.timing.info_period_ms if has_synced else 0)
             is_fenced = primary.report.upstream.port == FENCE_PORT
             return context.age_ms(primary.role_since_ms) > (FENCE_MAX_MS if is_fenced else grace_ms)
         if primary.report.leader_state == LeaderState.WAITING and primary.is_fresh:

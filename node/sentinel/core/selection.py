@@ -62,9 +62,6 @@ def choose_replacement(group: Group, now_ms: int, *, is_forced: bool = False) ->
     if not primary.is_fresh or (primary.report.is_primary and not primary.report.is_recovering):
         candidates = _rank_intact(group, now_ms) or (_list_willing(group) if is_forced else [])
         return next((node for node in candidates if node.is_fresh), None)
-    for node in group.replicas:
-        if node.is_fresh and node.report.is_primary and primary.follows(node):
-            return node  # The two have already swapped roles, as with the FAILOVER command.
     return _choose_copy(group, now_ms)
 
 
@@ -92,10 +89,16 @@ def _choose_copy(group: Group, now_ms: int) -> DataServer | None:
     may_miss_replicas = not all(map(group.find_node, primary.report.replicas)) or (is_in_time and not group.replicas)
     if primary.report.is_recovering and may_miss_replicas:
         return None
+    # After the FAILOVER command, a server feeds the former primary. Only a working link shows that it has the data:
+    # servers that cannot rewrite their configuration return to such roles whenever they restart.
+    source = next((each for each in group.replicas if each.report.is_primary and primary.follows(each)), None)
+    source = source if primary.report.is_link_up else None
     own, has_lost_data = _find_position(group, primary), primary.report.is_behind or primary.report.lacks_files
 
     def describe(node: DataServer) -> Copy:
         report, position = node.report, _find_position(group, node)
+        if source and report.replid == source.report.replid:
+            position = own  # They differ only by when they were asked.
         can_lead, is_gone = node is primary or report.priority != 0, node.is_down or node.is_refusing
         return Copy(
             str(node.address),

@@ -273,3 +273,15 @@ def test_directory_that_a_stranger_may_have_prepared_is_rejected(tmp_path: Path,
 def test_server_cannot_be_made_a_replica(tmp_path: Path) -> None:
     with EmbeddedServer(tmp_path) as server, pytest.raises(redis.ResponseError, match="unknown command"):
         call(server, "REPLICAOF", "127.0.0.1", "1")
+
+
+@pytest.mark.parametrize("name", ["parent", "parent/data", "parent/data/dump.rdb"])
+def test_path_that_a_stranger_owns_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    def lstat(path: Path) -> os.stat_result:
+        found = os.lstat(path)
+        return os.stat_result((*found[:4], 54321, *found[5:])) if path == tmp_path / name else found
+
+    (tmp_path / "parent/data/dump.rdb").mkdir(parents=True)
+    monkeypatch.setattr(Path, "lstat", lstat)
+    with pytest.raises(LaunchError, match=f"{name} belongs to another user"):
+        EmbeddedServer(tmp_path / "parent/data")

@@ -341,6 +341,7 @@ def test_replica_of_a_drained_primary_saves_only_a_last_copy(processes: Simulate
         primary.kill()
         primary.remove("appendonlydir")
         primary.start()
+        primary.call("CONFIG", "SET", "appendonly", "no", "save", "")  # Only a cache gives up on its replica.
         wait_until(lambda: is_serving(primary), "the deadline has passed")
     for node in (primary, target) if is_last_copy else nodes:
         node.call("CONFIG", "SET", "cluster-node-timeout", 5000)

@@ -254,6 +254,27 @@ def test_primary_that_has_lost_its_files_waits_for_its_replica(world: World, los
 
 
 @exhaustive
+@pytest.mark.parametrize("is_restart", [True, False], ids=["restart", "FAILOVER"])
+@simulated_group(persistence="always")
+def test_primary_that_follows_another_server_loses_no_write(world: World, is_restart: bool) -> None:
+    group = Group(world)
+    first, *others = group.servers
+    if is_restart:
+        for server in others:
+            server.call("ACL", "SETUSER", "default", "-config")
+        kill(first)
+        group.acknowledged &= read_writes(group.wait_until_stable())
+        for server in others:
+            kill(server)
+        for server in group.servers:
+            server.start()
+    else:
+        first.call("FAILOVER")
+    assert not group.find_lost_writes()
+    assert group.wait_until_stable() is not first
+
+
+@exhaustive
 @simulated_group(replicas=1)
 def test_sentinels_that_start_long_after_the_primary_died_promote_its_replica(world: World) -> None:
     group = Group(world)

@@ -94,6 +94,7 @@ class SentinelSettings:
     down_after_ms: int = TIMEOUT_MS
     failover_timeout_ms: int = 4 * TIMEOUT_MS
     timing: dict[str, int] = field(default_factory=_SENTINEL_TIMING.copy)
+    has_read_only_configs: bool = False
 
     @property
     def options(self) -> dict[str, int]:
@@ -143,7 +144,8 @@ class Settings:
         limits["persistence.aof.rewrite.FIRST_REWRITE_RETRY_MS"] = TIMEOUT_MS
         chosen = is_sync, persistence, rng.random() < 0.5, password
         voters = (rng.choice([3, 3, 3, 4, 5]), rng.randint(1, 3)) if topology == "sentinel" else (0, 0)
-        return cls(topology, shards, replicas, *chosen, directives, limits, SentinelSettings(*voters))
+        sentinel = SentinelSettings(*voters, has_read_only_configs=topology == "sentinel" and rng.random() < 0.3)
+        return cls(topology, shards, replicas, *chosen, directives, limits, sentinel)
 
     @property
     def is_cluster(self) -> bool:

@@ -194,10 +194,14 @@ class World:
         if self.settings.is_cluster:
             hostname = node.name if self.settings.uses_hostnames else '""'
             return [("cluster-enabled", "yes"), ("gateway-port", GATEWAY_PORT), ("cluster-announce-hostname", hostname)]
+        # With a read-only config file, a server returns to its first role whenever it restarts.
+        login = f">{self.settings.password}" if self.settings.password else "nopass"
+        acl: list[tuple[str, object]] = [("user", f"default on {login} ~* &* +@all -config|rewrite")]
+        acl *= self.settings.sentinel.has_read_only_configs
         if not (index := self.data_nodes.index(node)):
-            return []
+            return acl
         upstream = self.data_nodes[0 if self.sentinels else node.machine.rng.randrange(index)]
-        return [("replicaof", f"{self.host_of(upstream)} {upstream.address.port}")]
+        return [*acl, ("replicaof", f"{self.host_of(upstream)} {upstream.address.port}")]
 
     def _install_sentinels(self) -> None:
         plan = plan_group([each.address for each in self.data_nodes], [each.address for each in self.sentinels])

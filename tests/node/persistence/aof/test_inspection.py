@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from random import Random
 
@@ -49,6 +50,20 @@ def test_manifest_is_rebuilt_from_the_file_names(start: Start) -> None:
         (DIRECTORY / f"appendonly.aof.{suffix}").unlink()
     succeed("inspect", ".", "--repair")
     assert start().ask("GET", "a") == b"1"
+
+
+@pytest.mark.parametrize("saved_after", [0, 4])
+def test_node_loads_the_later_of_a_repaired_aof_and_a_snapshot(start: Start, saved_after: int) -> None:
+    node = start()
+    node.server.clock.update()
+    for index in range(6):
+        write(node, "SET", "a", f"value{index}")
+        if index == saved_after:
+            os.utime(next(DIRECTORY.glob("*.base.rdb")), (1, 1))
+            node.ask("SAVE")
+    INCREMENT.write_bytes(INCREMENT.read_bytes().replace(b"value3", b"valuE3"))
+    succeed("inspect", ".", "--repair")
+    assert start().ask("GET", "a") == b"value%d" % max(2, saved_after)
 
 
 def test_first_damage_is_located(start: Start) -> None:
