@@ -33,6 +33,8 @@ HELLO_CHANNEL: Final = "__sentinel__:hello"
 WAIT: Final = "wait"
 LEAD: Final = "lead"
 """Our Sentinel's orders. It publishes them on that channel, so that it needs no other permissions than Redis's."""
+STOPPED: Final = "stopped "
+"""Followed by its final position, what a primary that shuts down tells the Sentinels on that channel."""
 AHEAD: Final = "ahead"
 """The state in INFO of the replica that has more."""
 BEHIND: Final = "BEHIND"
@@ -186,6 +188,10 @@ class Leadership:
         self._journal.append_control(self._journal.epoch.entry())
         self._become(LeaderState.LEADING)
         log.info("Sentinel has confirmed this master at %s.", self.position)
+
+    def announce_stop(self) -> None:
+        if self.has_epoch:
+            self._pubsub.publish(HELLO_CHANNEL.encode(), f"{STOPPED}{self.position}".encode())
 
     def cron(self) -> None:
         self._look_for_sentinels()

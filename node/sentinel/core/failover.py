@@ -40,6 +40,7 @@ class Failover:
     """Call `step` until it returns False.
 
     Attributes:
+        is_forced: Whether an operator has asked while the primary was down, and so accepts any replica.
         state: Redis's name for the current stage.
         progress: How far each replica is in following the new primary, by Redis's flag for it.
         paused: The old primary while its writes are paused. A hello would block the link to it.
@@ -47,6 +48,7 @@ class Failover:
 
     def __init__(self, context: Context, group: Group, election: Election, *, is_manual: bool) -> None:
         self.is_manual = is_manual
+        self.is_forced = is_manual and group.primary.is_down
         self.state = "wait_start"
         self.selected: DataServer | None = None
         self.paused: DataServer | None = None
@@ -79,13 +81,13 @@ class Failover:
     def _run(self) -> Steps[None]:
         epoch = yield from self._win_election()
         yield from self._collect_reports()
-        if not self._needs_handover():
-            new = self._select(choose_replacement(self._group, self._context.now_ms, is_forced=self.is_manual))
-        elif self.is_manual or self._old.is_down:
+        if not (self.is_manual or self._old.is_down):
+            raise _Abort("master-recovered")
+        if self._needs_handover():
             new = yield from self._select_follower()
             yield from self._hand_over(new)
         else:
-            raise _Abort("master-recovered")
+            new = self._select(choose_replacement(self._group, self._context.now_ms, is_forced=self.is_forced))
         yield from self._promote(new)
         self._announce(new, epoch)
         yield from self._reconfigure_replicas(new)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
-from pyredis_cluster.gossip.model.position import NO_DATA
+from pyredis_cluster.gossip.model.position import NO_DATA, parse_position
 
-from ...replication.leadership import HELLO_CHANNEL, LEAD, WAIT, LeaderState
+from ...replication.leadership import HELLO_CHANNEL, LEAD, STOPPED, WAIT, LeaderState
 from .context import Context
 from .effects import Event, RunScript
 from .instances import MISSED_HELLOS_MAX, DataServer, Instance, Peer
@@ -156,6 +157,9 @@ class Group:
         The addresses in a hello are sent passwords. Redis's Sentinels do not sign, but they also greet this one
         directly, after logging in.
         """
+        if node.report.protects_hellos and text.startswith(STOPPED):
+            with suppress(ValueError):
+                node.final_position = parse_position(text.removeprefix(STOPPED))
         is_protected = node.is_fresh and node.report.protects_hellos
         verified = text if is_protected else verify(text, node.report.run_id, self._passwords)
         hello = parse_hello(verified or text)

@@ -38,8 +38,7 @@ def _list_willing(group: Group) -> list[DataServer]:
 
 def can_fail_over(group: Group, now_ms: int) -> bool:
     """Return whether an operator's request has a chance."""
-    is_gone = group.primary.is_down or group.primary.is_refusing
-    return bool(_list_willing(group) if is_gone else rank_replicas(group, now_ms))
+    return bool(_list_willing(group) if group.primary.is_down else rank_replicas(group, now_ms))
 
 
 def choose_follower(group: Group, now_ms: int) -> DataServer | None:
@@ -70,7 +69,9 @@ def _rank_intact(group: Group, now_ms: int) -> list[DataServer]:
     # 1. All servers crash. 2. An empty replica returns first. If it led now, the others would copy it.
     positions = {node: _find_position(group, node) for node in rank_replicas(group, now_ms) if node.is_fresh}
     followed = [position for node, position in positions.items() if _has_followed(node.report)]
-    return [node for node, position in positions.items() if followed and position >= min(followed)]
+    intact = [node for node, position in positions.items() if followed and position >= min(followed)]
+    final = group.primary.final_position  # A planned stop has no tail to lose.
+    return [node for node in intact if (node.report.position or final) >= final]
 
 
 def _has_followed(report: Report) -> bool:

@@ -215,6 +215,22 @@ def test_planned_restart_loses_no_write_wherever_it_meets_a_failover(world: Worl
 
 
 @exhaustive
+@simulated_group(replicas=1, persistence="rdb")
+def test_replica_that_a_planned_stop_has_left_behind_is_not_promoted(world: World) -> None:
+    group = Group(world)
+    primary, replica = group.servers
+    primary.is_supervised = False
+    group.set_lagging(replica, True)
+    group.sleep(1)
+    with suppress(NodeUnreachable):
+        primary.call("SHUTDOWN", "NOW")
+    group.wait_for_event("-failover-abort-no-good-slave")
+    group.set_lagging(replica, False)
+    primary.start()
+    assert not group.find_lost_writes()
+
+
+@exhaustive
 @pytest.mark.parametrize("is_forced", [False, True])
 @simulated_group(persistence="always")
 def test_empty_replica_that_returns_first_erases_no_copy(world: World, is_forced: bool) -> None:

@@ -18,6 +18,7 @@ from math import inf
 
 from pyredis_cluster.chaos.history import LossWindow
 
+from .timeline import Timeline
 from .world import Node, World
 
 NOTHING_LOST = inf
@@ -46,6 +47,7 @@ class Losses:
         self._world = world
         self._slots = {*slots}
         world.on_exit.append(self._on_exit)
+        world.timeline.watchers[self] = None
         self.begin_episode()
 
     def begin_episode(self) -> None:
@@ -69,6 +71,12 @@ class Losses:
         for shard in self._shards:
             shard.faults += len(affected.intersection([*shard.members, *self._world.sentinels]))
             shard.has_unplanned_fault |= bool(shard.faults) and not is_planned
+
+    def on_change(self, timeline: Timeline) -> None:
+        if "+selected-slave" in timeline.lines[-1]:
+            [sentinel] = (each for each in self._world.sentinels if each.machine is timeline.last_writer)
+            if sentinel.monitor.failover and sentinel.monitor.failover.is_forced:
+                self.on_fault([sentinel], is_planned=False)
 
     def on_migration(self, slots: Iterable[int], *, is_atomic: bool) -> None:
         (self._moved if is_atomic else self._moved_by_key).update(slots)
