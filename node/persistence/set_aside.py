@@ -78,7 +78,8 @@ class SetAsideFiles:
             HOST.rename(path, aside / path)
             for directory in (aside / path.parent, aside, aside.parent, path.parent):
                 sync_path(directory)
-        self._add(aside)
+            if aside not in self._paths:
+                self._add(aside)
 
     def _on_exit(self, path: PurePath, child: Child) -> None:
         self._child, self.error, self._has_child_failed = None, child.error or "", bool(child.error)
