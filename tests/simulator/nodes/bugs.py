@@ -147,7 +147,7 @@ BUGS = {
     ),
     "aof-kept-after-full-sync": Bug(
         "persistence.aof.manager:AppendOnlyFile.data_replaced",
-        "self.state is not State.OFF",
+        "self._config.appendonly",
         "False",
         lambda settings: settings.has_aof and settings.replicas,
     ),

@@ -92,7 +92,7 @@ def stream_metadata(stream: Stream) -> object:
 
 def contents(node: Node, slots: Any) -> dict[tuple[int, bytes], object]:
     found: dict[tuple[int, bytes], object] = {}
-    for database in node.data.keyspace.databases:
+    for database in node.server.keyspace.databases:
         for key in [key for slot in slots for key in database.keys_in_slot(slot)]:
             value, metadata = unpacked(database.get_raw(key)), None
             if type(value) is Stream:
