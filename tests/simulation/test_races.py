@@ -71,3 +71,14 @@ def test_migrating_slot_cannot_be_sent_to_a_second_target(world: World) -> None:
         source.call("CLUSTER", "SETSLOT", 0, "MIGRATING", first.core.myself.id)
     with pytest.raises(NodeRefused, match="already migrating"):
         source.call("CLUSTER", "SETSLOT", 0, "MIGRATING", second.core.myself.id)
+
+
+@simulated(topology="cluster", shards=2)
+def test_slot_cannot_be_opened_once_a_manual_failover_has_fixed_its_offset(world: World) -> None:
+    primary, other, replica, _ = world.nodes
+    replica.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 6)  # votes
+    replica.call("CLUSTER", "FAILOVER")
+    wait_for(world, lambda: primary.data.blocking.pauses.active)
+    for slot, action in ((0, "MIGRATING"), (16383, "IMPORTING")):
+        with pytest.raises(NodeRefused, match="failover or a shutdown is in progress"):
+            primary.call("CLUSTER", "SETSLOT", slot, action, other.core.myself.id)

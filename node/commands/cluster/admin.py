@@ -301,6 +301,7 @@ def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     elif action == b"migrating" and len(args) == 5:
         return cluster.run_when_answered(client, args, lambda: _start_migrating(server, slot, node_id))
     elif action == b"importing" and len(args) == 5:
+        _require_no_failover(server)
         server.migrations.require_no_job([slot])
         server.migrations.require_no_leftovers(slot)
         with cluster.bus.changing():
@@ -326,7 +327,14 @@ def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
             )
 
 
+def _require_no_failover(server: DataNode) -> None:
+    """Reject an open slot of which the successor would not learn, so that it would miss the keys on the other side."""
+    if server.blocking.pauses.is_offset_final:
+        raise CommandError("A failover or a shutdown is in progress, try again later")
+
+
 def _start_migrating(server: DataNode, slot: int, node_id: str) -> None:
+    _require_no_failover(server)
     server.migrations.require_no_job([slot])
     if not server.cluster.bus.can_take(node_id, slot):
         raise AnswerPending(f"The target has not received the metadata of slot {slot}, see this node's log")

@@ -111,7 +111,7 @@ class Run:
         world.deploy()
         self._settle()
         if self._load.has_index:
-            world.list_primaries()[0].call(*CREATE_INDEX)
+            self._wait_until("unavailable", self._create_index)
         self._read_back([])
         for episode, steps in groupby(self._plan.steps, lambda step: step.episode):
             self._run_episode(episode, steps)
@@ -124,6 +124,10 @@ class Run:
             checks.check_copies(world)
         self._load.close()
         self._wait_until("leak", checks.find_leak)
+
+    @staticmethod
+    def _create_index(world: World) -> None:
+        world.list_primaries()[0].call(*CREATE_INDEX)
 
     def _run_episode(self, episode: int, steps: Iterable[Step]) -> None:
         world, rng, first_event = self._world, self._world.create_rng(f"episode {episode}"), len(self._history.events)
