@@ -290,10 +290,13 @@ class Bus(LocalReplication):
             self._nursery = nursery
             self._move_timer()
             nursery.start_soon(self._streams.serve, nursery)
-            nursery.start_soon(self._run_timer)
             for sock in self._sockets.sockets:
                 nursery.start_soon(self._receive, sock)
             self._start_syncs()
+            try:
+                await self._run_timer()
+            finally:
+                self._nursery = None  # The last replies still pass the fence, which runs the core.
 
     async def _run_timer(self) -> None:
         while True:
@@ -684,7 +687,6 @@ class Bus(LocalReplication):
 
     def close(self) -> None:
         """Save pending changes, and release the UDP port and nodes.conf."""
-        self._nursery = None
         self._heartbeat.close()
         try:
             self.save()
