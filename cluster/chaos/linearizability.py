@@ -99,6 +99,8 @@ class _Search:
                 after, result = self._model.step(state, operation.function, operation.args)
             if (result == operation.result) if operation.outcome is Outcome.OK else (after != state):
                 yield decided | overtaken | 1 << index, after
+                if operation.function == READ and not overtaken:
+                    return  # It changes nothing, so any order that works also works with this read first.
         if not self._required >> first_to_end & 1:
             yield decided | 1 << first_to_end, state
 

@@ -33,12 +33,16 @@ def find_unrecovered(world: World) -> str | None:
     shards = world.list_shards()
     for members in shards:
         for node in members:
-            if problem := next(_list_problems(node, members), None):
+            if problem := next(_list_problems(world, node, members), None):
                 return f"{node} {problem}"
     return None if sum(map(len, shards)) == len(world.data_nodes) else f"only {shards} are in sync"
 
 
-def _list_problems(node: Node, shard: list[Node]) -> Iterator[str]:
+def has_open_slots(world: World) -> bool:
+    return world.settings.is_cluster and any(node.core.slot_map.open_slots() for node in world.list_primaries())
+
+
+def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]:
     data, aof = node.data, node.data.append_only
     problems = {
         "is shutting down": data.state.is_shutting_down or data.state.is_stopping,
@@ -60,7 +64,8 @@ def _list_problems(node: Node, shard: list[Node]) -> Iterator[str]:
             "has an incomplete in-sync set": core.durability.is_sync and in_sync != len(shard),
             "is not intact": core.durability.is_sync and not core.durability.is_intact(),
             "is migrating": any(not job.state.is_final for job in data.migrations.jobs()),
-            "is importing": data.migrations._requests.active,  # `tasks` would change the node's state.
+            # `tasks` would change the node's state. The import of an open slot waits for `fix`.
+            "is importing": data.migrations._requests.active and not has_open_slots(world),
             "is purging": not data.state.is_replica and data.migrations.hidden_slots(),
         }
     return (text for text, is_present in problems.items() if is_present)

@@ -90,6 +90,7 @@ def main() -> int:
         planned = sum(count for name, count in result.faults.items() if FAULTS[name].is_planned)
         totals.update({"seeds": 1, "failed": int(bool(result.violation)), "faults": result.faults.total()})
         totals.update({"of them planned": planned, "requests": result.operations, "undecided": result.undecided_keys})
+        totals.update({name: result.faults[name] for name in options.fault})
         if result.violation and not (options.keep_going or options.timeline):
             _report_failure(plan, result, options)
             return 1

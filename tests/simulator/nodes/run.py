@@ -197,7 +197,7 @@ class Run:
         if world.data_nodes[0].data.state.is_synchronous and not world.settings.is_sync:
             world.data_nodes[0].call("CONFIG", "SET", "cluster-durability", "async")
             return "the cluster stays in sync mode"
-        if world.settings.is_cluster and any(node.core.slot_map.open_slots() for node in world.list_primaries()):
+        if checks.has_open_slots(world):
             world.timeline.note("", "[fix]")
             with read_topology([node.address for node in world.data_nodes], world.access) as topology:
                 fix_slots(topology, plan_repairs(topology), True, lambda _: None)
