@@ -114,8 +114,9 @@ class Leadership:
     @property
     def lacks_files(self) -> bool:
         """Whether it has started empty in spite of persistence, so that no deadline ends its wait for the replicas."""
-        config = self._context.config
-        return self._is_undecided and self._loaded == NO_DATA and bool(config.appendonly or config.save)
+        config, is_replica = self._context.config, self._context.state.is_replica
+        is_empty = self.position == NO_DATA if is_replica else self._is_undecided and self._loaded == NO_DATA
+        return is_empty and bool(config.appendonly or config.save)
 
     def _become(self, state: LeaderState) -> None:
         self.state, self._deadline_ms = state, self._clock.monotonic_ms + DEADLINE_MS

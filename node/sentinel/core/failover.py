@@ -147,7 +147,7 @@ class Failover:
         def can_decide() -> object:
             if not old.report.is_recovering or not old.is_fresh:
                 return is_state_known(old)
-            winner = choose_replacement(group, self._context.now_ms)
+            winner = choose_replacement(group, self._context.now_ms, is_forced=self.is_forced and old.report.is_behind)
             if winner is old and not old.report.is_behind:
                 group.grant_epoch()
                 return False
@@ -165,8 +165,8 @@ class Failover:
 
     def _select_follower(self) -> Steps[DataServer]:
         """Wait for a replica that is in sync. Just after another failover, there may be none yet."""
-        yield from self._wait(REPORTS_TIMEOUT_MS, lambda: choose_follower(self._group, self._context.now_ms))
-        return self._select(choose_follower(self._group, self._context.now_ms))
+        yield from self._wait(REPORTS_TIMEOUT_MS, lambda: choose_follower(self._group))
+        return self._select(choose_follower(self._group))
 
     def _select(self, node: DataServer | None) -> DataServer:
         if node is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from copy import deepcopy
 from functools import partial
 from itertools import accumulate, product
 from math import inf
@@ -27,6 +28,7 @@ from tests.node.sentinel.group import (
     request_failover,
     simulated_group,
 )
+from tests.simulator.nodes.machine.disk import Directory
 from tests.simulator.nodes.script import partitioned, wait_for
 from tests.simulator.nodes.world import CONFIG_FILE, Node, World
 
@@ -267,6 +269,28 @@ def test_primary_that_has_lost_its_files_waits_for_its_replica(world: World, los
     assert not is_writable(primary)
     replica.start()
     assert replicated and replicated <= read_writes(group.wait_until_stable())
+
+
+@with_seeds(0, 6, 100)
+@simulated_group(sentinels=1, quorum=1, persistence="always")
+def test_good_copy_survives_a_blackout_whichever_server_returns_first(world: World, seed: int) -> None:
+    group = Group(world)
+    old = {server: deepcopy(server.machine.disk.find("/data")) for server in group.servers}
+    configs = {server: config_of(server).copy() for server in group.servers}
+    if seed % 2:
+        request_failover(group.sentinels[0])
+    primary = group.wait_until_stable()
+    replicated = set.intersection(*map(read_writes, group.servers))
+    for server in group.servers:
+        kill(server)
+        config_of(server)[:] = configs[server]
+    for server in group.rng.sample(group.servers, 2):
+        is_old = server is not primary and group.rng.random() < 0.5
+        server.machine.disk.root.change({"data": old[server] if is_old else Directory()})
+    for server in group.rng.sample(group.servers, 3):
+        server.start()
+        group.sleep(group.rng.choice([0, 1, 15]))
+    assert replicated <= read_writes(group.wait_until_stable())
 
 
 @exhaustive
