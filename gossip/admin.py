@@ -241,6 +241,7 @@ def reset(core: ClusterCore, *, hard: bool, has_keys: bool, now_ms: float) -> No
     core.outbox.rumors.clear()
     core.unsharded_databases.forget()
     core.durability.forget()
+    core.records.drop_catalog()
     if hard:
         core.view.current_epoch = 0
         core.voter.forget()

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ..model.config import ClusterConfig
-from ..model.effects import StateChanged
+from ..model.effects import CatalogsChanged, StateChanged
 from ..model.member import LEARNER, NEVER
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -45,6 +45,9 @@ class Health:
         """Whether the unreachable voters could form a majority."""
         self.may_be_replaced = False
         """Whether this is a primary that one of its replicas may have replaced, or may have to replace."""
+        self.is_catching_up = False
+        """Whether this node has been away, and has yet to fetch a later catalog."""
+        self._was_away = not confirmed
         self._convergence = None if confirmed else start_check()
         """The pending confirmation, if any."""
 
@@ -54,7 +57,7 @@ class Health:
 
     def require_confirmation(self) -> None:
         """Stop trusting the local view until a majority confirms it, because updates may have been missed."""
-        self._convergence = self._start_check()
+        self._convergence, self._was_away = self._start_check(), True
 
     def on_confirmed(self) -> None:
         """Mark this node as confirmed. A learner becomes a voter."""
@@ -92,17 +95,28 @@ class Health:
         """Recompute the state after `check_quorum`. `reason` says why this primary cannot lead its shard, or is ""."""
         if self.is_isolated:
             reason = "no quorum"
-        elif self._myself.is_primary and not self.confirmed:
+        elif (self._myself.is_primary or self._myself.record.catalog.version) and not self.confirmed:
             reason = "not confirmed by a majority yet"
         self.may_be_replaced = bool(
             reason and self._myself.is_primary and self._view.member_index.replicas_of(self._myself.id)
         )
-        self.reason = reason = reason or self._coverage_failure()
+        if self._was_away:
+            self._compare_catalogs()
+        reason = reason or ("catching up with the catalog" if self.is_catching_up else self._coverage_failure())
+        self.reason = reason
         ok = not reason
         if ok != self.ok:
             self.ok = ok
             self._outbox.log("notice" if ok else "warning", f"Cluster state changed: {'ok' if ok else 'fail'}")
             self._outbox.emit(StateChanged(ok))
+
+    def _compare_catalogs(self) -> None:
+        # The majority that confirms this node includes a member that has saved every acknowledged change.
+        is_behind = any(not node.failed for node in self._view.find_later_catalogs(self._myself.record.catalog))
+        self._was_away = is_behind or not self.confirmed
+        if is_behind != self.is_catching_up:
+            self.is_catching_up = is_behind
+            self._outbox.emit(CatalogsChanged())
 
     def _coverage_failure(self) -> str:
         if self._config.require_full_coverage:

@@ -227,6 +227,7 @@ class Membership:
 
     def _withdraw_settings(self) -> None:
         """Keep the cluster-wide settings that this node made while it was alone from overriding a cluster's."""
+        self._records.drop_catalog()
         if self._registry.mode_epoch or self._unsharded_databases.epoch:
             self._outbox.rumors.clear()
             self._registry.withdraw_mode()

@@ -99,6 +99,7 @@ class Merger:
         self._view.digest ^= node.digest
         self._registry.drop_if_empty(node.record.shard_id)
         self._detector.forget(node)
+        self._records.compare_catalog(node.record)
         changed = self._slot_map.forget(node, self._view.nodes.values())
         for other in self._view.nodes.values():
             other.reports.pop(node.id, None)

@@ -157,6 +157,16 @@ class DropData:
     """Flush the dataset, because CLUSTER RESET has turned this replica into an empty primary."""
 
 
+@dataclass(frozen=True, slots=True)
+class CatalogsChanged:
+    """Compare the catalog with those that the members announce, and apply `Health.is_catching_up`."""
+
+
+@dataclass(frozen=True, slots=True)
+class DropCatalog:
+    """Empty the catalog, because this node has left its cluster or is joining one."""
+
+
 @dataclass(slots=True, init=False)
 class Log:
     """Log a line at the level "verbose", "notice" or "warning". Like `Send`, it is not frozen for speed."""
@@ -189,5 +199,7 @@ Effect = (
     | DurabilityChanged
     | DiscardUncommitted
     | DropData
+    | CatalogsChanged
+    | DropCatalog
     | Log
 )

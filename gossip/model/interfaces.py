@@ -76,10 +76,6 @@ class LocalReplication(ABC):
         """Return the slots that the data marks as migrating or importing."""
 
     @abstractmethod
-    def can_take(self, node_id: str, slot: int) -> bool:
-        """Return whether a node has what it needs to take a slot, besides the keys. Until then it gets no answer."""
-
-    @abstractmethod
     def count_keys(self, slot: int | None) -> int:
         """Return the number of keys in a slot, or in all slots for None, over all databases."""
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from math import inf
 from sys import intern
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -62,7 +62,23 @@ DEFAULT_PRIORITY = 100
 
 _FIELD_TYPES = (
     bytes, int, str, int, int, str, str, bytes, bytes, int, bytes, int, int, int, int, str, int, int, int, int,
+    int, int, int,
 )  # fmt: skip
+
+
+class CatalogStamp(NamedTuple):
+    """Names a version of a cluster's catalog. `origin` and `change_id` are the IDs of its first and last changes."""
+
+    origin: int = 0
+    version: int = 0
+    change_id: int = 0
+
+
+NO_CATALOG: Final = CatalogStamp()
+
+
+def is_up_to_date(stamp: CatalogStamp, wanted: CatalogStamp) -> bool:
+    return stamp.origin == wanted.origin and stamp >= wanted
 
 
 @dataclass(frozen=True)
@@ -75,6 +91,7 @@ class NodeRecord:
         boot: The boot ID of its process, or 0 if the record was loaded from nodes.conf.
         promotion_epoch: The epoch in which this primary was promoted, or 0.
         final_position: Where this primary last shut down, with all its writes on its disk or a replica.
+        catalog: The version of the catalog on its disk.
     """
 
     id: str
@@ -95,6 +112,7 @@ class NodeRecord:
     zone: str = ""
     promotion_epoch: int = 0
     final_position: Position = NO_DATA
+    catalog: CatalogStamp = NO_CATALOG
     # Not cached_property, which mypyc compiles as an ordinary property without a cache.
     address: Address | None = field(init=False, repr=False, compare=False)
     """The bus address, or None if the member does not know its own IP."""
@@ -142,6 +160,7 @@ class NodeRecord:
                 self.zone,
                 self.promotion_epoch,
                 *self.final_position,
+                *self.catalog,
             ]
         )
         return data
@@ -224,14 +243,15 @@ def _unpack_record(data: bytes) -> NodeRecord:
         if isinstance(value, str) and not is_valid_text(value):
             raise Dropped("malformed")
     node_id, version, ip, port, bus_port, hostname, nodename, shard, primary, epoch, slots, *rest = fields
-    flags, priority, boot, tls_port, zone, promotion_epoch, *final = rest
+    flags, priority, boot, tls_port, zone, promotion_epoch = rest[:6]
     if len(node_id) != 20 or len(shard) != 20 or len(primary) not in (0, 20) or max(port, bus_port, tls_port) > 65535:
         raise Dropped("malformed")
     if not is_valid_host(ip) or primary == node_id:
         raise Dropped("malformed")
     return NodeRecord(
         node_id.hex(), version, ip, port, bus_port, hostname, nodename, shard.hex(), primary.hex(), epoch,
-        slot_set.decode(slots), flags, priority, boot, tls_port, zone, promotion_epoch, Position(*final),
+        slot_set.decode(slots), flags, priority, boot, tls_port, zone, promotion_epoch, Position(*rest[6:9]),
+        CatalogStamp(*rest[9:]),
     )  # fmt: skip
 
 

@@ -19,7 +19,7 @@ from .errors import Dropped
 from .member import COUNTER_MAX, UNPACK_ERRORS, pack
 from .position import CopyStatus
 
-PROTOCOL_VERSION = 7
+PROTOCOL_VERSION = 8
 DATAGRAM_MAX_BYTES = 1400
 TAG_BYTES = 16
 RUMORS_MAX_BYTES = 1150
@@ -247,16 +247,16 @@ class Keyring:
         given = [bytes(secret) for secret in secrets] or [b""]
         if len(given) > self.SECRETS_MAX:
             raise ValueError("at most two cluster secrets")
-        self._keys = [_key(secret) for secret in given]
+        self.keys = [_key(secret) for secret in given]
         self.has_secret = all(given)
 
     def tag(self, data: bytes, purpose: bytes) -> bytes:
-        return blake2b(data, digest_size=TAG_BYTES, key=self._keys[0], person=purpose).digest()
+        return blake2b(data, digest_size=TAG_BYTES, key=self.keys[0], person=purpose).digest()
 
     def verify(self, data: bytes, tag: bytes, purpose: bytes) -> bool:
         return any(
             compare_digest(blake2b(data, digest_size=TAG_BYTES, key=key, person=purpose).digest(), tag)
-            for key in self._keys
+            for key in self.keys
         )
 
 

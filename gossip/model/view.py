@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .member import ClusterNode, NodeRecord
+from .member import CatalogStamp, ClusterNode, NodeRecord, is_up_to_date
 from .member_index import MemberIndex
 from .slot_map import SlotMap
 
@@ -37,6 +37,16 @@ class ClusterView:
     def is_large(self) -> bool:
         """Return whether there are too many members for each to probe all the others at once."""
         return len(self.nodes) > SMALL_CLUSTER_MAX
+
+    def find_later_catalogs(self, own: CatalogStamp) -> list[ClusterNode]:
+        """Return the other members with a later catalog. Of two clusters' catalogs, that of more slots counts."""
+        holders = [node for node in self.nodes.values() if node.record.catalog.version]
+        slots: dict[int, int] = {}
+        for node in holders:
+            slots[node.record.catalog.origin] = slots.get(node.record.catalog.origin, 0) | node.owned
+        origin = max(sorted(slots), key=lambda origin: slots[origin].bit_count(), default=0)
+        others = [node for node in holders if node is not self.myself and node.record.catalog.origin == origin]
+        return [node for node in others if not is_up_to_date(own, node.record.catalog)]
 
     # Voters
 

@@ -88,7 +88,7 @@ class KeyMigration:
 
     def on_request(self, sender: ClusterNode, message: Message) -> None:
         slot, nonce = message.body
-        if not self._replication.loading() and self._replication.can_take(sender.id, slot):
+        if not self._replication.loading():
             keys = self._replication.count_keys(slot if slot < ANY_SLOT else None)
             self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys))
 

@@ -6,9 +6,10 @@ from dataclasses import replace
 from typing import Any
 
 from ..model.deltas import SlotChanges
-from ..model.effects import SlotMapChanged
+from ..model.effects import CatalogsChanged, DropCatalog, SlotMapChanged
 from ..model.member import (
     COUNTER_STEP_MAX,
+    NO_CATALOG,
     VERSION_MAJOR_STEP,
     ClusterNode,
     NodeRecord,
@@ -44,7 +45,18 @@ class Records:
         self._view.member_index.on_join(node)
         self._view.digest ^= node.digest
         self._slot_map.update(node, self._view.nodes.values())
+        self.compare_catalog(record)
         return node
+
+    def compare_catalog(self, record: NodeRecord) -> None:
+        """Notify the driver if a record that comes or goes has another catalog than this node."""
+        if record.catalog != self._myself.record.catalog:
+            self._outbox.emit(CatalogsChanged())
+
+    def drop_catalog(self) -> None:
+        self._outbox.emit(DropCatalog())
+        if self._myself.record.catalog.version:
+            self.change_self(catalog=NO_CATALOG)
 
     def replace_record(self, node: ClusterNode, record: NodeRecord) -> int:
         """Store a new record of `node`, and return the slots whose owner changed."""
@@ -53,6 +65,8 @@ class Records:
         before, node.record = node.record, record
         self._view.member_index.on_record_changed(node, before)
         self._view.digest ^= node.digest
+        self.compare_catalog(before)
+        self.compare_catalog(record)
         if record.shard_id != before.shard_id:
             self._registry.on_shard_changed(node, before.shard_id)
         if record.boot not in (0, node.boot):  # A new process numbers its datagrams from the start.

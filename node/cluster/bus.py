@@ -11,7 +11,7 @@ import logging
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 import trio
@@ -20,7 +20,7 @@ from pyredis_cluster.gossip.model import effects, slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.errors import ClusterError, Dropped, StaleEpoch
 from pyredis_cluster.gossip.model.interfaces import LocalReplication, OpenSlot
-from pyredis_cluster.gossip.model.member import NOFAILOVER, WITNESS, Address, NodeRecord
+from pyredis_cluster.gossip.model.member import NOFAILOVER, WITNESS, Address, CatalogStamp, NodeRecord
 from pyredis_cluster.gossip.model.messages import PROTOCOL_VERSION, Keyring, decode, encode
 from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET
 from pyredis_cluster.gossip.model.stats import Failover
@@ -53,7 +53,6 @@ from .event_log import EventLog
 from .fence import Fence
 from .heartbeat import BusyHeartbeat, Schedule
 from .loaded_slots import adopt_loaded_slots
-from .metadata_sharing import MetadataSharing
 from .nodes_file import NodesFile, NodesFileError
 from .routing import ClusterRouter
 from .secret_file import read_secrets
@@ -130,6 +129,7 @@ class Bus(LocalReplication):
     tracking: Tracking
     keyspace_listeners: KeyspaceListeners
     replication: Replication
+    catalog_stamp: CatalogStamp
     on_demotion: Callable[[], None]
 
     def __post_init__(self) -> None:
@@ -145,7 +145,7 @@ class Bus(LocalReplication):
             saved = self._file.load()
             hosts = list(config.bind) or ["*", "-::*"]
             self._sockets = BusSockets(hosts, port)
-            self._streams = BusStreams(self, hosts, port)
+            self.streams = BusStreams(self, hosts, port)
         except NodesFileError as error:
             raise ListenError(str(error)) from None
         except OSError as error:
@@ -179,15 +179,13 @@ class Bus(LocalReplication):
         self.events = EventLog()
         self.events.add("notice", "Node started.")
         self._first_write = FirstWrite(self._journal, self.now_ms, self._log_failover)
+        record = replace(record, catalog=self.catalog_stamp)
         self.core = ClusterCore(self._cluster_config, record, self._keyspace.rng, self.now_ms(), self, saved)
         self.router = ClusterRouter(
             self.context, self.blocking, self.dispatcher, self.core, self.pubsub, self.tracking, self.keyspace_listeners
         )
         self.dispatcher.route(self.router)
         self.shard_links = ShardLinks(self.core, self.connector)
-        self.metadata_sharing = MetadataSharing(self.context, self.reactor, self.core, self.shard_links)
-        self.router.on_refresh.append(self.metadata_sharing.on_change)
-        self._keyspace.on_metadata_changed.append(lambda database: self.metadata_sharing.on_change())
         self._adopt_unsharded_databases()
         self.durability = Durability(self)
         self._fence = Fence(self.reactor, self.context, self.clients, self.core, self._serve_once)
@@ -250,9 +248,6 @@ class Bus(LocalReplication):
         since_ms = link.last_io_ms if self.replication.link_up else link.down_since_ms
         return max(0.0, self.now_ms() - since_ms)
 
-    def can_take(self, node_id: str, slot: int) -> bool:
-        return self.metadata_sharing.can_take(node_id, slot)
-
     def count_keys(self, slot: int | None) -> int:
         keyspace = self._keyspace
         return sum(map(len, keyspace.databases)) if slot is None else keyspace.count_in_slot(slot)
@@ -289,7 +284,7 @@ class Bus(LocalReplication):
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self._move_timer()
-            nursery.start_soon(self._streams.serve, nursery)
+            nursery.start_soon(self.streams.serve, nursery)
             for sock in self._sockets.sockets:
                 nursery.start_soon(self._receive, sock)
             self._start_syncs()
@@ -463,13 +458,18 @@ class Bus(LocalReplication):
             effects.DiscardUncommitted: lambda effect: self.durability.discard(effect.reason),
             effects.DropData: self._drop_data,
             effects.UnshardedDatabasesChanged: lambda effect: self._adopt_unsharded_databases(),
-            effects.Log: self._log,
+            effects.Log: lambda effect: self.report(effect.level, effect.text),
         }
 
-    def _log(self, effect: effects.Log) -> None:
-        log.log(_LEVELS[effect.level], "%s", effect.text)
-        if effect.level != "verbose":
-            self.events.add(effect.level, effect.text)
+    def handle(self, kind: type[effects.Effect], handler: Callable[[Any], None]) -> None:
+        """Let a component that is built on the bus carry out a kind of effect. Call this before `start`."""
+        self._handlers[kind] = handler
+
+    def report(self, level: str, text: str) -> None:
+        """Write to the log and to CLUSTER EVENTS."""
+        log.log(_LEVELS[level], "%s", text)
+        if level != "verbose":
+            self.events.add(level, text)
 
     def _log_failover(self, failover: Failover) -> None:
         self.events.add("failover", failover_text(failover, self.wall_ms))
@@ -499,9 +499,10 @@ class Bus(LocalReplication):
         self._sockets.drop_to = bus_ports if outbound else frozenset()
         self._schedule_heartbeat()
 
+    def is_cut_off(self, address: Address) -> bool:
+        return address[1] in self._sockets.drop_to | self._sockets.drop_from
+
     def _sync(self, effect: effects.Sync) -> None:
-        if effect.address[1] in self._sockets.drop_to | self._sockets.drop_from:
-            return
         self._pending_syncs.append(effect)
         self._start_syncs()
 
@@ -510,7 +511,7 @@ class Bus(LocalReplication):
             return
         syncs, self._pending_syncs = self._pending_syncs, []
         for sync in syncs:
-            self._nursery.start_soon(self._streams.initiate, sync.address)
+            self._nursery.start_soon(self.streams.initiate, sync.address)
 
     def _start_lookup(self, effect: effects.Resolve) -> None:
         if self._nursery is not None:
@@ -683,7 +684,7 @@ class Bus(LocalReplication):
     @property
     def listening(self) -> bool:
         """Whether the bus's TCP port is bound, so that peers can start a sync."""
-        return self._streams.listening
+        return self.streams.listening
 
     def close(self) -> None:
         """Save pending changes, and release the UDP port and nodes.conf."""

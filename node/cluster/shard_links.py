@@ -1,4 +1,4 @@
-"""Connections to the other primaries, for the cluster-wide commands and the metadata of modules, and for import tasks.
+"""Connections to the other primaries, for the cluster-wide commands of modules and for import tasks.
 
 All clients share them. Each is opened on first use.
 """
@@ -11,7 +11,6 @@ from typing import Final
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.core import ClusterCore
-from pyredis_cluster.gossip.model.member import ClusterNode
 
 from ..modules.replies import parse_error
 from ..modules.services import PendingReply, Shards
@@ -32,11 +31,8 @@ class ShardLinks(Shards):
         self._links: dict[str, Link] = {}
 
     def split(self, slots: int) -> dict[str, int]:
-        return {node.id: node.owned & slots for node in self.other_primaries() if node.owned & slots}
-
-    def other_primaries(self) -> list[ClusterNode]:
-        nodes, myself = self._core.nodes.values(), self._core.myself
-        return [each for each in nodes if each.is_primary and not (each is myself or each.failed or each.is_witness)]
+        others = (node for node in self._core.nodes.values() if node is not self._core.myself and not node.failed)
+        return {node.id: node.owned & slots for node in others if node.is_primary and node.owned & slots}
 
     def send(self, node_id: str, args: list[bytes]) -> PendingReply:
         link = self._links.get(node_id)

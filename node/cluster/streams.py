@@ -10,6 +10,8 @@ import errno
 import logging
 import socket
 import ssl
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
@@ -37,6 +39,11 @@ OUTBOUND_MAX = 4
 READ_BYTES = 64 * 1024
 BACKLOG = 64
 LISTEN_RETRY_SECONDS = 0.5
+CATALOG_MARKER = b"C"
+"""The first byte of a request about the catalog. That of an exchange is 0."""
+
+CatalogHandler = Callable[[trio.abc.Stream, str, bytes, Callable[[], None]], Awaitable[None]]
+"""Takes a stream, its peer's host, its first bytes, and a function to call once the peer has proved itself."""
 
 
 @dataclass(eq=False, slots=True)
@@ -47,6 +54,11 @@ class _Inbound:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_authenticated: bool = False
 
+    def on_proved(self) -> None:
+        if not self.is_authenticated:
+            self.is_authenticated = True
+            self.scope.deadline += EXCHANGE_SECONDS_MAX
+
 
 class BusStreams:
     """Accepts and initiates exchanges.
@@ -56,6 +68,7 @@ class BusStreams:
     """
 
     def __init__(self, bus: Bus, hosts: list[str], port: int) -> None:
+        self.on_catalog_request: list[CatalogHandler] = []
         self._bus = bus
         self._hosts = hosts
         self._port = port
@@ -133,10 +146,19 @@ class BusStreams:
         inbound.scope.cancel()
         self._bus.core.stats.dropped["sync_evicted"] += 1
 
-    async def _serve_inbound(self, stream: trio.abc.Stream, inbound: _Inbound) -> None:
+    async def _serve_inbound(self, raw: trio.abc.Stream, inbound: _Inbound) -> None:
+        inbound.scope.deadline = trio.current_time() + AUTH_SECONDS_MAX
         try:
-            with inbound.scope:
-                await self._exchange(stream, inbound)
+            with inbound.scope, self._watch_tls():
+                async with self._wrap_tls(raw, server_side=True) as stream:
+                    data = bytes(await stream.receive_some(READ_BYTES))
+                    if not data.startswith(CATALOG_MARKER):
+                        await self._exchange(stream, data, inbound)
+                        return
+                    for handler in self.on_catalog_request:
+                        await handler(stream, inbound.host, data, inbound.on_proved)
+            if inbound.scope.cancelled_caught and inbound in self._inbound and not inbound.is_authenticated:
+                self._bus.core.stats.dropped["sync_unproved"] += 1
         except Exception as error:
             report("a cluster state exchange", error)
         finally:
@@ -148,15 +170,21 @@ class BusStreams:
             return
         self._outbound += 1
         try:
-            with trio.move_on_after(EXCHANGE_SECONDS_MAX):
-                stream = await HOST.open_stream(address)
-                await self._exchange(stream)
+            with trio.move_on_after(EXCHANGE_SECONDS_MAX), self._watch_tls():
+                async with await self.connect(address) as stream:
+                    await self._exchange(stream)
         except OSError as error:
             log.debug("Cluster state exchange with %s:%d failed: %s", *address, error)
         except Exception as error:
             report("a cluster state exchange", error)
         finally:
             self._outbound -= 1
+
+    async def connect(self, address: Address) -> trio.abc.Stream:
+        """Connect to a node's bus port, or raise OSError."""
+        if self._bus.is_cut_off(address):
+            raise ConnectionRefusedError
+        return self._wrap_tls(await HOST.open_stream(address), server_side=False)
 
     def _wrap_tls(self, stream: trio.abc.Stream, *, server_side: bool) -> trio.abc.Stream:
         tls = self._bus.tls
@@ -166,43 +194,36 @@ class BusStreams:
         assert context is not None, "tls-cluster is on"
         return trio.SSLStream(stream, context, server_side=server_side, https_compatible=True)
 
-    def _record_tls_result(self, error: BaseException | None) -> None:
-        failed = isinstance(error, ssl.SSLError)
-        if failed and not self._tls_failed:
-            log.warning("TLS with another node's cluster bus failed: %s", error)
-        self._tls_failed = failed
+    @contextmanager
+    def _watch_tls(self) -> Iterator[None]:
+        """End the block if the connection breaks, and log that if TLS is the cause."""
+        try:
+            yield
+            self._tls_failed = False
+        except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
+            failed = isinstance(error.__cause__, ssl.SSLError)
+            if failed and not self._tls_failed:
+                log.warning("TLS with another node's cluster bus failed: %s", error.__cause__)
+            self._tls_failed = failed
 
-    async def _exchange(self, raw: trio.abc.Stream, inbound: _Inbound | None = None) -> None:
-        """Run one exchange, as the responder if `inbound` is given."""
-        bus = self._bus
-        stream = self._wrap_tls(raw, server_side=inbound is not None)
-        stats = bus.core.stats
+    async def _exchange(self, stream: trio.abc.Stream, data: bytes = b"", inbound: _Inbound | None = None) -> None:
+        """Run one exchange, as the responder to the first `data` if `inbound` is given."""
+        bus, stats = self._bus, self._bus.core.stats
         exchange = bus.core.start_exchange(bus.keyring, initiator=inbound is None)
-        with trio.move_on_after(EXCHANGE_SECONDS_MAX if inbound is None else AUTH_SECONDS_MAX) as limit:
-            async with stream:
-                try:
-                    if inbound is None:
-                        await self._send(stream, exchange.start())
-                    while not exchange.done:
-                        data = await stream.receive_some(READ_BYTES)
-                        if not data:
-                            return
-                        stats.sync_received_bytes += len(data)
-                        with bus.changing():
-                            answer = exchange.feed(data, bus.now_ms())
-                        if inbound is not None and exchange.proved and not inbound.is_authenticated:
-                            inbound.is_authenticated = True
-                            limit.deadline += EXCHANGE_SECONDS_MAX
-                        if answer:
-                            await self._send(stream, answer)
-                    self._record_tls_result(None)
-                except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-                    self._record_tls_result(error.__cause__)
-                    return
-                except Dropped as dropped:
-                    stats.dropped[dropped.reason] += 1
-        if inbound is not None and limit.cancelled_caught and not inbound.is_authenticated:
-            stats.dropped["sync_unproved"] += 1
+        if inbound is None:
+            await self._send(stream, exchange.start())
+        while not exchange.done and (data := data or bytes(await stream.receive_some(READ_BYTES))):
+            stats.sync_received_bytes += len(data)
+            try:
+                with bus.changing():
+                    answer, data = exchange.feed(data, bus.now_ms()), b""
+            except Dropped as dropped:
+                stats.dropped[dropped.reason] += 1
+                return
+            if inbound is not None and exchange.proved:
+                inbound.on_proved()
+            if answer:
+                await self._send(stream, answer)
 
     async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:
         self._bus.core.stats.sync_sent_bytes += len(data)

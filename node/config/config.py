@@ -20,7 +20,7 @@ from ..protocol.errors import CommandError, SyntaxError_, as_text
 from ..protocol.quoting import split_args
 from ..version import REDIS_VERSION
 from .kinds import ConfigError, Directive, Flags, quote_argument
-from .table import DEPRECATED, DIRECTIVES, SECRET_LINES, by_name
+from .table import DEPRECATED, DIRECTIVES, SECRET_LINES, by_name, is_shared
 from .text import argv_to_lines
 
 log = logging.getLogger("pyredis")
@@ -345,6 +345,23 @@ class Config:
                 raise _set_error(name, "duplicate parameter")
             values[name] = value
         self.set(values, protected=protected, loading=loading)
+
+    def parse_shared(self, values: Mapping[str, str]) -> dict[str, str]:
+        """Return values for a cluster's catalog as CONFIG GET would show them, or raise CommandError."""
+        parsed: dict[str, str] = {}
+        for name, text in values.items():
+            if (directive := self.table.get(name)) is None or directive.name in parsed:
+                raise CommandError(f"Unknown or repeated setting '{name}'")
+            if not is_shared(directive):
+                raise CommandError(f"'{name}' cannot be in the catalog. Use the config file or CONFIG SET of each node")
+            try:
+                value = self._parse(directive, text.split(" ") if directive.takes_many else [text])
+            except ConfigError as error:
+                raise CommandError(f"Invalid value for '{name}': {error}") from None
+            if Flags.REJECTED in directive.flags and value != directive.default:
+                raise CommandError(f"'{name}' is not supported")
+            parsed[directive.name] = directive.text(min(max(value, HZ_MIN), HZ_MAX) if name == "hz" else value)
+        return parsed
 
     def on_change(self, name: str, listener: Listener) -> None:
         """Call `listener` after CONFIG SET changes a directive, once even if several of its directives change."""

@@ -320,6 +320,7 @@ EXTENSIONS: tuple[Directive, ...] = (
     Int("fan-out-timeout-ms", 10000, 1, INT_MAX, HIDDEN),
     Int("gateway-retry-ms", 5000, 0, INT_MAX, HIDDEN),
     Memory("lua-memory-max", 256 << 20, 1 << 20, LONG_MAX, IMMUTABLE | HIDDEN),
+    Bool("cluster-ignore-catalog-users", False, IMMUTABLE | HIDDEN),
     Bool("cluster-witness", False, IMMUTABLE | HIDDEN),
 )
 """The directives that are specific to this server."""
@@ -421,6 +422,13 @@ PATH_LINES = frozenset(
 def is_per_node(name: str) -> bool:
     """Return whether a directive cannot have the same value on all nodes."""
     return name.startswith(("port", "tls-port", "bind", "dir")) or "-announce-" in name
+
+
+def is_shared(directive: Directive) -> bool:
+    """Return whether a directive can be in a cluster's catalog. `cluster-durability` spreads by itself."""
+    name, own = directive.name, ("availability-zone", "locale-collate", "cluster-allow-data-loss", "cluster-durability")
+    is_local = is_per_node(name) or name in PATH_LINES or name.startswith("tls-") or name in own
+    return not (is_local or directive.flags & (IMMUTABLE | PROTECTED))
 
 
 def by_name() -> dict[str, Directive]:

@@ -40,6 +40,7 @@ class Admission(IntEnum):
     ASYNC_LOADING = auto()  # LOADING
     SYNC_HALTED = auto()  # CLUSTERDOWN
     FENCE = auto()  # CLUSTERDOWN
+    CATALOG = auto()  # CLUSTERDOWN
     BUSY_SCRIPT = auto()  # BUSY
     PAUSE = auto()  # Postpones the command, for a pause or an injected delay.
 

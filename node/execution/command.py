@@ -459,6 +459,8 @@ class CommandTable:
         self.custom_modules: set[str] = set()
         self.encoded: dict[int, bytes] = {}
         """The cached reply of COMMAND by RESP version, which cluster clients request whenever they start."""
+        self.categories: dict[str, frozenset[Command]] = {}
+        """The cached commands of each ACL category."""
         self.add(definitions)
 
     def bind(self, server: object, module: str = "") -> None:
@@ -493,6 +495,7 @@ class CommandTable:
                 found.parent = parent
                 self._add(parent.subcommands, found)
         self.encoded.clear()
+        self.categories.clear()
         self.by_name.update(added)
         self._by_original_name.update(added)
         for name in sorted(filter(bytes.islower, added)):
@@ -510,6 +513,7 @@ class CommandTable:
     def remove(self, module: str) -> None:
         """Remove the commands of a module."""
         self.encoded.clear()
+        self.categories.clear()
         for table in (self.by_name, self._by_original_name, self.original):
             for name in [name for name, each in table.items() if each.module == module]:
                 del table[name]
@@ -571,6 +575,7 @@ class CommandTable:
                         each.function = _under_original_name(each.function, found.name.upper().encode())
         self.renamed.add(found)
         self.encoded.clear()
+        self.categories.clear()
 
     def resolve(self, args: list[bytes], *, for_replay: bool = False) -> Command:
         """Return the command or subcommand that `args` names. With `for_replay`, look it up as `find_for_replay` does.

@@ -167,7 +167,9 @@ class Context:
         """
         self._services.module_tasks.start(task, self._command.module)
 
-    async def fan_out(self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None) -> list[R]:
+    async def fan_out(
+        self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None, skips_unserved: bool = False
+    ) -> list[R]:
         """Call a shard function on the primaries until each slot of the database is covered exactly once.
 
         Args:

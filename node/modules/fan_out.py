@@ -8,7 +8,6 @@ coordinator's metadata. If a shard has another, the command starts again.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
@@ -21,19 +20,18 @@ from ..execution.client import Client
 from ..execution.command import Command
 from ..execution.scope import SPANS_SHARDS, database_slots, served_slots, serves_database
 from ..host.system import HOST
-from ..protocol.errors import CommandError
+from ..protocol.errors import READONLY, CommandError
 from ..protocol.reply import NO_REPLY
+from ..storage.keyspace import metadata
 from ..storage.keyspace.metadata import Changes
 from . import shard_functions
 from .context import Context
 from .execution import reply_to_exception
 from .replies import encode_reply
-from .services import PendingReply, Services
+from .services import OUTDATED, PendingReply, Services
 from .shard_functions import (
-    AWAIT_METADATA,
     COMPARE_METADATA,
     NOT_SERVED,
-    UPDATE_METADATA,
     Answer,
     Outcome,
     ShardFunction,
@@ -144,6 +142,9 @@ class Coordinator(Context):
     async def run(self, start: Callable[[Coordinator], Coroutine[Any, Any, Any]]) -> Any:
         """Return the result of the first attempt whose metadata and permissions prove to be current."""
         while True:
+            while self._services.catalog and not self._services.catalog.is_current(self._caller.db):
+                self._obstacle = _METADATA_DIFFERS
+                await self._back_off()
             self._begin_attempt()
             permissions_id = self.permissions_id
             try:
@@ -196,16 +197,33 @@ class Coordinator(Context):
             await _Wait([partial(self._services.reactor.sleep, 1)])
 
     async def apply_changes(self, changes: Changes) -> None:
-        """Change the metadata of any modules, and wait until every shard has it."""
-        [version] = await self.fan_out(UPDATE_METADATA, pack(changes), slot=self._caller.db.home_slot)
-        with suppress(CommandError):  # The change stands, even if a shard would now reject the command.
-            await self.fan_out(AWAIT_METADATA, version)
+        """Change the metadata of any modules, and wait until every reachable node has it."""
+        database, node, catalog = self._caller.db, self._caller.context, self._services.catalog
+        if not self._command.is_write:
+            raise TypeError(f"'{self._command.name}' is read-only, so it cannot update metadata")
+        # A shard that is away does not matter. The others may reject the command, or have flushed the database.
+        await self.fan_out(COMPARE_METADATA, None, skips_unserved=True)
+        if node.state.is_replica:  # Even a writable one: its primary sends only differences.
+            raise CommandError(READONLY.message)
+        self._is_validated = True
+        if catalog is None:
+            metadata.replace(database, database.metadata.apply(changes, metadata.next_version(database)), node.journal)
+            self._has_effects = True
+            return
+        pending = catalog.change_metadata(self._caller, self._version, changes)
+        had_effects, self._has_effects, self._obstacle = self._has_effects, True, "The catalog has not been saved"
+        [error] = await _Wait([pending])
+        if isinstance(error, CommandError):
+            self._has_effects, self._obstacle = had_effects, error.message
+            raise _Restart if error.code == OUTDATED else error
 
     async def _validate_metadata(self) -> None:
         if self._may_restart and not self._is_validated:
             await self.fan_out(COMPARE_METADATA, None)
 
-    async def fan_out(self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None) -> list[R]:
+    async def fan_out(
+        self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None, skips_unserved: bool = False
+    ) -> list[R]:
         if function.is_write and not self._command.is_write:
             raise TypeError(f"'{self._command.name}' is read-only, so it cannot {function.name}")
         if function.is_write:
@@ -233,8 +251,8 @@ class Coordinator(Context):
                 else:
                     results.append(answer.value)
                     missing &= ~answer.slots
-            if not missing:
-                self._is_validated |= slot is None
+            if not missing or (skips_unserved and self._obstacle == NOT_SERVED):
+                self._is_validated |= slot is None and not missing
                 return results
             await self._back_off()
 

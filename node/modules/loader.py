@@ -76,7 +76,9 @@ class Modules:
     def find_shard_function(self, command: Command, name: str) -> ShardFunction[Any, Any] | None:
         """Return a shard function that a command may call, or None."""
         loaded = self.find(command.module)
-        return shard_functions.BUILT_IN.get(name) or (loaded.module._shard_functions.get(name) if loaded else None)
+        if name == shard_functions.COMPARE_METADATA.name:
+            return shard_functions.COMPARE_METADATA
+        return loaded.module._shard_functions.get(name) if loaded else None
 
     def check_metadata(self, changes: Changes, entries: Entries) -> None:
         """Raise CommandError unless a loaded module accepts each new entry."""

@@ -8,8 +8,12 @@ from typing import Protocol
 from ..execution.acl.users import Users
 from ..execution.client import Client
 from ..networking.reactor import Reactor
+from ..storage.keyspace.database import Database
+from ..storage.keyspace.metadata import Changes
 from .observers import Observers
 from .tasks import Tasks
+
+OUTDATED = "OUTDATED"
 
 PendingReply = Callable[[], Awaitable[object]]
 
@@ -28,8 +32,18 @@ class Shards(Protocol):
         """Begin a `call` at once, and return a function that waits for its result."""
 
 
+class MetadataCatalog(Protocol):
+    """The catalog of a cluster, which has the metadata of its databases."""
+
+    def is_current(self, database: Database) -> bool:
+        """Return False while a primary has yet to copy the catalog's metadata."""
+
+    def change_metadata(self, caller: Client, version: int, changes: Changes) -> PendingReply:
+        """Begin a change. Its result is None or a CommandError, with the code `OUTDATED` if `version` is that."""
+
+
 class Services(Protocol):
-    """What the commands of modules need from the node. `shards` is None outside a cluster."""
+    """What the commands of modules need from the node. `shards` and `catalog` are None outside a cluster."""
 
     module_tasks: Tasks
     observers: Observers
@@ -38,6 +52,9 @@ class Services(Protocol):
 
     @property
     def shards(self) -> Shards | None: ...
+
+    @property
+    def catalog(self) -> MetadataCatalog | None: ...
 
 
 ModuleHandler = Callable[[Services, Client, list[bytes]], bytes]

@@ -9,8 +9,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from ..execution.client import Client
 from ..execution.command import Command
 from ..execution.scope import served_slots
-from ..protocol.errors import READONLY, TEMPORARY_CODES, CommandError
-from ..storage.keyspace import metadata
+from ..protocol.errors import TEMPORARY_CODES, CommandError
 from .context import Context
 from .services import Services
 
@@ -99,7 +98,7 @@ def call(
     """Run a function for those of `slots` that this node serves, if its metadata has this version."""
     if not (slots := slots & served_slots(client)):
         return Answer(Outcome.RETRY, NOT_SERVED)
-    if version != client.db.metadata.version and function is not AWAIT_METADATA:
+    if version != client.db.metadata.version:
         return Answer(Outcome.STALE)
     journal = client.context.journal
     journal.begin()
@@ -115,25 +114,4 @@ def call(
         journal.commit()
 
 
-def _update_metadata(context: Context, payload: bytes) -> int:
-    database, node = context._caller.db, context._caller.context
-    if node.state.is_replica:  # Even a writable one: its primary sends only differences.
-        raise CommandError(READONLY.message)
-    changed = database.metadata.apply(metadata.decode_changes(payload), metadata.next_version(database))
-    metadata.replace(database, changed, node.journal)
-    return changed.version
-
-
-def _await_metadata(context: Context, version: int) -> None:
-    if context._caller.db.metadata.version < version:
-        raise NotReadyError("A shard has not received the new metadata")
-
-
 COMPARE_METADATA: Final = ShardFunction[None, None]("compare metadata", lambda context, argument: None)
-UPDATE_METADATA: Final = ShardFunction("update metadata", _update_metadata, is_write=True, is_repeatable=False)
-AWAIT_METADATA: Final[ShardFunction[Any, None]] = ShardFunction("await metadata", _await_metadata)
-BUILT_IN: Final[dict[str, ShardFunction[Any, Any]]] = {
-    AWAIT_METADATA.name: AWAIT_METADATA,
-    COMPARE_METADATA.name: COMPARE_METADATA,
-    UPDATE_METADATA.name: UPDATE_METADATA,
-}

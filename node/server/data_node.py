@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from ..cluster.bus import Bus
+from ..cluster.catalog.service import CatalogService
+from ..cluster.catalog.settings import SharedSettings
+from ..cluster.catalog.store import CatalogStore
 from ..cluster.cluster import Cluster
 from ..cluster.gateway.gateway import Gateway
 from ..cluster.migration.migrations import Migrations
@@ -56,6 +59,7 @@ IDLE_COMMANDS_PER_SECOND = 10
 class DataNode(Server):
     """`pyredis-node`. It creates its components in dependency order."""
 
+    catalog: CatalogService | None = None
     _cluster: Cluster | None = None
     _migrations: Migrations | None = None
 
@@ -63,13 +67,16 @@ class DataNode(Server):
         # Modules come first, because ACL rules and rename-command may name their commands.
         self.modules = Modules(config, table, self, BUILT_IN_MODULES)
         self.modules.load_configured()
+        if config.cluster_enabled:
+            store = CatalogStore(config.cluster_config_file)
+            settings = SharedSettings(config, store.saved.catalog)
         super().__init__(config, table)
         self._create_extensions()
         self._create_copies()
         self._create_memory_management()
         self.clock_jumps = self._watch_clock(self.clock) if isinstance(self.clock, ControlledClock) else None
         if config.cluster_enabled:
-            self._create_cluster()
+            self._create_cluster(store, settings)
         self.shutdown: Shutdown = Shutdown(
             self.context,
             self.blocking,
@@ -189,7 +196,7 @@ class DataNode(Server):
         self.eviction.access_metadata()  # Otherwise idle times would be exact only after the first OBJECT command.
         return jumps
 
-    def _create_cluster(self) -> None:
+    def _create_cluster(self, store: CatalogStore, settings: SharedSettings) -> None:
         bus = Bus(
             self.context,
             self.blocking,
@@ -203,9 +210,12 @@ class DataNode(Server):
             self.tracking,
             self.keyspace_listeners,
             self.replication,
+            store.saved.catalog.stamp,
             lambda: self.shutdown.on_demotion(),
         )
         self._cluster = Cluster(bus)
+        self.catalog = CatalogService(bus, store, settings, self.users)
+        self.modules.on_change.append(self.catalog.users.retry)
         self._create_migrations(bus.shard_links)
         self.gateway = Gateway(
             self.context,
@@ -221,10 +231,10 @@ class DataNode(Server):
             self.modules,
         )
         peers = Peers(self.pubsub, bus.core, self.connector, self.blocking, self.run_id)
-        self.tasks += [bus.run, self.gateway.run]
+        self.tasks += [bus.run, self.catalog.run, self.gateway.run]
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
         self.cron.append(self.blocking.check_conditions)
-        self.cron += [self.gateway.cron, peers.cron, bus.shard_links.cron, bus.metadata_sharing.on_time_slice]
+        self.cron += [self.gateway.cron, peers.cron, bus.shard_links.cron, self.catalog.cron]
         self._idle_from_ms = self.clock.monotonic_ms + IDLE_AFTER_MS
         self.cron.append(self._pace_cron)
         self.at_exit += [bus.shard_links.close, bus.close]

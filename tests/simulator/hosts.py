@@ -112,9 +112,6 @@ class SimNode(LocalReplication):
     def offset(self) -> int:
         return 0 if self._is_loading else self.head.offset
 
-    def can_take(self, node_id: str, slot: int) -> bool:
-        return True
-
     def count_keys(self, slot: int | None) -> int:
         return sum(slot is None or slot == each for each in self._slots_with_keys())
 
@@ -372,6 +369,7 @@ class SimNode(LocalReplication):
             effects.ResumeWrites: self._resume_writes,
             effects.StateChanged: self._state_changed,
             effects.SlotMapChanged: self._slot_map_changed,
+            effects.DropCatalog: lambda effect: None,
             effects.DropData: lambda effect: self.lose_data(),
             effects.SlotsLost: self._delete_slots,
             effects.EpochStarted: self._start_epoch,

@@ -29,9 +29,6 @@ class FakeReplication(LocalReplication):
         self.age = 0.0
         self.hands_over = False
 
-    def can_take(self, node_id: str, slot: int) -> bool:
-        return True
-
     def count_keys(self, slot: int | None) -> int:
         return 0
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
+from ...execution.acl.users import node_credentials
 from ...execution.client import CLIENT_BLOCKED, CLIENT_CLOSING, CLIENT_FORWARDING, Client
 from ...execution.connection import TIME_SLICE_OUTPUT_BYTES, Connection
 from ...host.logging import user_data
 from ...protocol.errors import as_text
 from ...protocol.reply import RESP2
 from .effects import Batch, Disconnect, Wait
-from .identity import node_credentials
 from .protocol import Args, Frame, Handshake, control
 from .session import Session
 from .upstream import Upstream

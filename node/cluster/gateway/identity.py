@@ -9,18 +9,11 @@ from __future__ import annotations
 
 import hmac
 
-from ...config.config import Config
 from ...execution.acl.auth import authenticate
-from ...execution.acl.users import DEFAULT_USER, Users, set_authenticated
+from ...execution.acl.users import Users, node_credentials, set_authenticated
 from ...execution.client import Client
 from ...execution.client_info import is_valid_attribute
 from ...protocol.errors import CommandError
-
-
-def node_credentials(config: Config) -> tuple[bytes, bytes]:
-    """Return the user name and password with which nodes log in to each other. The password may be empty."""
-    name, password = (text.encode("utf-8", "surrogateescape") for text in (config.masteruser, config.masterauth))
-    return name or DEFAULT_USER, password
 
 
 def can_vouch(client: Client) -> bool:

@@ -17,13 +17,13 @@ from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
 from ...config.config import ConfigFileError
 from ...execution.acl.certificate_login import certificate_names
+from ...execution.acl.users import node_credentials
 from ...execution.client import CLIENT_FORWARDING, Client
 from ...execution.connection import Connection
 from ...host.platform import NO_EVENTS
 from ...networking.link import Link, LinkError
 from ...networking.outgoing import READ_BYTES, Address, Connector, DisconnectReason, Outgoing
 from ...networking.reactor import READABLE, WRITABLE
-from .identity import node_credentials
 from .protocol import Handshake
 
 log = logging.getLogger("pyredis")

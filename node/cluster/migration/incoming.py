@@ -38,7 +38,7 @@ BULK_MAX_BYTES = 1 << 40
 CLAIM_TIMEOUT_MS = 1_000
 """How long FINISH waits for another handoff to end. The source waits longer (HANDOFF_TIMEOUT_MS)."""
 
-CONTROL_COMMANDS = frozenset({"cluster|syncslots", "cluster|restorebatch", "function|load", "metadata|offer", "select"})
+CONTROL_COMMANDS = frozenset({"cluster|syncslots", "cluster|restorebatch", "function|load", "select"})
 """The commands that the source may send besides writes to keys. CLUSTER RESTOREBATCH checks its own slots."""
 
 RELEASE_WAIT_MS = 500

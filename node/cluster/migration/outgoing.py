@@ -30,7 +30,6 @@ from ...networking.link import Link, LinkError
 from ...networking.outgoing import Address, Connector, DisconnectReason
 from ...persistence.checkpoints import CHECKPOINT_TIMEOUT_MS
 from ...protocol.errors import CommandError
-from ...storage.keyspace.metadata import offer_command
 from ..bus import STALE_EPOCH
 from .job import Job, JobState
 from .pacing import RateLimit, WriteThrottle
@@ -427,9 +426,6 @@ class OutgoingMigration:
         self.job.transition(JobState.PAUSED, self._clock.real_unix_ms)
         self._paused_since_ms = self._clock.monotonic_ms
         self._migrations.pause_writes(self.job)
-        for database in self._context.keyspace.databases:
-            if database.metadata.version:
-                self._send_command(*offer_command(database, is_home=self._cluster.owns_all([database.home_slot])))
 
     def _resume_writes(self) -> None:
         if self._paused_since_ms:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from itertools import islice
 
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError
+from pyredis_cluster.gossip.model.errors import ClusterError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...cluster.cluster import Cluster
@@ -17,7 +17,6 @@ from ...protocol.arguments.numbers import integer_or_none, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
 from ...protocol.reply import OK, bulk_array, integer, simple
 from ...server.data_node import DataNode
-from ...storage.keyspace import metadata
 from ..components import node_command
 from ..docs import container_help
 
@@ -158,9 +157,6 @@ def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     with cluster.bus.changing() as core:
         admin.require_spare_replica(core)
         admin.reset(core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms())
-    for database in server.keyspace.databases:
-        if database.metadata.version:  # The next cluster would otherwise adopt it, unless it has its own.
-            metadata.replace(database, metadata.Metadata(), server.journal)
     return OK
 
 
@@ -271,9 +267,6 @@ def flush_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     has_keys = _has_keys(client)
     with cluster.bus.changing() as core:
         admin.flush_slots(core, has_keys=has_keys, now_ms=cluster.bus.now_ms())
-    for database in server.keyspace.databases:
-        if database.metadata.version:  # The next cluster would otherwise adopt it, unless it has its own.
-            metadata.replace(database, metadata.Metadata(), server.journal)
     return OK
 
 
@@ -336,8 +329,6 @@ def _require_no_failover(server: DataNode) -> None:
 def _start_migrating(server: DataNode, slot: int, node_id: str) -> None:
     _require_no_failover(server)
     server.migrations.require_no_job([slot])
-    if not server.cluster.bus.can_take(node_id, slot):
-        raise AnswerPending(f"The target has not received the metadata of slot {slot}, see this node's log")
     admin.set_slot_migrating(server.cluster.core, slot, node_id)
 
 

@@ -11,16 +11,16 @@ from itertools import chain
 from ...execution.client import Client
 from ...execution.command import command
 from ...execution.scope import check_script_scope, scan_database, visible_slots
-from ...persistence.snapshots import Persistence
 from ...protocol.arguments.glob import literal_prefix, matcher
 from ...protocol.arguments.numbers import INT_MAX, parse_cursor, parse_integer_between
 from ...protocol.arguments.options import option
 from ...protocol.arguments.scan_options import ScanOptions, scan_reply
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import OK, bulk_array, integer
+from ...server.data_node import DataNode
 from ...storage.keyspace.database import Database
 from ...storage.types.base import type_of
-from ..components import rdb_command
+from ..components import node_command
 from .metadata import clear_metadata
 
 
@@ -123,7 +123,7 @@ def _counts_as_lazy(client: Client, args: list[bytes]) -> bool:
     return word == b"ASYNC"
 
 
-@command(
+@node_command(
     "flushdb",
     arity=-1,
     flags="write",
@@ -132,7 +132,7 @@ def _counts_as_lazy(client: Client, args: list[bytes]) -> bool:
     group="server",
     tips=("request_policy:all_shards", "response_policy:all_succeeded"),
 )
-def flushdb(client: Client, args: list[bytes]) -> bytes:
+def flushdb(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """FLUSHDB [ASYNC | SYNC] -> OK
 
     Removes all keys from the current database.
@@ -141,11 +141,11 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
     check_script_scope(client, client.db.pinned_slot)
     if not client.db.flush(lazily=True, counted=_counts_as_lazy(client, args)):
         client.db.keyspace.dirty += 1  # propagate anyway: a replica may still have keys
-    clear_metadata(client, [client.db])
+    clear_metadata(server, client, [client.db])
     return OK
 
 
-@rdb_command(
+@node_command(
     "flushall",
     arity=-1,
     flags="write",
@@ -154,7 +154,7 @@ def flushdb(client: Client, args: list[bytes]) -> bytes:
     group="server",
     tips=("request_policy:all_shards", "response_policy:all_succeeded"),
 )
-def flushall(persistence: Persistence, client: Client, args: list[bytes]) -> bytes:
+def flushall(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """FLUSHALL [ASYNC | SYNC] -> OK
 
     Removes all keys from all databases.
@@ -163,8 +163,8 @@ def flushall(persistence: Persistence, client: Client, args: list[bytes]) -> byt
     check_script_scope(client, None)
     if not client.db.keyspace.flush(lazily=True, counted=_counts_as_lazy(client, args)):
         client.db.keyspace.dirty += 1  # propagate anyway: a replica may still have keys
-    clear_metadata(client, client.db.keyspace.databases)
-    persistence.on_flushall()
+    clear_metadata(server, client, client.db.keyspace.databases)
+    server.persistence.on_flushall()
     return OK
 
 

@@ -503,7 +503,7 @@ def _delete_data(server: DataNode, client: Client) -> None:
     before = keyspace.dirty
     propagated = [[b"FLUSHALL"]]
     keyspace.flush(lazily=True)
-    clear_metadata(client, keyspace.databases)
+    clear_metadata(server, client, keyspace.databases)
     if server.config.dbfilename:
         with suppress(FileNotFoundError):
             HOST.unlink(server.persistence.rdb_path)

@@ -1,17 +1,16 @@
-"""METADATA subcommands, which move the metadata of modules between nodes. See `keyspace.metadata`."""
+"""METADATA subcommands, which replay and restore the metadata of modules. See `keyspace.metadata`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ...cluster.gateway.identity import require_node
 from ...execution.client import CLIENT_PRIMARY, Client
 from ...execution.command import command
 from ...modules import replies
 from ...modules.fan_out import Coordinator, run_cluster_wide
 from ...protocol.arguments.numbers import INT64_MAX, parse_integer_between
-from ...protocol.errors import READONLY, CommandError, SyntaxError_, as_text
-from ...protocol.reply import OK, array, integer
+from ...protocol.errors import CommandError, SyntaxError_, as_text
+from ...protocol.reply import OK
 from ...server.data_node import DataNode
 from ...storage.keyspace import metadata
 from ...storage.keyspace.database import Database
@@ -22,16 +21,15 @@ from ..docs import container_help
 _WRITE = "write admin noscript no_multi"
 
 
-def clear_metadata(client: Client, databases: Iterable[Database]) -> None:
-    """Delete the metadata of flushed databases, if this node is the primary that owns their home slots."""
-    dispatcher = client.dispatcher
-    if client.flags & CLIENT_PRIMARY or client.context.state.is_replica:
+def clear_metadata(server: DataNode, client: Client, databases: Iterable[Database]) -> None:
+    """Delete the metadata of flushed databases."""
+    if client.flags & CLIENT_PRIMARY or server.state.is_replica:
         return
     for database in databases:
-        if dispatcher.router is None or dispatcher.router.is_in_shard(database.home_slot):
-            database.was_metadata_flushed = True
-            if database.metadata.entries:
-                metadata.replace(database, Metadata(metadata.next_version(database)), client.context.journal)
+        if server.catalog is not None:
+            server.catalog.flush(database)
+        elif database.metadata.entries:
+            metadata.replace(database, Metadata(metadata.next_version(database)), server.journal)
 
 
 def _has_replace(options: list[bytes]) -> bool:
@@ -45,37 +43,6 @@ def _parse(client: Client, args: list[bytes]) -> tuple[Database, int, Changes]:
     index = parse_integer_between(args[2], 0, len(databases) - 1, "DB index is out of range")
     version = parse_integer_between(args[3], 0, INT64_MAX, "Invalid version")
     return databases[index], version, metadata.decode_changes(args[4])
-
-
-@command("metadata|versions", arity=2, flags="admin noscript", since="9.0.0", group="server")
-def metadata_versions(client: Client, args: list[bytes]) -> bytes:
-    """METADATA VERSIONS -> array of integers
-
-    Returns the version of the modules' metadata in each database.
-    Complexity: O(N) where N is the number of databases
-    """
-    return array([integer(database.metadata.version) for database in client.db.keyspace.databases])
-
-
-@node_command("metadata|offer", arity=-5, flags=_WRITE, since="9.0.0", group="server")
-def metadata_offer(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """METADATA OFFER index version entries [REPLACE] -> array of integers
-
-    An internal command that offers another shard's copy of a database's metadata. Replies as METADATA VERSIONS does.
-    Complexity: O(N) where N is the size of the metadata
-    """
-    require_node(client)
-    if client.context.state.is_replica:
-        raise CommandError(READONLY.message, READONLY.code)
-    database, version, entries = _parse(client, args)
-    is_home = server.cluster.owns_all([database.home_slot])
-    may_replace = _has_replace(args[5:]) and not is_home
-    if version != database.metadata.version and (may_replace or not database.metadata.version):
-        if is_home and database.was_metadata_flushed:  # since it restarted without a copy
-            version, entries = metadata.next_version(database), {}
-        metadata.replace(database, Metadata().apply(entries, version), client.context.journal)
-        client.propagate_as()
-    return metadata_versions(client, args)
 
 
 @command("metadata|update", arity=5, flags=_WRITE, since="9.0.0", group="server")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 
 from ...storage.types.base import VALUE_TYPES
-from ..command import Command
+from ..command import Command, CommandTable
 
 _REDIS_CATEGORIES = """keyspace read write set sortedset list hash string array bitmap hyperloglog geo stream pubsub
     admin fast slow blocking dangerous connection transaction scripting"""
@@ -53,3 +53,11 @@ def acl_categories(command: Command) -> list[str]:
     found |= flags & {"pubsub", "blocking"}
     found.add("fast" if "fast" in flags else "slow")
     return [name for name in all_categories() if name in found]
+
+
+def find_category(table: CommandTable, name: str) -> frozenset[Command]:
+    """Return the commands of a category, with their subcommands."""
+    if name not in table.categories:
+        found = [each for each in table.original.values() if name in acl_categories(each)]
+        table.categories[name] = frozenset(found).union(*(each.subcommands.values() for each in found))
+    return table.categories[name]

@@ -14,7 +14,7 @@ from ...protocol.arguments.glob import matches, matches_all_with_prefix
 from ...protocol.quoting import split_args
 from ..command import WRITING_KEY_FLAGS, Command, CommandTable, KeyAccess
 from ..interfaces import Denial, Reason
-from .categories import acl_categories, all_categories
+from .categories import all_categories, find_category
 from .database_rules import databases_used, parse_databases
 
 BLANKS = b" \t\n\v\f\r\0"
@@ -177,9 +177,9 @@ class Selector:
         category = rule[2:].decode("utf-8", "replace")
         if category not in all_categories():
             raise RuleError(UNKNOWN_COMMAND)
-        for command in [*self._commands.original.values()]:
-            if category in acl_categories(command):
-                self._set_allowed(command, rule[:1] == b"+")
+        commands = find_category(self._commands, category)
+        self.allowed = self.allowed | commands if rule[:1] == b"+" else self.allowed - commands
+        self.first_arguments = {each: words for each, words in self.first_arguments.items() if each not in commands}
         self._record_rule(rule)
 
     def _apply_command_rule(self, rule: bytes) -> None:

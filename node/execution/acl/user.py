@@ -67,6 +67,13 @@ class User:
         other.selectors = [selector.copy() for selector in self.selectors]
         return other
 
+    def with_password(self, password: bytes) -> User:
+        """Return a copy that has only this password, or needs none if it is empty (`requirepass`)."""
+        other = self.copy()
+        other.nopass, other.passwords = not password, {hash_password(password): None} if password else {}
+        other.update()
+        return other
+
     # -- Rules
 
     def apply(self, rule: bytes, *, all_channels: bool) -> None:
@@ -111,6 +118,11 @@ class User:
         """Return all rules in the format of ACL LIST."""
         words = [*self.flags, *(b"#" + each for each in self.passwords), self.selectors[0].describe()]
         return b" ".join([*words, *(b"(%b)" % selector.describe() for selector in self.selectors[1:])])
+
+    @property
+    def line(self) -> bytes:
+        """Its line in ACL LIST and in an ACL file."""
+        return b"user %b %b" % (self.name, self.describe())
 
     # -- Permission checks
 

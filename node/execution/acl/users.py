@@ -64,8 +64,8 @@ class Users:
         self.superuser = self._create_unrestricted(b"(superuser)")
         """The user that replicated and replayed commands run as. Clients cannot log in as it."""
         self._by_name = {DEFAULT_USER: self.default}
-        self._set_default_password()
-        self._config.on_change("requirepass", self._set_default_password)
+        self.set_default_password()
+        self._config.on_change("requirepass", self.set_default_password)
         self._load_configured()
 
     def __iter__(self) -> Iterator[User]:
@@ -77,7 +77,7 @@ class Users:
 
     def lines(self) -> list[bytes]:
         """Return one line per user, in the format of ACL LIST and the ACL file."""
-        return [b"user %b %b" % (user.name, user.describe()) for user in self]
+        return [user.line for user in self]
 
     # -- Changes
 
@@ -109,8 +109,6 @@ class Users:
                 raise CommandError(f"Error in ACL SETUSER modifier '{_redact(rule)}': {error}") from None
         changed.update()
         self._store(changed)
-        if not self.default.needs_password:
-            self._config.requirepass = ""  # CONFIG REWRITE must not write a file that contradicts itself.
 
     def _store(self, changed: User) -> None:
         """Add a user, or give its rules to the existing one, whose clients stay logged in."""
@@ -118,7 +116,8 @@ class Users:
         if user is not changed:
             user.adopt_rules(changed)
             self._close_forbidden_feeds(user)
-        if user is self.default:
+        if user is self.default and not user.needs_password:
+            self._config.requirepass = ""  # CONFIG REWRITE must not write a file that contradicts itself.
             self._authenticate_all_if_nopass()
 
     def _create_user(self, name: bytes) -> User:
@@ -150,11 +149,10 @@ class Users:
         rules = (rule for user in self for selector in user.selectors for rule in selector.rules)
         return not (own - others).isdisjoint(rule[1:].partition(b"|")[0] for rule in rules)
 
-    def _set_default_password(self) -> None:
+    def set_default_password(self) -> None:
         """Apply `requirepass` to the default user. Later ACL rules can override it."""
         password = self._config.requirepass.encode("utf-8", "surrogateescape")
-        for rule in (b"resetpass", b">" + password if password else b"nopass"):
-            self.default.apply(rule, all_channels=False)
+        self.default.adopt_rules(self.default.with_password(password))
         self._authenticate_all_if_nopass()
 
     # -- Clients
@@ -176,6 +174,14 @@ class Users:
             if client.user in removed:
                 set_authenticated(client, False)
                 _disconnect(client, "user deleted")
+
+    def disconnect_disabled(self) -> None:
+        """Disconnect the clients of the users that are `off`, which ACL SETUSER leaves logged in."""
+        disabled = {user for user in self._by_name.values() if not user.enabled}
+        for client in [*self._clients.values()]:
+            if client.authenticated and client.user in disabled:
+                set_authenticated(client, False)
+                _disconnect(client, "user disabled")
 
     def _close_forbidden_feeds(self, user: User) -> None:
         """Disconnect the user's clients that receive what is now forbidden (Redis: ACLKillPubsubClientsIfNeeded)."""
@@ -238,18 +244,27 @@ class Users:
             content = HOST.read_file(path)
         except OSError as error:
             raise CommandError(f"Error loading ACLs, opening file '{path}': {error.strerror}") from None
-        found: dict[bytes, User] = {}
-        errors = ""
-        for number, line in enumerate(content.split(b"\n"), 1):
-            if line.strip(b" \t\r\n"):
-                errors += self._read_line(line.strip(b" \t\r\n"), f"{path}:{number}", number, found)
-        if errors:
-            end = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
-            raise CommandError(errors + end)
+        found = self.parse(content, path)
         cause = "gives the default user 'nopass'" if DEFAULT_USER in found else "does not define the default user"
         default = found.setdefault(DEFAULT_USER, self._create_unrestricted(DEFAULT_USER))
         if self._config.requirepass and not default.needs_password:
             raise CommandError(_PASSWORD_OVERRIDDEN.format(f"the aclfile {path} {cause}"))
+        self.replace_all(found)
+
+    def parse(self, content: bytes, source: str) -> dict[bytes, User]:
+        """Return the users of an ACL file, or raise CommandError. Unchanged ones may be the live objects."""
+        found: dict[bytes, User] = {}
+        errors = ""
+        for number, line in enumerate(content.split(b"\n"), 1):
+            if line.strip(b" \t\r\n"):
+                errors += self._read_line(line.strip(b" \t\r\n"), f"{source}:{number}", number, found)
+        if errors:
+            end = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
+            raise CommandError(errors + end)
+        return found
+
+    def replace_all(self, found: dict[bytes, User]) -> None:
+        """Keep only these users, which must include the default one."""
         self.delete(self._by_name.keys() - found.keys())
         for user in found.values():
             self._store(user)
@@ -264,6 +279,9 @@ class Users:
             return f"'{location}: username '{as_text(name)}' contains invalid characters. "
         if name in found:
             return f"WARNING: Duplicate user '{as_text(name)}' found on line {number}. "
+        if name in self._by_name and self._by_name[name].line == line:
+            found[name] = self._by_name[name]
+            return ""
         user = found[name] = self._create_user(name)
         errors: dict[str, None] = {}
         try:
@@ -325,6 +343,12 @@ class Users:
         else:
             text = f"No permissions to access {accessed}"
         return CommandError(text, "NOPERM")
+
+
+def node_credentials(config: Config) -> tuple[bytes, bytes]:
+    """Return the user name and password with which nodes log in to each other. The password may be empty."""
+    name, password = (text.encode("utf-8", "surrogateescape") for text in (config.masteruser, config.masterauth))
+    return name or DEFAULT_USER, password
 
 
 def set_authenticated(client: Client, authenticated: bool) -> None:

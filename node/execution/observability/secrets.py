@@ -36,6 +36,7 @@ _SECRET_FINDERS: dict[str, SecretFinder] = {
     "acl|getuser": _all_from(2),
     "acl|setuser": _all_from(2),
     "auth": _all_from(1),
+    "catalog|set": lambda args: range(3, len(args), 2),
     "cluster|gateway": _all_from(4),
     "config|set": _sensitive_values,
     "hello": _after_login_word(2, {b"AUTH": 2}),

@@ -77,7 +77,6 @@ class Database:
         "slots",
         "subexpires",
         "unpacked",
-        "was_metadata_flushed",
         "watched",
     )  # fmt: skip
 
@@ -101,7 +100,6 @@ class Database:
         self.unpacked = PackingQueue()
         self.size = 0
         self.metadata = Metadata()
-        self.was_metadata_flushed = False
         self.watched: dict[bytes, list[Watch]] = {}
         self.blocked: dict[bytes, dict[Any, None]] = {}
         """The clients that are blocked on each key, in order of arrival."""

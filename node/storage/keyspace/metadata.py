@@ -1,7 +1,6 @@
 """Metadata: what modules store in a database besides keys, such as the definition of an index.
 
-It belongs to the database's *home slot*: that slot's owner changes it, and it is as durable as the keys there. Every
-other shard saves and replicates a copy (see `cluster.metadata_sharing`).
+It is saved and replicated with the keys. In a cluster, that is a copy of the catalog's (see `cluster.catalog`).
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ SIZE_MAX_BYTES: Final = 16 << 20
 """The limit on the names and values of one database."""
 
 AUX_FIELD: Final = b"pyredis-metadata"
-_RANDOM_BITS: Final = 32
+HISTORY_BITS: Final = 32
 
 Entries = Mapping[str, Mapping[bytes, bytes]]
 """Values by module and name."""
@@ -61,35 +60,33 @@ class Metadata(NamedTuple):
 
 def next_version(database: Database) -> int:
     """Return a higher version. Its random part tells it from those of other databases and histories."""
-    count = (database.metadata.version >> _RANDOM_BITS) + 1
-    return count << _RANDOM_BITS | database.keyspace.rng.getrandbits(_RANDOM_BITS)
+    count = (database.metadata.version >> HISTORY_BITS) + 1
+    return count << HISTORY_BITS | database.keyspace.rng.getrandbits(HISTORY_BITS)
 
 
-def replace(database: Database, metadata: Metadata, journal: Journal | None) -> None:
-    """Replace a database's metadata, and journal the difference.
+def check(database: Database, metadata: Metadata) -> Changes:
+    """Return how new metadata differs from a database's.
 
     Raises:
         CommandError: If it is too large, or if a module is missing or rejects an entry.
     """
     if metadata.size_bytes > SIZE_MAX_BYTES:
         raise CommandError(f"The metadata of a database is limited to {SIZE_MAX_BYTES} bytes")
-    keyspace, changes = database.keyspace, metadata.changes_since(database.metadata)
-    keyspace.hooks.check_metadata(changes, metadata.entries)
+    changes = metadata.changes_since(database.metadata)
+    database.keyspace.hooks.check_metadata(changes, metadata.entries)
+    return changes
+
+
+def replace(database: Database, metadata: Metadata, journal: Journal | None) -> None:
+    """Replace a database's metadata and journal the difference, or raise as `check` does."""
+    keyspace, changes = database.keyspace, check(database, metadata)
     database.metadata = metadata
     keyspace.dirty += 1
     if journal is not None:
-        journal.append(database.index, _command(b"UPDATE", database, changes))
+        numbers = b"%d" % database.index, b"%d" % metadata.version
+        journal.append(database.index, [b"METADATA", b"UPDATE", *numbers, msgpack.packb(changes)])
     for hook in keyspace.on_metadata_changed:
         hook(database)
-
-
-def offer_command(database: Database, *, is_home: bool) -> list[bytes]:
-    """Return the command that gives another primary this copy. Only the home's replaces an existing one."""
-    return _command(b"OFFER", database, database.metadata.entries) + [b"REPLACE"] * is_home
-
-
-def _command(name: bytes, database: Database, changes: Changes) -> list[bytes]:
-    return [b"METADATA", name, b"%d" % database.index, b"%d" % database.metadata.version, msgpack.packb(changes)]
 
 
 def decode_changes(payload: bytes) -> Changes:

@@ -59,6 +59,11 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
         in_sync = len(sync_set.in_sync_ids()) if sync_set else 0
         problems |= {
             f"is down: {core.health.reason}": not core.health.ok or not core.health.confirmed,
+            "has another catalog": core.view.find_later_catalogs(core.myself.record.catalog),
+            "has not applied the catalog": data.catalog is None
+            or any(data.catalog.list_problems())
+            or data.catalog._pending
+            or not all(map(data.catalog.is_current, data.keyspace.databases)),
             "sees failed nodes": core.failed,
             "does not lead": core.leadership.is_recovering or core.leadership.halt_reason,
             "has an incomplete in-sync set": core.durability.is_sync and in_sync != len(shard),

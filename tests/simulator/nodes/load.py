@@ -15,6 +15,7 @@ from pyredis_cluster.chaos.history import History, Operation
 from pyredis_cluster.chaos.load import Recorder, Worker
 from pyredis_cluster.chaos.workloads import SMALL_KEY_WORKLOADS, Workload, find_tags, tag_slot
 
+from .catalog import CatalogChanges
 from .machine.scheduler import Waitable
 from .sessions import Session, WatchingClient
 from .world import GATEWAY_PORT, World
@@ -62,6 +63,7 @@ class Load:
         self._wakeup = Waitable()
         self._is_running = False
         self._burst_until_s = 0.0
+        self.catalog = CatalogChanges(world)
         self.history = History(origin_s=0)
         shards = {str(first): range(first, last + 1) for first, last in allocate_slots(world.settings.shards)}
         self.tags = [tag for found in find_tags(shards, TAGS_PER_SHARD).values() for tag in found]

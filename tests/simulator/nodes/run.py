@@ -153,6 +153,7 @@ class Run:
 
         self._history.events += self._losses.end_episode()
         checks.check_copies(world)
+        self._load.catalog.check()
         self._read_back(self._history.events[first_event:])
         if self._load.has_index:
             self._wait_until("unavailable", lambda _: self._check_search(rng.choice(world.list_primaries())))
@@ -231,7 +232,7 @@ class Run:
         self._undecided_keys += checks.check_operations(relevant)
 
     def _check_search(self, node: Node) -> str | None:
-        if any(window.start_s == 0 for window in self._history.select(LossWindow)):
+        if not self._world.settings.is_cluster and any(each.start_s == 0 for each in self._history.select(LossWindow)):
             with suppress(NodeRefused):  # Its definition may have been lost with the keys.
                 node.call(*CREATE_INDEX)
         return checks.check_search(self._world, node)

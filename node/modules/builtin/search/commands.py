@@ -17,7 +17,7 @@ _DELETE_BATCH_SIZE: Final = 256
 @module.command("ft.create", write=True)
 async def create_index(context: Context, index: bytes, definition: list[bytes]) -> Status:
     """Creates an index of hashes or JSON documents."""
-    await context.fan_out(load_libraries, None)
+    await context.fan_out(load_libraries, None, skips_unserved=True)
     from . import catalog
 
     if catalog.INDEX + index in context.metadata or catalog.ALIAS + index in context.metadata:

@@ -18,6 +18,8 @@ from ..settings import Settings
 from ..world import DATA_DIRECTORY, Node
 from .injection import Injection, Steps, fault
 
+_VOTE_FILES = ("nodes.conf", "nodes.conf.catalog")
+
 
 def _has_files(settings: Settings) -> bool:
     return settings.persistence != "none"
@@ -212,12 +214,12 @@ def slow_disk(run: Injection) -> Steps:
 
 
 def _replace_files(run: Injection, node: Node, files: Directory, saved_s: float) -> Steps:
-    """Restart with other data files. nodes.conf stays, because a node must not vote after it has lost that."""
+    """Restart with other data files. Its votes stay, because a node must not vote after it has lost those."""
     node.machine.cut_power()
     directory = node.machine.disk.find(DATA_DIRECTORY)
     assert isinstance(directory, Directory)
     changes: dict[str, File | Directory | None] = dict.fromkeys(directory.entries) | deepcopy(files.entries)
-    directory.change({name: inode for name, inode in changes.items() if name != "nodes.conf"})
+    directory.change({name: inode for name, inode in changes.items() if name not in _VOTE_FILES})
     node.machine.disk.sync_all()
     if files.entries:
         run.losses.on_disk_replaced(node, saved_s)
@@ -273,4 +275,4 @@ def _list_files_in_use(node: Node) -> list[tuple[str, File]]:
     aof = data.entries.get("appendonlydir")
     entries = (data.entries | (aof.entries if isinstance(aof, Directory) else {})).items()
     files = [(name, file) for name, file in entries if isinstance(file, File) and file.data]
-    return [each for each in files if each[0] in ("nodes.conf", "dump.rdb") or each[0].startswith("appendonly.aof")]
+    return [each for each in files if each[0] in (*_VOTE_FILES, "dump.rdb") or each[0].startswith("appendonly.aof")]

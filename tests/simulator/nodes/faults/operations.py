@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.membership import add_node, forget_node, prepare_node
@@ -15,6 +16,7 @@ from pyredis_cluster.resharding.migrate_keys import move_slot
 from pyredis_cluster.resharding.migrate_slots import start_job
 from pyredis_cluster.resharding.reshard import Goal, Resharder
 
+from ..catalog import SETTINGS
 from ..checks import find_unrecovered
 from ..machine.process import CALL_COST_NS
 from ..settings import Settings
@@ -88,6 +90,15 @@ def switch_durability(run: Injection) -> Steps:
     run.choose(run.world.data_nodes).call("CONFIG", "SET", "cluster-durability", "async")
 
 
+@fault(4, is_planned=True, applies=lambda settings: settings.is_cluster)
+def change_catalog(run: Injection) -> None:
+    """Change users, settings and indexes through several nodes at once."""
+    nodes = [run.hit_one(run.world.data_nodes) for _ in range(run.rng.randint(1, 3))]
+    changes = [partial(run.load.catalog.change, node, run.rng) for node in nodes]
+    for thread in [run.world.operator.spawn("catalog", change) for change in changes]:
+        thread.join()
+
+
 # Membership
 
 
@@ -114,6 +125,8 @@ def rejoin(run: Injection) -> Steps:
     run.losses.on_regrouping()
     with read_topology([primary.address], world.access) as topology:
         forget_node(topology, node.core.myself.id)
+    for _ in range(run.rng.choice([0, 9])):  # As a cluster of its own, it overtakes the catalog's version.
+        node.call("CATALOG", "SET", SETTINGS[0], 1_000_000)
     yield
     with read_topology([primary.address], world.access) as topology, AdminConnection(node.address, world.access) as new:
         prepare_node(topology, new, topology.members[primary.core.myself.id])

@@ -1,0 +1,104 @@
+"""The catalog's module metadata, such as index definitions.
+
+Each primary copies it into its databases through the journal, so replicas, snapshots and backups have it too. A flush
+must not wait for the catalog. So the owner of the database's home slot marks its copy as *flushed*, which is as durable
+as the deletion of its keys, and then has the entries up to that version deleted.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from ...protocol.errors import CommandError
+from ...storage.keyspace import metadata
+from ...storage.keyspace.database import Database
+from ...storage.keyspace.metadata import HISTORY_BITS, Changes, Metadata
+from ..bus import Bus
+from .agreement import Plan
+from .model import METADATA, Catalog, Writes
+
+_FLUSHED: Final = 1
+_HISTORY_MASK: Final = (1 << HISTORY_BITS) - 1
+
+
+def find_version(catalog: Catalog, index: int) -> int:
+    """Return the `Metadata.version` of a database that is up to date."""
+    version = catalog.version_of(METADATA, index)
+    return version and version << HISTORY_BITS | catalog.stamp.origin & _HISTORY_MASK & ~_FLUSHED
+
+
+def _read(catalog: Catalog, index: int) -> Metadata:
+    entries: dict[str, dict[bytes, bytes]] = {}
+    for (module, name), entry in catalog.select(METADATA, index).items():
+        entries.setdefault(module, {})[name] = entry.value
+    return Metadata(find_version(catalog, index), entries)
+
+
+def to_writes(index: int, changes: Changes) -> Writes:
+    writes: Writes = {(METADATA, index): b""}
+    for module, changed in changes.items():
+        writes |= {(METADATA, index, module, name): value for name, value in changed.items()}
+    return writes
+
+
+def _plan_flush(index: int, version: int, catalog: Catalog) -> Writes:
+    is_flushed = version & _HISTORY_MASK == find_version(catalog, index) & _HISTORY_MASK | _FLUSHED
+    entries = catalog.select(METADATA, index).items() if is_flushed else ()
+    keys = [(METADATA, index, *key) for key, entry in entries if entry.version <= version >> HISTORY_BITS]
+    return to_writes(index, {}) | dict.fromkeys(keys) if keys else {}
+
+
+def _plan_adoption(database: Database, catalog: Catalog) -> Writes:
+    entries = database.metadata.entries
+    return to_writes(database.index, entries) if entries and not find_version(catalog, database.index) else {}
+
+
+class SharedMetadata:
+    """Keeps a primary's databases equal to the catalog.
+
+    Attributes:
+        errors: Why a database differs, by its name.
+    """
+
+    def __init__(self, bus: Bus) -> None:
+        self.errors: dict[str, str] = {}
+        self._bus = bus
+        self._context = bus.context
+
+    def flush(self, catalog: Catalog, database: Database) -> None:
+        has_entries = database.metadata.entries or catalog.select(METADATA, database.index)
+        if has_entries and self._bus.router.is_in_shard(database.home_slot):
+            flushed = Metadata(find_version(catalog, database.index) | _FLUSHED)
+            metadata.replace(database, flushed, self._context.journal)
+
+    def is_current(self, catalog: Catalog, database: Database) -> bool:
+        version = find_version(catalog, database.index)
+        return self._context.state.is_replica or not version or database.metadata.version & ~_FLUSHED == version
+
+    def apply(self, catalog: Catalog) -> tuple[str, Plan] | None:
+        """Update the databases. Return the summary and the plan of a change, if the catalog has to follow instead."""
+        core, databases, needed = self._bus.core, self._context.keyspace.databases, None
+        stale = [each for each in databases if each.metadata.version != find_version(catalog, each.index)]
+        self.errors = {}
+        for database in stale if stale and self._can_write(catalog) else ():
+            flush = partial(_plan_flush, database.index, database.metadata.version)
+            adopt = partial(_plan_adoption, database)
+            if flush(catalog):
+                needed = f"A flush deleted the metadata of database {database.index}", flush
+            elif adopt(catalog) and core.myself.owned:
+                needed = f"The metadata of database {database.index} was taken from a data file", adopt
+            elif len(core.nodes) > 1 or not adopt(catalog):
+                try:
+                    metadata.replace(database, _read(catalog, database.index), self._context.journal)
+                except CommandError as error:
+                    self.errors[f"the metadata of database {database.index}"] = error.message
+        return needed
+
+    def _can_write(self, catalog: Catalog) -> bool:
+        bus, state, core = self._bus, self._context.state, self._bus.core
+        if state.is_replica or state.is_stopping or core.myself.is_witness or bus.loading():
+            return False
+        is_frozen = self._context.expiry_rule.is_halted or bus.blocking.pauses.active or core.health.may_be_replaced
+        is_behind = any(not node.failed for node in core.view.find_later_catalogs(catalog.stamp))
+        return core.health.confirmed and not is_frozen and not is_behind

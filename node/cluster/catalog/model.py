@@ -1,0 +1,75 @@
+"""The catalog as an immutable value. Each change makes the next version."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+import msgpack
+from pyredis_cluster.gossip.model.member import NO_CATALOG, CatalogStamp
+
+SIZE_MAX_BYTES: Final = 24 << 20
+HISTORY_MAX: Final = 128
+
+USERS: Final = "users"
+"""The key `(USERS,)` has all users, as the lines of ACL LIST."""
+SETTING: Final = "setting"
+"""`(SETTING, directive)` has the value as CONFIG GET shows it."""
+METADATA: Final = "metadata"
+"""`(METADATA, database, module, name)` has a module's entry. Each change of one also writes `(METADATA, database)`."""
+
+Key = tuple[Any, ...]
+Writes = dict[Key, bytes | None]
+"""New values, with None for a deletion."""
+
+
+class Entry(NamedTuple):
+    value: bytes
+    version: int
+    """The version of the catalog that wrote it."""
+
+
+class Change(NamedTuple):
+    """`id` is random. `summary` says who changes what, without secrets."""
+
+    id: int
+    summary: str
+    writes: Writes
+
+
+class Catalog(NamedTuple):
+    """`history` has the summaries of the latest changes by their IDs, the oldest first."""
+
+    stamp: CatalogStamp = NO_CATALOG
+    entries: Mapping[Key, Entry] = {}
+    history: Mapping[int, str] = {}
+
+    @classmethod
+    def decode(cls, fields: Any) -> Catalog:
+        stamp, entries, history = fields
+        return cls(CatalogStamp(*stamp), {key: Entry(*each) for key, each in entries.items()}, history)
+
+    def apply(self, change: Change) -> Catalog:
+        stamp = CatalogStamp(self.stamp.origin or change.id, self.stamp.version + 1, change.id)
+        kept = {key: entry for key, entry in self.entries.items() if key not in change.writes}
+        written = {key: Entry(value, stamp.version) for key, value in change.writes.items() if value is not None}
+        history = [*self.history.items(), (change.id, change.summary)]
+        return Catalog(stamp, kept | written, dict(history[-HISTORY_MAX:]))
+
+    def select(self, *prefix: object) -> dict[Key, Entry]:
+        """Return the entries whose keys continue a prefix, by the rest of their keys."""
+        size = len(prefix)
+        return {key[size:]: entry for key, entry in self.entries.items() if key[:size] == prefix and key[size:]}
+
+    def version_of(self, *key: object) -> int:
+        """Return the version that wrote an entry, or 0 if there is none."""
+        return self.entries[key].version if key in self.entries else 0
+
+
+def pack(value: object) -> bytes:
+    packed: bytes = msgpack.packb(value, unicode_errors="surrogatepass")
+    return packed
+
+
+def unpack(data: bytes) -> Any:
+    return msgpack.unpackb(data, use_list=False, strict_map_key=False, unicode_errors="surrogatepass")

@@ -1,0 +1,212 @@
+"""The catalog of a running node: it takes changes from commands, and puts each version into effect."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+import trio
+from pyredis_cluster.gossip.model import effects
+
+from ...execution.acl.users import Users
+from ...execution.admission import Admission
+from ...execution.client import CLIENT_PRIMARY, Client
+from ...execution.command import CHECK_ANY, Command
+from ...modules.services import OUTDATED
+from ...protocol.errors import CommandError, as_text
+from ...storage.keyspace import metadata
+from ...storage.keyspace.database import Database
+from ...storage.keyspace.metadata import Changes
+from ..bus import Bus
+from .agreement import Agreement, Plan
+from .metadata import SharedMetadata, find_version, to_writes
+from .model import Catalog, Writes
+from .settings import SharedSettings, SharedUsers
+from .store import CatalogStore
+
+log = logging.getLogger("pyredis")
+
+PENDING_MAX: Final = 1024
+SUMMARY_MAX: Final = 256
+SPREAD_TIMEOUT_S: Final = 2
+"""How long a change that a majority has waits for the other members that have not failed."""
+_CATCHING_UP: Final = CommandError("This node is catching up with the cluster's catalog", "CLUSTERDOWN")
+
+
+@dataclass(eq=False)
+class _Request:
+    summary: str
+    plan: Plan
+    error: CommandError | None = None
+    ended: trio.Event = field(default_factory=trio.Event)
+
+
+class CatalogService:
+    """Await `run`, and call `cron` regularly."""
+
+    def __init__(self, bus: Bus, store: CatalogStore, settings: SharedSettings, users: Users) -> None:
+        self.users = SharedUsers(bus.context.config, users, store.saved.catalog)
+        self._bus = bus
+        self._reactor = bus.reactor
+        self._settings = settings
+        self._metadata = SharedMetadata(bus)
+        self._agreement = Agreement(bus, store, self.users.list_node_passwords, self._on_learned)
+        self._requests, self._unstarted = trio.open_memory_channel[_Request](PENDING_MAX)
+        self._pending: set[_Request] = set()
+        self._logged_history = self.catalog.history
+        self._logged_errors: dict[str, str] = {}
+        bus.streams.on_catalog_request.append(self._agreement.serve)
+        bus.handle(effects.CatalogsChanged, lambda effect: self._on_catalogs_changed())
+        bus.handle(effects.DropCatalog, lambda effect: self._drop())
+        bus.router.on_refresh.append(self._apply_metadata_soon)
+
+    @property
+    def catalog(self) -> Catalog:
+        return self._agreement.catalog
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._agreement.run)
+            async for request in self._unstarted:
+                nursery.start_soon(self._carry_out, request)
+
+    # Changes
+
+    def change(self, caller: Client, action: str, plan: Plan) -> Callable[[], Awaitable[CommandError | None]]:
+        """Begin a change, or raise CommandError. Return a function with which a reactor task waits for its error."""
+        if not caller.may_block:
+            raise CommandError("A change of the cluster's catalog is not supported in a transaction or a script")
+        if len(self._pending) >= PENDING_MAX:
+            raise CommandError("Too many changes of the catalog are in progress", "TRYAGAIN")
+        user, permissions_id = caller.user, caller.user.permissions_id
+
+        def plan_if_allowed(catalog: Catalog) -> Writes:
+            if user.permissions_id is not permissions_id:  # This node may have been behind when the command began.
+                raise CommandError("The user's permissions have changed. Nothing was changed", "NOPERM")
+            return plan(catalog)
+
+        request = self._submit(f"User {as_text(user.name)} at {as_text(caller.peer)} {action}", plan_if_allowed)
+        return partial(self._wait, request)
+
+    def _submit(self, summary: str, plan: Plan) -> _Request:
+        request = _Request(summary[:SUMMARY_MAX].encode("unicode_escape").decode(), plan)
+        self._pending.add(request)
+        self._requests.send_nowait(request)
+        return request
+
+    async def _wait(self, request: _Request) -> CommandError | None:
+        await self._reactor.wait(request.ended)
+        return request.error
+
+    async def _carry_out(self, request: _Request) -> None:
+        agreement = self._agreement
+        try:
+            await agreement.change(request.summary, request.plan)
+            stamp = self.catalog.stamp
+            with trio.move_on_after(SPREAD_TIMEOUT_S):
+                await agreement.wait_until(lambda: all(node.failed for node in agreement.list_lagging(stamp)))
+        except CommandError as error:
+            request.error = error
+        finally:
+            self._pending.remove(request)
+        self._reactor.wake(request.ended)
+
+    # The `MetadataCatalog` of modules
+
+    def change_metadata(
+        self, caller: Client, version: int, changes: Changes
+    ) -> Callable[[], Awaitable[CommandError | None]]:
+        index = caller.db.index
+        metadata.check(caller.db, caller.db.metadata.apply(changes, version))
+
+        def plan(catalog: Catalog) -> Writes:
+            if find_version(catalog, index) != version:
+                raise CommandError("The metadata has changed", OUTDATED)
+            return to_writes(index, changes)
+
+        actions = (
+            f"{'deleted' if value is None else 'set'} {module} {as_text(name)}"
+            for module, changed in changes.items()
+            for name, value in changed.items()
+        )
+        return self.change(caller, f"in database {index} {', '.join(actions)}", plan)
+
+    def is_current(self, database: Database) -> bool:
+        return self._metadata.is_current(self.catalog, database)
+
+    def flush(self, database: Database) -> None:
+        self._metadata.flush(self.catalog, database)
+        self._apply_metadata_soon()
+
+    # Putting the catalog into effect
+
+    def _on_learned(self) -> None:
+        for change_id, summary in self.catalog.history.items():
+            if change_id not in self._logged_history:
+                self._bus.report("notice", f"Catalog: {summary}.")
+        self._logged_history = self.catalog.history
+        if self._reactor.is_working or not self.catalog.stamp.version:
+            self._apply()
+        else:
+            self._reactor.update_clock()
+            self._reactor.batch(self._apply)
+
+    def _apply(self) -> None:
+        self.users.apply(self.catalog)
+        self._apply_settings()
+        if self.catalog.stamp.version:
+            self.on_time_slice()
+
+    def _apply_settings(self) -> None:
+        self._settings.apply(self.catalog, is_loading=self._bus.loading() or self._bus.replication.async_loading)
+
+    def _apply_metadata_soon(self) -> None:
+        if self.catalog.stamp.version:
+            self._reactor.continue_later(self)
+
+    def on_time_slice(self) -> None:
+        needed = self._metadata.apply(self.catalog) if self._bus.scripting.running is None else None
+        if needed and len(self._pending) < PENDING_MAX and all(each.summary != needed[0] for each in self._pending):
+            self._submit(*needed)
+
+    def cron(self) -> None:
+        if self._settings.errors:
+            self._apply_settings()
+        self.on_time_slice()
+        errors = self._settings.errors | self.users.errors | self._metadata.errors
+        for name in errors.keys() - self._logged_errors:
+            self._bus.report("warning", f"Cannot apply {name} from the catalog: {errors[name]}")
+        self._logged_errors = errors
+
+    def _drop(self) -> None:
+        context = self._bus.context
+        self._agreement.learn(Catalog())
+        for database in context.keyspace.databases:
+            if database.metadata.version:
+                metadata.replace(database, metadata.Metadata(), context.journal)
+
+    def _on_catalogs_changed(self) -> None:
+        self._agreement.wake()
+        if self._bus.core.health.is_catching_up:
+            self._bus.context.admission.add(Admission.CATALOG, CHECK_ANY, self._reject)
+        else:
+            self._bus.context.admission.remove(Admission.CATALOG)
+
+    @staticmethod
+    def _reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        return _CATCHING_UP if command.is_data_command and not client.flags & CLIENT_PRIMARY else None
+
+    # Reports
+
+    def list_problems(self) -> Iterator[str]:
+        """Say why the catalog is not in effect here, in phrases whose subject is the node."""
+        yield from filter(None, [self._agreement.problem])
+        for name, reason in (self._settings.errors | self.users.errors | self._metadata.errors).items():
+            yield f"cannot apply {name}: {reason}"
+
+    def list_differences(self) -> list[str]:
+        """Return the users and settings that local commands have changed."""
+        return [*self.users.list_differences(self.catalog), *self._settings.list_differences(self.catalog)]

@@ -1,0 +1,208 @@
+"""The catalog's settings and users: check a change of them, and put them into effect.
+
+An entry is applied once per process and version, so a later CONFIG SET or ACL SETUSER lasts until the next change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+from ...config.config import Config
+from ...config.kinds import Flags
+from ...execution.acl.user import User
+from ...execution.acl.users import DEFAULT_USER, Users, node_credentials
+from ...protocol.errors import CommandError, as_text
+from .model import SETTING, USERS, Catalog, Entry, Key, Writes
+
+_PASSWORD: Final = "requirepass"
+"""Unlike the other settings it changes a user, so it is applied with those."""
+_OPERATOR_COMMANDS: Final = (b"catalog|set", b"acl|setuser", b"cluster|nodes", b"cluster|info", b"info")
+_NODE_COMMANDS: Final = (b"psync", b"replconf", b"ping")
+
+
+def _encode(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")
+
+
+def list_settings(catalog: Catalog) -> dict[str, str]:
+    return {name: as_text(entry.value) for (name,), entry in catalog.select(SETTING).items()}
+
+
+class SharedSettings:
+    """Applies the settings. Create it before the components that read them, so that those start with the right ones.
+
+    Attributes:
+        errors: Why a setting is not in effect, by its name.
+    """
+
+    def __init__(self, config: Config, catalog: Catalog) -> None:
+        self.errors: dict[str, str] = {}
+        self._own_values = {name: getattr(config, each.attribute) for name, each in config.table.items()}
+        """The values from the config file, which return when the catalog drops a setting. Logins stay, as users do."""
+        self._config = config
+        self._applied: dict[str, Entry | None] = {}
+        self.apply(catalog, is_loading=False)
+
+    def apply(self, catalog: Catalog, *, is_loading: bool) -> None:
+        entries = {name: entry for (name,), entry in catalog.select(SETTING).items() if name != _PASSWORD}
+        self.errors = {}
+        # In the order of writing, except that `maxmemory` must not evict under a policy that is about to change.
+        for name in sorted(self._applied | entries, key=lambda name: name == "maxmemory"):
+            if (entry := entries.get(name)) != self._applied.get(name):
+                try:
+                    self._set(name, as_text(entry.value) if entry else None, is_loading=is_loading)
+                    self._applied[name] = entry
+                except CommandError as error:
+                    self.errors[name] = error.message
+
+    def _set(self, name: str, value: str | None, *, is_loading: bool) -> None:
+        config = self._config
+        if value is not None:
+            config.set(config.parse_shared({name: value}), loading=is_loading)
+        elif name in self._own_values.keys() & config.table and Flags.SENSITIVE not in config.table[name].flags:
+            config.set({name: config.table[name].text(self._own_values[name])}, loading=is_loading)
+
+    def list_differences(self, catalog: Catalog) -> Iterator[str]:
+        for name, value in list_settings(catalog).items():
+            if name not in (*self.errors, _PASSWORD) and self._config.get(name) != {name: value}:
+                yield f"setting {name}"
+
+
+class SharedUsers:
+    """Applies the users and `requirepass`.
+
+    Attributes:
+        errors: Why a user is disabled here, by its name.
+    """
+
+    def __init__(self, config: Config, users: Users, catalog: Catalog) -> None:
+        self.errors: dict[str, str] = {}
+        self._config = config
+        self._users = users
+        self._applied: dict[Key, Entry | None] = {}
+        self.apply(catalog)
+
+    def apply(self, catalog: Catalog) -> None:
+        if self._config.cluster_ignore_catalog_users:
+            self.errors = {"users": "cluster-ignore-catalog-users is set"}
+            return
+        entries: dict[Key, Entry | None] = {key: catalog.entries.get(key) for key in [(SETTING, _PASSWORD), (USERS,)]}
+        password, users = (entry if entry != self._applied.get(key) else None for key, entry in entries.items())
+        self._applied = entries
+        if password:
+            self._config.requirepass = as_text(password.value)
+            self._users.set_default_password()
+        if users:
+            self._replace_users(users.value)
+
+    def retry(self) -> None:
+        """Try the disabled users again, because a module has been loaded."""
+        if self.errors and (entry := self._applied.get((USERS,))):
+            self._replace_users(entry.value)
+
+    def _replace_users(self, text: bytes) -> None:
+        found: dict[bytes, User] = {}
+        self.errors = {}
+        for name, line in _index_lines(text).items():
+            try:
+                found |= self._users.parse(line, "catalog")
+            except CommandError as error:  # Its old rules may have been revoked.
+                found |= self._users.parse(b"user %b off" % name, "catalog")
+                self.errors[f"user {as_text(name)}"] = error.message
+        self._users.replace_all(found)
+        self._users.disconnect_disabled()
+
+    def list_differences(self, catalog: Catalog) -> Iterator[str]:
+        if entry := catalog.entries.get((USERS,)):
+            lines = {*entry.value.split(b"\n")} ^ {*self._users.lines()}
+            yield from sorted({f"user {as_text(line.split(b' ')[1])}" for line in lines} - {*self.errors})
+        elif entry := catalog.entries.get((SETTING, _PASSWORD)):
+            default = self._users.default
+            if default.with_password(entry.value).describe() != default.describe():
+                yield f"setting {_PASSWORD}"
+
+    def list_node_passwords(self, host: str) -> list[bytes]:
+        """Return the passwords with which a client on `host` could act as any user. b"" if it would need none."""
+        config, default = self._config, self._users.default
+        passwords = [config.masterauth, config.requirepass]
+        is_admin = default.allows_any_command(b"acl|setuser")
+        found = [each for each in map(_encode, passwords) if each and is_admin and default.accepts(each)]
+        if config.masterauth and (config.masteruser or config.cluster_ignore_catalog_users):
+            found.insert(0, _encode(config.masterauth))
+        with suppress(ValueError):  # A host name is not local.
+            is_reachable = (config.port or config.tls_cluster) and self._users.allows_host(host)
+            if is_admin and is_reachable and not default.needs_password:
+                found.append(b"")
+        return [*dict.fromkeys(found)]
+
+    def plan(self, catalog: Catalog, caller: bytes, text: bytes | None, settings: Mapping[str, str]) -> Writes:
+        """Return the writes for an ACL file and for settings, or raise CommandError if they lock someone out.
+
+        If the nodes' own password changes, and the new one is given in plain text, `masterauth` follows it.
+        """
+        values = {name: _encode(value) for name, value in settings.items()}
+        writes: Writes = {}
+        if text is not None or values.keys() & {_PASSWORD, "masteruser", "masterauth", "protected-mode"}:
+            stored = catalog.entries.get((USERS,))
+            users = self._users.parse(stored.value, "catalog") if stored else {each.name: each for each in self._users}
+            if text is not None:
+                users = {DEFAULT_USER: users[DEFAULT_USER]} | self._users.parse(text, "users")
+            if _PASSWORD in values:
+                users[DEFAULT_USER] = users[DEFAULT_USER].with_password(values[_PASSWORD])
+            self._check_caller(caller, users, values)
+            values |= self._find_node_login(users, values, _index_lines(text or b""))
+            if text is not None or (stored and _PASSWORD in values):
+                writes[USERS,] = b"\n".join(user.line for user in users.values())
+            if text is not None and DEFAULT_USER in _index_lines(text):
+                writes[SETTING, _PASSWORD] = None
+        return writes | {(SETTING, name): value for name, value in values.items()}
+
+    def describe_change(self, text: bytes) -> str:
+        """Name the users that an ACL file changes on this node, or raise CommandError if it is invalid."""
+        before, after = {user.name: user.line for user in self._users}, self._users.parse(text, "users")
+        deleted = [b"deleted user " + name for name in before if name not in after and name != DEFAULT_USER]
+        changed = [b"set user " + name for name, user in after.items() if before.get(name) != user.line]
+        return as_text(b", ".join(deleted + changed)) or "set the same users"
+
+    def _check_caller(self, caller: bytes, users: Mapping[bytes, User], values: Mapping[str, bytes]) -> None:
+        before, after = self._users.get(caller), users.get(caller)
+        if self._config.cluster_ignore_catalog_users:
+            return
+        if not (before and after and _keeps_access(before, after, _OPERATOR_COMMANDS)):
+            raise CommandError(f"The change would lock out your own user, '{as_text(caller)}'")
+        is_protected = values.get("protected-mode", _encode(self._config.text("protected-mode"))) == b"yes"
+        was_local = {*self._config.bind} <= {"127.0.0.1", "::1", "-::1"} or not self._users.allows_host("0.0.0.0")
+        if is_protected and users[DEFAULT_USER].nopass and not was_local:
+            raise CommandError("Without a password, protected-mode would lock out all other hosts")
+
+    def _find_node_login(
+        self, users: Mapping[bytes, User], values: Mapping[str, bytes], lines: Mapping[bytes, bytes]
+    ) -> dict[str, bytes]:
+        """Return the settings with which the nodes can still log in to each other, or raise CommandError."""
+        old_name, old_password = node_credentials(self._config)
+        name = values.get("masteruser", old_name) or DEFAULT_USER
+        before, after = self._users.get(old_name) or self._users.default, users.get(name)
+        given = [word[1:] for word in lines.get(name, b"").split() if word.startswith(b">")]
+        given.append(values.get(_PASSWORD, _encode(self._config.requirepass)))
+        options = [values["masterauth"]] if "masterauth" in values else [old_password, *given]
+        for password in [*options, b""] if after and _keeps_access(before, after, _NODE_COMMANDS) else ():
+            # With a password, nodes send AUTH, which fails for a default user that needs none.
+            needs_none = name == DEFAULT_USER and users[name].nopass
+            if users[name].accepts(password) and needs_none != bool(password):
+                return {} if password == old_password and "masterauth" not in values else {"masterauth": password}
+        raise CommandError(
+            f"The nodes could no longer log in to each other as '{as_text(name)}'. "
+            "Keep that user's access, or set masteruser and masterauth in the same change"
+        )
+
+
+def _index_lines(text: bytes) -> dict[bytes, bytes]:
+    return {words[1]: line for line in text.split(b"\n") if (words := line.split())[1:]}
+
+
+def _keeps_access(before: User, after: User, commands: tuple[bytes, ...]) -> bool:
+    can_log_in = after.nopass or after.passwords or not (before.nopass or before.passwords)  # by a certificate
+    needed = filter(before.allows_any_command, commands)
+    return after.enabled and bool(can_log_in) and all(map(after.allows_any_command, needed))

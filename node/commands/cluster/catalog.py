@@ -1,0 +1,134 @@
+"""CATALOG subcommands, which read and change the users and settings of the whole cluster."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ...cluster.catalog.agreement import Plan
+from ...cluster.catalog.model import SETTING, USERS, Catalog, Writes
+from ...cluster.catalog.service import CatalogService
+from ...config.table import SECRET_LINES
+from ...execution.client import Client
+from ...execution.command import command
+from ...protocol.errors import CommandError, SyntaxError_, as_text
+from ...protocol.reply import NO_REPLY, array, bulk, integer
+from ...server.data_node import DataNode
+from ..components import node_command
+from ..docs import container_help
+
+_READ = "admin noscript loading stale"
+_CHANGE = f"{_READ} no_multi"
+_TIMEOUT_MS = 30_000
+_UNFINISHED = CommandError("The change has not finished. It may still take effect")
+
+
+def _find_service(server: DataNode) -> CatalogService:
+    if server.catalog is None:
+        raise CommandError("This instance has cluster support disabled")
+    return server.catalog
+
+
+def _require_local_command(server: DataNode, client: Client, *args: bytes) -> None:
+    """Raise CommandError unless the client could do the same to one node."""
+    if (local := client.context.table.find([*args])) is None:
+        raise CommandError(f"This needs {as_text(args[0])}, which rename-command has hidden")
+    if error := server.users.check_permissions(client, local, [*args], False):
+        raise error
+
+
+def _change(server: DataNode, client: Client, args: list[bytes], action: str, plan: Plan) -> bytes:
+    service, called = _find_service(server), client.command
+    wait = service.change(client, action, plan)
+    assert called is not None
+
+    async def finish() -> None:
+        error = await wait()
+        reply = client.dispatcher.fail(called, error) if error else integer(service.catalog.stamp.version)
+        client.blocking.complete(client, reply)
+
+    task = server.reactor.start_task(service, finish)
+    client.blocking.defer(client, args, _TIMEOUT_MS, task.cancel, lambda client: _UNFINISHED.encode())
+    return NO_REPLY
+
+
+@node_command("catalog|set", arity=-4, flags=_CHANGE, since="9.0.0", group="cluster")
+def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """CATALOG SET name value [name value ...] -> integer
+
+    Atomically changes settings on all nodes, and returns the catalog's version. The name `users` takes an ACL file.
+    Complexity: O(N) where N is the size of the catalog
+    """
+    service, values = _find_service(server), dict(zip(map(bytes.lower, args[2::2]), args[3::2], strict=False))
+    if 2 * len(values) != len(args[2:]):
+        raise SyntaxError_
+    if (text := values.pop(USERS.encode(), None)) is not None:
+        _require_local_command(server, client, b"ACL", b"SETUSER")
+    if values:
+        _require_local_command(server, client, b"CONFIG", b"SET")
+    settings = client.config.parse_shared({as_text(name): as_text(value) for name, value in values.items()})
+    if "maxclients" in settings and int(settings["maxclients"]) <= 2 * len(server.cluster.core.nodes):
+        raise CommandError("The nodes' own connections would use up maxclients")
+    plan = partial(service.users.plan, caller=client.user.name, text=text, settings=settings)
+    actions = [f"set {name}" + f" to '{value}'" * (name not in SECRET_LINES) for name, value in settings.items()]
+    if text is not None:
+        actions.append(service.users.describe_change(text))
+    return _change(server, client, args, ", ".join(actions), plan)
+
+
+@node_command("catalog|unset", arity=-3, flags=_CHANGE, since="9.0.0", group="cluster")
+def catalog_unset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """CATALOG UNSET name [name ...] -> integer
+
+    Returns settings to the value in each node's config file, and returns the catalog's version.
+    Complexity: O(N) where N is the size of the catalog
+    """
+    _require_local_command(server, client, b"CONFIG", b"SET")
+    table = client.config.table
+    names = [table[name].name if name in table else name for name in (as_text(arg).lower() for arg in args[2:])]
+
+    def plan(catalog: Catalog) -> Writes:
+        for name in names:
+            if name in SECRET_LINES:
+                raise CommandError(f"Unsetting '{name}' could lock you out. Set it to the value that you want")
+            if not catalog.version_of(SETTING, name):
+                raise CommandError(f"The catalog has no setting '{name}'")
+        return {(SETTING, name): None for name in names}
+
+    return _change(server, client, args, f"unset {', '.join(names)}", plan)
+
+
+@node_command("catalog|get", arity=2, flags=_READ, since="9.0.0", group="cluster")
+def catalog_get(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """CATALOG GET -> map
+
+    Returns the settings and users in this node's copy of the catalog, as CATALOG SET takes them.
+    Complexity: O(N) where N is the size of the catalog
+    """
+    entries = _find_service(server).catalog.entries
+    _require_local_command(server, client, b"ACL", b"LIST")
+    _require_local_command(server, client, b"CONFIG", b"GET")
+    pairs = [(key[-1].encode(), entry.value) for key, entry in entries.items() if key[0] in (SETTING, USERS)]
+    return client.resp.bulk_map([part for pair in pairs for part in pair])
+
+
+@node_command("catalog|status", arity=2, flags=_READ, since="9.0.0", group="cluster")
+def catalog_status(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """CATALOG STATUS -> array
+
+    Returns this node's version of the catalog, why it is not in effect, and what local commands have overridden.
+    Complexity: O(N) where N is the size of the catalog
+    """
+    service = _find_service(server)
+    lists = service.list_problems(), service.list_differences()
+    texts = (array([bulk(text.encode("utf-8", "surrogateescape")) for text in each]) for each in lists)
+    return array([integer(server.cluster.core.myself.record.catalog.version), *texts])
+
+
+@command("catalog|help", arity=2, flags="loading stale", since="9.0.0", group="cluster")
+def catalog_help(client: Client, args: list[bytes]) -> bytes:
+    """CATALOG HELP -> array
+
+    Returns helpful text about the different subcommands.
+    Complexity: O(1)
+    """
+    return container_help(client)

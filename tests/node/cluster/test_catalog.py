@@ -1,0 +1,186 @@
+"""The catalog on whole nodes. Random seeds also change it under all faults."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+import pytest
+from pyredis_cluster.admin.connections import AdminConnection
+from pyredis_cluster.errors import NodeRefused, NodeUnreachable, OperatorError
+
+from tests.simulator.nodes.script import partitioned, settle, wait_for
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import simulated
+
+cluster = simulated(topology="cluster", shards=2, replicas=1, password="old")
+INDEX = ("FT.CREATE", "books", "SCHEMA", "n", "NUMERIC")
+
+
+def kill(*nodes: Node) -> None:
+    for node in nodes:
+        node.process.terminate(signal.SIGKILL)
+
+
+def start(world: World, *nodes: Node) -> None:
+    for node in nodes:
+        node.start()
+    settle(world)
+
+
+def log_in(world: World, node: Node, user: str, password: str) -> AdminConnection:
+    return AdminConnection(node.address, replace(world.access, username=user, password=password))
+
+
+@pytest.mark.parametrize("users", ["", "user app off >app ~* +@all"])
+@cluster
+def test_revoked_user_gets_no_data_from_a_node_that_was_down(world: World, users: str) -> None:
+    first, *_, away = world.data_nodes
+    first.call("CATALOG", "SET", "users", "user app on >app ~* +@all")
+    (session := log_in(world, first, "app", "app")).call("PING")
+    kill(away)
+    first.call("CATALOG", "SET", "users", users)
+    with pytest.raises(OperatorError):
+        session.call("PING")
+    away.start()
+    for _ in range(50):
+        with pytest.raises(OperatorError), log_in(world, away, "app", "app") as session:
+            session.call("READONLY")
+            session.call("GET", "a")
+    settle(world)
+
+
+@pytest.mark.parametrize("change", [("requirepass", "{}"), ("users", "user default on >{} ~* &* +@all")])
+@cluster
+def test_password_rotates_while_a_node_is_down(world: World, change: tuple[str, str]) -> None:
+    first, *_, away = world.data_nodes
+    kill(away)
+    for password in ("hunter2", "hunter3"):
+        first.call("CATALOG", "SET", change[0], change[1].format(password))
+        world.access = replace(world.access, password=password)
+    kill(*world.data_nodes[:-1])
+    start(world, *world.data_nodes)
+    assert away.call("CATALOG", "STATUS") == [2, [], []]
+    events = str(away.call("CLUSTER", "EVENTS"))
+    assert "Catalog: User default" in events and "hunter" not in events
+    wait_for(world, lambda: b"hunter2" not in first.machine.disk.find("/data/nodes.conf.catalog").data)
+
+
+@cluster
+def test_settings_survive_a_power_cut_without_a_config_rewrite(world: World) -> None:
+    first = world.data_nodes[0]
+    first.call("CATALOG", "SET", "appendonly", "yes", "appendfsync", "always", "maxmemory", "1gb")
+    settle(world)
+    first.call("SET", "b", 1)
+    for node in world.data_nodes:
+        node.machine.cut_power()
+    start(world, *world.data_nodes)
+    assert first.call("GET", "b") == b"1"
+    first.call("CONFIG", "SET", "appendfsync", "no")
+    first.call("CATALOG", "UNSET", "maxmemory")
+    assert [node.data.config.maxmemory for node in world.data_nodes] == [0] * 4
+    assert first.call("CATALOG", "STATUS") == [2, [], [b"setting appendfsync"]]
+
+
+@cluster
+def test_bad_changes_are_rejected(world: World) -> None:
+    for change, reason in {
+        ("maxmemory", "lots"): "Invalid value",
+        ("hz", 20, "nothing", 1): "Unknown",
+        ("dir", "/"): "cannot be in the catalog",
+        ("port", 1): "cannot be in the catalog",
+        ("maxclients", 1): "maxclients",
+        ("users", "user app +nothing"): "users:1",
+        ("users", "user default off"): "your own user",
+        ("users", "user default on >old +@all -@admin"): "your own user",
+        ("users", "user default on >old +@all -psync"): "nodes could no longer log in",
+        ("users", f"user default on #{'0' * 64} +@all"): "nodes could no longer log in",
+        ("masterauth", "wrong"): "nodes could no longer log in",
+        ("requirepass", "", "protected-mode", "yes"): "protected-mode",
+    }.items():
+        with pytest.raises(NodeRefused, match=reason):
+            world.data_nodes[0].call("CATALOG", "SET", *change)
+    assert world.data_nodes[0].call("CATALOG", "GET") == []
+
+
+@cluster
+def test_catalog_grants_no_more_than_the_local_commands(world: World) -> None:
+    world.data_nodes[0].call("CATALOG", "SET", "users", "user app on >app ~* +@all -acl -config")
+    with log_in(world, world.data_nodes[1], "app", "app") as session:
+        for args in (["GET"], ["SET", "users", "user app on >app +@all"], ["SET", "hz", 1], ["UNSET", "hz"]):
+            with pytest.raises(NodeRefused, match="NOPERM"):
+                session.call("CATALOG", *args)
+
+
+@cluster
+def test_change_without_a_majority_fails_and_data_is_still_served(world: World) -> None:
+    first = world.data_nodes[0]
+    first.call(*INDEX)
+    kill(*world.list_replicas())
+    with pytest.raises(NodeRefused, match=r"NOQUORUM.*Nothing was changed"):
+        first.call("CATALOG", "SET", "hz", 20, timeout_ms=10_000)
+    assert first.call("FLUSHALL") == first.call("SET", "b", 1) == b"OK"
+    start(world, *world.data_nodes)
+    assert first.call("CATALOG", "GET") == world.data_nodes[1].call("FT._LIST") == []
+
+
+@cluster
+def test_one_of_several_creations_of_an_index_succeeds(world: World) -> None:
+    def create(node: Node) -> None:
+        with suppress(NodeRefused):
+            created.append(node.call(*INDEX))
+
+    for _ in range(3):
+        created: list[bytes] = []
+        for thread in [world.operator.spawn("create", partial(create, node)) for node in world.list_primaries() * 2]:
+            thread.join()
+        assert created == [b"OK"]
+        world.data_nodes[0].call("FLUSHALL")
+
+
+@cluster
+def test_operator_without_a_password_gets_back_in(world: World) -> None:
+    first, *_, last = world.data_nodes
+    first.call("CATALOG", "SET", "requirepass", "forgotten")
+    kill(last)
+    last.arguments += ["--cluster-ignore-catalog-users", "yes"]
+    last.start()
+    wait_for(world, lambda: last.is_ready)
+    last.call("CATALOG", "SET", "requirepass", "old")
+    assert first.call("PING") == b"PONG"
+
+
+@pytest.mark.parametrize("own", ["old", "other", '""'])
+@cluster
+def test_joining_node_contributes_nothing_and_needs_the_password(world: World, own: str) -> None:
+    first, new = world.data_nodes[0], Node(world, "new")
+    first.call("CATALOG", "SET", "users", "user app on")
+    new.install(("cluster-enabled", "yes"), ("requirepass", own))
+    new.start()
+    wait_for(world, lambda: new.is_ready)
+    with AdminConnection(new.address, replace(world.access, password=own.strip('"') or None)) as stranger:
+        for hz in (20, 30):
+            stranger.call("CATALOG", "SET", "users", "user intruder on", "hz", hz)
+        stranger.call("CLUSTER", "MEET", first.address.host, first.address.port)
+        world.scheduler.sleep(1)
+        assert (b"app" in stranger.call("ACL", "USERS")) == (own == "old")
+        if own != "old":
+            with pytest.raises((NodeRefused, NodeUnreachable)):
+                stranger.call("CATALOG", "SET", "users", "user intruder on")
+    assert first.call("ACL", "USERS") == [b"app", b"default"]
+    assert first.data.config.hz == new.data.config.hz == 10
+
+
+@simulated(topology="cluster", shards=3, replicas=0, persistence="rdb")
+def test_indexes_survive_an_old_snapshot_of_the_first_shard(world: World) -> None:
+    first, second, _ = world.data_nodes
+    first.call("FT.CREATE", "dropped", *INDEX[2:])
+    first.call("SAVE")
+    with partitioned(world, [first]):
+        second.call(*INDEX, timeout_ms=5000)
+        second.call("FT.DROPINDEX", "dropped")
+        kill(first)
+    start(world, first)
+    assert [node.call("FT._LIST") for node in world.data_nodes] == [[b"books"]] * 3
