@@ -173,6 +173,7 @@ class Context:
         """Call a shard function on the primaries until each slot of the database is covered exactly once.
 
         Args:
+            skips_unserved: Do not wait for the slots that are migrating, or whose owner has failed or is down.
             argument: Data that MessagePack can encode, like the results. On this node, neither is copied.
             slot: Call it only for this slot.
 
