@@ -53,6 +53,7 @@ nav:
       - guides/recovery.md
       - guides/memory.md
       - guides/security.md
+      - guides/catalog.md
       - guides/verify.md
       - guides/troubleshooting.md
   - Reference:
@@ -75,5 +76,6 @@ nav:
       - internals/glossary.md
       - internals/node.md
       - internals/protocol.md
+      - internals/catalog.md
       - internals/simulation.md
       - CONTRIBUTING.md

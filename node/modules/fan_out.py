@@ -28,7 +28,7 @@ from . import shard_functions
 from .context import Context
 from .execution import reply_to_exception
 from .replies import encode_reply
-from .services import OUTDATED, PendingReply, Services
+from .services import PendingReply, Services
 from .shard_functions import (
     COMPARE_METADATA,
     NOT_SERVED,
@@ -42,6 +42,7 @@ R = TypeVar("R")
 
 RETRY_DELAY_MAX_MS: Final = 64
 _LOST: Final = Answer(Outcome.RETRY, "A shard has not answered")
+_OUTDATED: Final = "OUTDATED"
 _PARTIAL: Final = "The command may have run in part"
 _METADATA_DIFFERS: Final = "The nodes' metadata differs. Check that all have the same modules and their libraries."
 
@@ -210,12 +211,20 @@ class Coordinator(Context):
             metadata.replace(database, database.metadata.apply(changes, metadata.next_version(database)), node.journal)
             self._has_effects = True
             return
-        pending = catalog.change_metadata(self._caller, self._version, changes)
+        pending = catalog.change_metadata(self._caller, changes, self._check_premises)
         had_effects, self._has_effects, self._obstacle = self._has_effects, True, "The catalog has not been saved"
         [error] = await _Wait([pending])
         if isinstance(error, CommandError):
             self._has_effects, self._obstacle = had_effects, error.message
-            raise _Restart if error.code == OUTDATED else error
+            raise _Restart if error.code == _OUTDATED else error
+
+    def _check_premises(self, latest: metadata.Metadata) -> None:
+        """Raise CommandError if an entry that the command has read has changed. The server's own may read any."""
+        read, module = self._entries, self._command.module
+        assert isinstance(read, _RecordedEntries)
+        now = _RecordedEntries(latest.entries.get(module, {}))
+        if now.select(read.names) != read.select(read.names) or not (module or latest.version == self._version):
+            raise CommandError("The metadata has changed", _OUTDATED)
 
     async def _validate_metadata(self) -> None:
         if self._may_restart and not self._is_validated:

@@ -9,11 +9,9 @@ from ..execution.acl.users import Users
 from ..execution.client import Client
 from ..networking.reactor import Reactor
 from ..storage.keyspace.database import Database
-from ..storage.keyspace.metadata import Changes
+from ..storage.keyspace.metadata import Changes, Metadata
 from .observers import Observers
 from .tasks import Tasks
-
-OUTDATED = "OUTDATED"
 
 PendingReply = Callable[[], Awaitable[object]]
 
@@ -38,8 +36,8 @@ class MetadataCatalog(Protocol):
     def is_current(self, database: Database) -> bool:
         """Return False while a primary has yet to copy the catalog's metadata."""
 
-    def change_metadata(self, caller: Client, version: int, changes: Changes) -> PendingReply:
-        """Begin a change. Its result is None or a CommandError, with the code `OUTDATED` if `version` is that."""
+    def change_metadata(self, caller: Client, changes: Changes, check: Callable[[Metadata], None]) -> PendingReply:
+        """Begin a change, whose result is None or a CommandError. `check` may raise one for the latest metadata."""
 
 
 class Services(Protocol):

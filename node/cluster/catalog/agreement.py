@@ -184,7 +184,8 @@ class Agreement:
             version = self.catalog.stamp.version
             if not await self._run_ballot(propose):
                 await trio.sleep(delay_s * self._core.rng.random())
-                delay_s = min(2 * delay_s, RETRY_MAX_S / 4)
+                # A loser that backed off further while others make progress would starve.
+                delay_s = min(2 * delay_s, RETRY_MAX_S / 4) if version == self.catalog.stamp.version else RETRY_MIN_S
 
     async def _run_ballot(self, propose: Callable[[], Change]) -> bool:
         """Try to make the next version, with a change that may have been chosen already, or else with a new one."""

@@ -28,7 +28,7 @@ def find_version(catalog: Catalog, index: int) -> int:
     return version and version << HISTORY_BITS | catalog.stamp.origin & _HISTORY_MASK & ~_FLUSHED
 
 
-def _read(catalog: Catalog, index: int) -> Metadata:
+def read_metadata(catalog: Catalog, index: int) -> Metadata:
     entries: dict[str, dict[bytes, bytes]] = {}
     for (module, name), entry in catalog.select(METADATA, index).items():
         entries.setdefault(module, {})[name] = entry.value
@@ -90,7 +90,7 @@ class SharedMetadata:
                 needed = f"The metadata of database {database.index} was taken from a data file", adopt
             elif len(core.nodes) > 1 or not adopt(catalog):
                 try:
-                    metadata.replace(database, _read(catalog, database.index), self._context.journal)
+                    metadata.replace(database, read_metadata(catalog, database.index), self._context.journal)
                 except CommandError as error:
                     self.errors[f"the metadata of database {database.index}"] = error.message
         return needed

@@ -15,14 +15,13 @@ from ...execution.acl.users import Users
 from ...execution.admission import Admission
 from ...execution.client import CLIENT_PRIMARY, Client
 from ...execution.command import CHECK_ANY, Command
-from ...modules.services import OUTDATED
 from ...protocol.errors import CommandError, as_text
 from ...storage.keyspace import metadata
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.metadata import Changes
 from ..bus import Bus
 from .agreement import Agreement, Plan
-from .metadata import SharedMetadata, find_version, to_writes
+from .metadata import SharedMetadata, read_metadata, to_writes
 from .model import Catalog, Writes
 from .settings import SharedSettings, SharedUsers
 from .store import CatalogStore
@@ -117,14 +116,13 @@ class CatalogService:
     # The `MetadataCatalog` of modules
 
     def change_metadata(
-        self, caller: Client, version: int, changes: Changes
+        self, caller: Client, changes: Changes, check: Callable[[metadata.Metadata], None]
     ) -> Callable[[], Awaitable[CommandError | None]]:
-        index = caller.db.index
-        metadata.check(caller.db, caller.db.metadata.apply(changes, version))
+        database, index = caller.db, caller.db.index
 
         def plan(catalog: Catalog) -> Writes:
-            if find_version(catalog, index) != version:
-                raise CommandError("The metadata has changed", OUTDATED)
+            check(latest := read_metadata(catalog, index))
+            metadata.check(database, latest.apply(changes, 0))
             return to_writes(index, changes)
 
         actions = (

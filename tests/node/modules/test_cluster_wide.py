@@ -114,7 +114,7 @@ def test_command_that_has_written_does_not_start_again_on_other_metadata(cluster
 def test_update_is_on_every_shard_when_it_is_acknowledged(cluster: LocalCluster) -> None:
     for key in KEYS:
         cluster.nodes[0].call("TALLY.CREATE", key, "")
-        assert len({node.call("METADATA", "VERSIONS")[0] for node in cluster.nodes[2::-1]}) == 1
+        assert len({node.call("CATALOG", "STATUS")[0] for node in cluster.nodes[2::-1]}) == 1
 
 
 def test_commands_run_although_the_client_has_closed_its_side(cluster: LocalCluster) -> None:
@@ -124,7 +124,7 @@ def test_commands_run_although_the_client_has_closed_its_side(cluster: LocalClus
         assert replies.read().split() == [b"+OK", b":30", b":30", b"+PONG"]
 
 
-def test_metadata_of_another_cluster_never_replaces_the_homes() -> None:
+def test_metadata_of_another_cluster_is_dropped() -> None:
     options: dict[str, Any] = {"modules": [TALLY], "settings": {"cluster-secret": "s" * 40}}
     with LocalCluster(2, 0, **options) as cluster, LocalCluster(1, 0, **options) as other:
         fill(cluster)
@@ -133,16 +133,10 @@ def test_metadata_of_another_cluster_never_replaces_the_homes() -> None:
             stranger.call("TALLY.CREATE", name, "")
         stranger.call("SAVE")
         stranger.call("CLUSTER", "FLUSHSLOTS")
-        stranger.call("CONFIG", "SET", "min-replicas-to-write", 1)  # It now rejects the cluster's metadata.
         node_id, address, *_ = stranger.call("CLUSTER", "NODES").split()
         home.call("CLUSTER", "MEET", "127.0.0.1", stranger.port, address.partition(b"@")[2].partition(b",")[0])
         wait_until(lambda: node_id in home.call("CLUSTER", "NODES"), "the handshake")
-        with pytest.raises(NodeRefused, match="has not received the metadata"):
-            home.call("CLUSTER", "SETSLOT", 0, "MIGRATING", node_id)
-        with pytest.raises(NodeRefused, match="has not confirmed"):
-            stranger.call("CLUSTER", "SETSLOT", 0, "NODE", node_id)
-
-        stranger.call("CONFIG", "SET", "min-replicas-to-write", 0)
+        wait_until(lambda: b"cluster_state:ok" in stranger.call("CLUSTER", "INFO"), "the catalog")
         assert stranger.call("TALLY.LIST") == [b"all"]
         home.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 1, 1, "NODE", node_id)
         wait_until(lambda: b"connected 1\n" in stranger.call("CLUSTER", "NODES"), "the migration")
@@ -197,7 +191,10 @@ def test_transaction_that_needs_other_shards_is_aborted(cluster: LocalCluster, t
 
 def test_transaction_in_an_unsharded_database_sees_its_writes(cluster: LocalCluster) -> None:
     with connect(cluster.gateway_url, 1) as client:
-        transaction = client.pipeline().execute_command("TALLY.CREATE", "all", "").hset("a", "n", 2).hset("b", "n", 3)
+        with pytest.raises(redis.ResponseError, match="not supported in a transaction"):
+            client.pipeline().execute_command("TALLY.CREATE", "all", "").execute()
+        client.execute_command("TALLY.CREATE", "all", "")
+        transaction = client.pipeline().hset("a", "n", 2).hset("b", "n", 3)
         assert transaction.execute_command("TALLY.SUM", "all").execute()[-1] == 5
     for node in cluster.nodes:
         with connect(node.url, 1) as client:
@@ -221,7 +218,6 @@ def test_caller_needs_permission_on_every_shard(cluster: LocalCluster) -> None:
     "command",
     [
         ("CLUSTER", "FANOUT", "", ""),
-        ("METADATA", "OFFER", 0, 1 << 62, b"\x80"),
         ("METADATA", "UPDATE", 0, 1 << 62, b"\x80"),
         ("METADATA", "RESTORE", b"\x80"),
     ],
