@@ -6,10 +6,12 @@ faiss keeps its own copy of each vector, so that copy has 8 bits per element whe
 from __future__ import annotations
 
 import ctypes
+import hashlib
 import importlib
 import mmap
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -42,7 +44,7 @@ _FLOAT32_RESOLUTION: Final = 1e-12
 """Squared distances below this share of a point's squared length are lost by rounding it to 32 bits."""
 _FLOAT32_MIN: Final = 1e-36
 _PROBES: Final = 16
-_NODE_OVERHEAD_BYTES: Final = 24
+_NODE_OVERHEAD_BYTES: Final = 32
 
 
 class HnswOptions(NamedTuple):
@@ -91,6 +93,8 @@ def _squared_gap(point: Array, sample: Array) -> float:
 class Graph:
     """Points with the IDs of their vectors. Each has a label, which is its position in the order of insertion.
 
+    Equal vectors share a point. Otherwise they would use all their links on each other, and trap a search.
+
     Attributes:
         size: The number of points, including tombstones.
         live_count: The number without them.
@@ -106,6 +110,9 @@ class Graph:
         self._is_rounded = space.dtype == np.float64
         self._parameters = faiss.SearchParametersHNSW()
         self._ids = Column(np.uint32)
+        self._duplicates: dict[int, set[int]] = {}
+        """The further IDs of each point that has several."""
+        self._digests = Column(np.int64)
         self._live = Column(np.uint8)
         """A bitmap of the labels that are not tombstones."""
         link_bytes = 8 * m + 8
@@ -153,36 +160,63 @@ class Graph:
         with _copy_lock:
             return _copy_with_full_capacity(self._codes, 1), _copy_with_full_capacity(self._index.hnsw.neighbors, 4)
 
-    def add(self, ids: Array, points: Array, ef: int) -> range:
-        """Link points into the graph, and return their labels."""
-        labels = range(self.size, self.size + len(ids))
-        self._ids.reserve(labels.stop)
-        self._live.reserve(labels.stop // 8 + 1)
-        self._index.hnsw.efConstruction = min(max(ef, self._m), EF_CONSTRUCTION_MAX)
-        self._index.add(points)
-        self._ids.array[labels.start : labels.stop] = ids
-        for label in labels:
-            self._live.array[label >> 3] |= 1 << (label & 7)
-        self.size += len(ids)
-        self.live_count += len(ids)
+    def add(self, ids: Array, vectors: Array, points: Array, ef: int) -> list[int]:
+        """Link the points of some vectors into the graph, and return their labels."""
+        for column in self._ids, self._digests:
+            column.reserve(self.size + len(ids))
+        self._live.reserve((self.size + len(ids)) // 8 + 1)
+        start = self.size
+        labels = [*map(self._assign_label, ids.tolist(), vectors)]
+        if new := [*map(labels.index, range(start, self.size))]:
+            self._index.hnsw.efConstruction = min(max(ef, self._m), EF_CONSTRUCTION_MAX)
+            self._index.add(points[new])
         return labels
 
-    def remove(self, label: int) -> None:
-        """Make a point a tombstone, which searches pass through but do not return."""
-        self._live.array[label >> 3] ^= 1 << (label & 7)
-        self.live_count -= 1
+    def _assign_label(self, vector_id: int, vector: Array) -> int:
+        digest = int.from_bytes(hashlib.blake2b(vector.tobytes(), digest_size=8).digest(), signed=True)
+        self._digests.array[self.size] = digest
+        # This scan costs a fraction of linking a point, and a dict would take ten times the memory.
+        label = int((self._digests.array[: self.size + 1] == digest).argmax())
+        self.size = max(self.size, label + 1)
+        if self._is_live(label):
+            self._duplicates.setdefault(label, set()).add(vector_id)
+        else:
+            self._ids.array[label] = vector_id
+            self._live.array[label >> 3] |= 1 << (label & 7)
+            self.live_count += 1
+        return label
 
-    def live_ids(self) -> Array:
-        if self.live_count == self.size:
-            return self._ids.array[: self.size].copy()
-        is_live = np.unpackbits(self._live.array, count=self.size, bitorder="little").view(bool)
-        return self._ids.array.compress(is_live)
+    def remove(self, label: int, vector_id: int) -> None:
+        """Remove an ID. A point without any is a tombstone, which searches pass through but do not return."""
+        if (others := self._duplicates.get(label)) is None:
+            self._live.array[label >> 3] ^= 1 << (label & 7)
+            self.live_count -= 1
+            return
+        if vector_id in others:
+            others.remove(vector_id)
+        else:
+            self._ids.array[label] = others.pop()
+        if not others:
+            del self._duplicates[label]
+
+    def live_labels(self) -> Array:
+        return np.flatnonzero(np.unpackbits(self._live.array, count=self.size, bitorder="little").view(bool))
+
+    def ids_of(self, labels: Array, duplicates_max: int) -> Array:
+        """Return an ID of each point, and then up to `duplicates_max` more of each."""
+        ids = self._ids.array.take(labels)
+        if not self._duplicates:
+            return ids
+        shared = filter(None, map(self._duplicates.get, labels.tolist()))
+        return np.append(ids, np.array([each for more in shared for each in islice(more, duplicates_max)], ids.dtype))
 
     def search(self, point: Array, count: int, ef: int, allowed_labels: Array | None) -> Array | None:
-        """Return the IDs of `count` close points, or None if it finds too few, or cannot tell them apart."""
+        """Return the labels of `count` close points, or None if it finds too few, or cannot tell them apart."""
         selector = None
         if allowed_labels is not None or self.live_count < self.size:
-            bitmap = self._live.array if allowed_labels is None else self._to_bitmap(allowed_labels)
+            bitmap = self._live.array
+            if allowed_labels is not None:
+                bitmap = np.packbits(self.to_mask(allowed_labels), bitorder="little")
             selector = faiss.IDSelectorBitmap(len(bitmap), faiss.swig_ptr(bitmap))
         parameters = faiss.SearchParametersHNSW(sel=selector) if selector else self._parameters
         if parameters.efSearch != ef:  # Setting an attribute of faiss is slow.
@@ -195,12 +229,13 @@ class Graph:
             resolution += _FLOAT32_RESOLUTION * float(np.square(point, dtype=np.float64).sum()) + _FLOAT32_MIN
         if labels[-1] < 0 or abs(distances[-1] - distances[0]) < resolution:
             return None
-        return self._ids.array.take(labels)
+        return labels
 
-    def _to_bitmap(self, labels: Array) -> Array:
-        is_allowed = np.zeros(self.size, bool)
-        is_allowed[labels] = True
-        return np.packbits(is_allowed, bitorder="little")
+    def to_mask(self, labels: Array) -> Array:
+        """Return whether each point has one of these labels."""
+        mask = np.zeros(self.size, bool)
+        mask[labels] = True
+        return mask
 
     def links(self, label: int) -> list[Array]:
         """Return the IDs of a point's neighbors in each of its layers, from the top."""

@@ -255,14 +255,16 @@ class VectorIndex:
         return parts[0] if len(parts) == 1 else np.concatenate(parts)
 
     def _search_graph(self, graph: Graph, point: Array, count: int, ef: int, rows: Array | None) -> Array:
-        eligible = graph.live_count if rows is None else len(rows)
+        eligible = graph.live_count if rows is None else min(len(rows), graph.live_count)
         wanted = count + count // 4 + 4  # Quantization may have swapped the last ones.
         ef = max(ef, wanted) * graph.size // max(eligible, 1)  # Ineligible points take up places too.
-        if eligible > ef * _ROWS_PER_EF:
-            ids = graph.search(point, wanted, ef, None if rows is None else self._nodes.array[rows, 1])
-            if ids is not None:
-                return self._positions.array.take(ids) - 1
-        return self._positions.array.take(graph.live_ids()) - 1 if rows is None else rows
+        allowed = None if rows is None else self._nodes.array[rows, 1]
+        labels = graph.search(point, wanted, ef, allowed) if eligible > ef * _ROWS_PER_EF else None
+        if rows is None or allowed is None:
+            return (
+                self._positions.array.take(graph.ids_of(graph.live_labels() if labels is None else labels, count)) - 1
+            )
+        return rows if labels is None else rows[graph.to_mask(labels).take(allowed)]
 
     def _measure(self, query: Array, rows: Array | None) -> Array:
         """Return the distances to some rows, or to all."""
@@ -318,7 +320,7 @@ class VectorIndex:
             self._link(np.arange(self._linked_count, self._linked_count + pending))
             self._linked_count += pending
         if sparse := self._find_sparse_graph():
-            rows = self._rows_of(sparse.live_ids()[:batch_size])
+            rows = self._rows_of(sparse.ids_of(sparse.live_labels()[:batch_size], batch_size)[:batch_size])
             for row in rows:
                 self._unlink(row)
             self._link(rows)
@@ -338,7 +340,8 @@ class VectorIndex:
         for is_quantized in set(can_encode.tolist()):
             chosen = can_encode == is_quantized
             number = self._open_graph(is_quantized, self.hnsw.m)
-            labels = self._graphs[number].add(self._ids.array[rows[chosen]], points[chosen], self.hnsw.ef_construction)
+            ids, vectors = self._ids.array[rows[chosen]], self._vectors.array[rows[chosen]]
+            labels = self._graphs[number].add(ids, vectors, points[chosen], self.hnsw.ef_construction)
             self._nodes.array[rows[chosen]] = [(number, label) for label in labels]
         for number in [*self._open_graphs.values()]:
             if self._graphs[number].size + _BATCH_MAX > self._graphs[number].capacity:
@@ -347,7 +350,7 @@ class VectorIndex:
     def _unlink(self, row: int) -> None:
         number, label = self._nodes.array[row].tolist()
         graph = self._graphs[number]
-        graph.remove(label)
+        graph.remove(label, self._ids.array.item(row))
         if graph.needs_compaction():
             self._close_graph(number)
         if not graph.live_count:

@@ -110,6 +110,28 @@ def test_extreme_and_equal_vectors_give_full_results(metric: str) -> None:
         assert len(index.within(vector, 1e300).ids) == 200
 
 
+@pytest.mark.parametrize("metric", ["L2", "COSINE"])
+def test_duplicates_are_found_and_hide_no_other_vectors(metric: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(graph, "BUFFER_MAX_BYTES", 1 << 20)
+    rng = np.random.default_rng(6)
+    distinct = rng.normal(size=(400, 16)).astype(np.float32)
+    vectors = rng.permutation(np.vstack([distinct, distinct[:8].repeat(80, axis=0)]))
+    index, ids = build(vectors, metric), rng.permutation(len(vectors))
+    for _ in range(3):
+        index.start_maintenance(list)
+        assert np.mean([index.nearest(vectors[each], 1).distances[0] < 1e-5 for each in ids[:300]]) > 0.98
+        for vector in distinct[:8]:
+            for candidates in None, ids[::2]:
+                equal = {*index.within(vector, 1e-5, candidates=candidates, exact=True).ids}
+                assert {*index.within(vector, 1e-5, candidates=candidates).ids} == equal
+                assert {*index.nearest(vector, len(equal), candidates=candidates).ids} == equal
+        for vector_id in ids[:300].tolist():
+            index.remove(vector_id)
+        for vector_id in ids[270:300].tolist():
+            index.add(vector_id, vectors[vector_id])
+        ids = ids[270:]
+
+
 def test_graphs_keep_their_points_as_they_grow_and_fill_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graph, "BUFFER_MAX_BYTES", 1 << 18)
     vectors = np.random.default_rng(5).normal(size=(700, 512)).astype(np.float32)
