@@ -23,10 +23,10 @@ _TOKEN: Final = re.compile(
     | (?P<bar> \| )
     | (?P<assertion> [$^] | \\b )
     | (?P<atom>
-          \[ \^?+ (?: []-](?!-) )?+ (?:
+          \[ \^?+ (?> []-](?!-) | ) (?>(?:
               \[: (?:alnum|alpha|blank|cntrl|digit|graph|lower|print|punct|space|upper|xdigit) :]
             | (?!\[[:.=]) [^]-] (?:-[^][])?
-          )*+ -? ]
+          )*) -? ]
         | \\ (?: x[0-9a-fA-F]{2} | [afnrtdDsSwW] | [^0-9a-zA-Z<>] )
         | [^[\\*+?{]
       )
