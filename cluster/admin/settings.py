@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import chain
 
 from pyredis_cluster.node.config.kinds import Flags
-from pyredis_cluster.node.config.table import PATH_LINES, by_name, is_per_node
+from pyredis_cluster.node.config.table import PATH_LINES, REDIS_MODULE_NAMES, by_name, is_per_node
 
 from ..errors import NodeRefused, OperatorError
 from .acl import DEFAULT_USER
@@ -36,7 +36,7 @@ _MODULE_DIRECTIVES = "*.*"
 def canonical_name(name: str) -> str:
     """Return a directive's name in lower case, with an alias resolved."""
     name = name.lower()
-    return _TABLE[name].name if name in _TABLE else name
+    return _TABLE[name].name if name in _TABLE else REDIS_MODULE_NAMES.get(name, name)
 
 
 def read_settings(connection: AdminConnection, patterns: Iterable[str]) -> dict[str, str]:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from pyredis_cluster.node.config.kinds import ConfigError
-from pyredis_cluster.node.config.table import PATH_LINES, by_name
+from pyredis_cluster.node.config.table import PATH_LINES, REDIS_MODULE_NAMES, by_name
 
 from ..errors import LaunchError
 from .files import SETTINGS, SOCKET
@@ -46,6 +46,7 @@ def normalize(settings: Mapping[str, str]) -> dict[str, str]:
 
 def _normalize_one(name: str, value: str) -> tuple[str, str]:
     text = "" if value in ("''", '""') else str(value)
+    name = REDIS_MODULE_NAMES.get(name, name)
     if "." in name and all(part.isidentifier() for part in name.replace("-", "_").split(".")):
         return name, text  # Only the server knows the directives of its modules.
     if (directive := _TABLE.get(name)) is None:

@@ -20,7 +20,7 @@ from ..protocol.errors import CommandError, SyntaxError_, as_text
 from ..protocol.quoting import split_args
 from ..version import REDIS_VERSION
 from .kinds import ConfigError, Directive, Flags, quote_argument
-from .table import DEPRECATED, DIRECTIVES, SECRET_LINES, by_name
+from .table import DEPRECATED, DIRECTIVES, REDIS_MODULE_NAMES, SECRET_LINES, by_name
 from .text import argv_to_lines
 
 log = logging.getLogger("pyredis")
@@ -172,7 +172,7 @@ class Config:
             if not line or line.startswith(b"#"):
                 continue
             name = as_text(line.split(maxsplit=1)[0]).lower()
-            if "." in name and name not in self.table:
+            if "." in REDIS_MODULE_NAMES.get(name, name) and name not in self.table:
                 self._module_lines.append((number, line))
                 continue
             try:
@@ -245,6 +245,7 @@ class Config:
     def add_directive(self, directive: Directive, value: Any, on_value: Callable[[Any], None]) -> None:
         """Add a directive with its first value. `on_value` receives that value and each later one."""
         self.table[directive.name] = directive
+        self.table |= {alias: directive for alias, name in REDIS_MODULE_NAMES.items() if name == directive.name}
         setattr(self, directive.attribute, value)
         self.on_change(directive.name, lambda: on_value(getattr(self, directive.attribute)))
         on_value(value)

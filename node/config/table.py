@@ -418,6 +418,16 @@ PATH_LINES = frozenset(
 """Lines whose argument is a path. A relative one starts at `dir`."""
 
 
+REDIS_MODULE_NAMES = {
+    "search-default-dialect": "search.default-dialect",
+    "search-max-aggregate-results": "search.max-aggregate-results",
+    "search-max-prefix-expansions": "search.max-expansions",
+    "search-max-search-results": "search.max-results",
+    "search-timeout": "search.timeout",
+}
+"""The directives of built-in modules, by the names that they have in Redis."""
+
+
 def is_per_node(name: str) -> bool:
     """Return whether a directive cannot have the same value on all nodes."""
     return name.startswith(("port", "tls-port", "bind", "dir")) or "-announce-" in name

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
+from pyredis_cluster.node.config.table import REDIS_MODULE_NAMES
 from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.server.data_node import DataNode
 
@@ -169,6 +170,12 @@ def test_config_file_may_use_a_module_before_it_is_loaded(tmp_path: Path) -> Non
 def test_invalid_configuration_prevents_startup(tmp_path: Path, text: str, reason: str) -> None:
     with pytest.raises(ConfigFileError, match=f"(?s){reason}"):
         start(tmp_path, text)
+
+
+def test_built_in_directives_have_their_names_from_redis(tmp_path: Path) -> None:
+    config = start(tmp_path, "".join(f"{name} 3\n" for name in REDIS_MODULE_NAMES)).config
+    assert config.get("search-*") == dict.fromkeys(REDIS_MODULE_NAMES, "3")
+    assert {*config.get(*REDIS_MODULE_NAMES.values()).values()} == {"3"}
 
 
 def test_config_rewrite_saves_modules_and_their_directives(node: Node, tmp_path: Path) -> None:

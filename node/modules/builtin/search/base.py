@@ -31,4 +31,5 @@ DIALECT_MAX: Final = 4
 DEFAULT_DIALECT: Final = module.directive("search.default-dialect", 1, minimum=1, maximum=DIALECT_MAX)
 EXPANSIONS_MAX: Final = module.directive("search.max-expansions", 10_000, minimum=1)
 RESULTS_MAX: Final = module.directive("search.max-results", 1_000_000, minimum=1)
+ROWS_MAX: Final = module.directive("search.max-aggregate-results", 1_000_000, minimum=1)
 TIMEOUT_MS: Final = module.directive("search.timeout", 2000, minimum=1)

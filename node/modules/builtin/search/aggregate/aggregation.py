@@ -7,7 +7,7 @@ from pyredis_cluster.node.modules.api import CommandError, Context
 
 from .. import catalog
 from ..arguments import Arguments, unsupported
-from ..base import RESULTS_MAX
+from ..base import ROWS_MAX
 from ..coordinator import format_resp3_reply, prepare
 from ..deadline import Deadline
 from ..query.plan import Plan
@@ -84,8 +84,8 @@ async def open_cursor(context: Context, index: bytes, rows: list[Any], total: in
 
 
 def format_rows(rows: list[Row]) -> list[dict[bytes, Any]]:
-    if len(rows) > RESULTS_MAX.value:
-        raise CommandError(f"The result has more than {RESULTS_MAX.value} rows: add a LIMIT")
+    if len(rows) > ROWS_MAX.value:
+        raise CommandError(f"The result has more than {ROWS_MAX.value} rows: add a LIMIT")
     return [{name: to_reply(value) for name, value in row.items() if name != MATCHED_TERMS} for _, row in rows]
 
 
