@@ -193,6 +193,8 @@ def _transfer(
         except LinkError as error:
             migrate_links.drop(request.target)
             if not link.has_connected:
+                if error.why is not DisconnectReason.TIMED_OUT:  # Redis notices a refusal only when it writes.
+                    raise _TransferError("error or timeout writing to target instance", []) from None
                 raise _TransferError("error or timeout connecting to the client", []) from None
             accepted, rejection = _check_replies(sent.replies, len(handshake), names)
             if may_retry and not sent.replies and error.why is not DisconnectReason.TIMED_OUT:

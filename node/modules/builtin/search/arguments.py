@@ -68,6 +68,13 @@ class Arguments:
         """Take a count and that many arguments."""
         return [self.take(option) for _ in range(self.take_integer(option))]
 
+    def take_limit(self) -> tuple[int, int]:
+        """Take the offset and count of LIMIT."""
+        offset, count = self.take_integer("LIMIT"), self.take_integer("LIMIT")
+        if offset and not count:
+            raise CommandError("The `offset` of the LIMIT must be 0 when `num` is 0")
+        return offset, count
+
     def unknown_error(self) -> CommandError:
         """Return the error for the argument that was taken last."""
         return CommandError(f"Unknown argument `{decode_text(self._args[self._position - 1][:128])}`")

@@ -65,7 +65,7 @@ def _parse_options(schema: Schema, text: bytes, options: Sequence[bytes]) -> tup
 def _parse_page_option(page: Page, option: str, args: Arguments) -> None:
     match option:
         case "LIMIT":
-            page.offset, page.count = args.take_integer(option), args.take_integer(option)
+            page.offset, page.count = args.take_limit()
             if page.offset + page.count > RESULTS_MAX.value:
                 raise CommandError(f"LIMIT exceeds maximum of {RESULTS_MAX.value}")
         case "SORTBY":

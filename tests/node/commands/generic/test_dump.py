@@ -276,7 +276,7 @@ def test_migrate_to_a_closed_port_is_an_ioerr(filled: Any) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     error = filled.error("MIGRATE", "127.0.0.1", port, "list", 0, 500)
-    assert error == "IOERR error or timeout connecting to the client"
+    assert error == "IOERR error or timeout writing to target instance"
 
 
 @pytest.mark.parametrize(

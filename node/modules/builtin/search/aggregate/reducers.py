@@ -81,18 +81,16 @@ class _ToList(Reducer):
 
 
 class _Extreme(Reducer):
-    def __init__(self, choose: Callable[..., Value], args: Arguments) -> None:
+    def __init__(self, choose: Callable[..., Value], default: float, args: Arguments) -> None:
         super().__init__(args)
         self._choose = choose
+        self._default = default
 
     def summarize(self, rows: list[Row], execution: Execution) -> Value:
-        return self.merge(self._read_numbers(rows) or self._read_values(rows), execution)
+        return self._choose(self._read_numbers(rows), key=order_key, default=None)
 
     def merge(self, summaries: Sequence[Value], execution: Execution) -> Value:
-        values = [value for value in summaries if value is not None]
-        return self._choose(
-            [value for value in values if isinstance(value, float)] or values, key=order_key, default=None
-        )
+        return self._choose([each for each in summaries if each is not None], key=order_key, default=self._default)
 
 
 def _sum_powers(numbers: list[float], exponent: int) -> Fraction:
@@ -127,7 +125,7 @@ class _Sum(Reducer):
         return self._finish(sum(counts), sum(rests), sums)
 
     def _finish(self, count: int, rest: float, sums: list[Fraction]) -> float:
-        return rest or _round(sums[0])
+        return (rest or _round(sums[0])) if count else math.nan
 
 
 class _Average(_Sum):
@@ -224,8 +222,8 @@ _REDUCERS: Final[dict[bytes, Callable[[Arguments], Reducer]]] = {
     b"COUNT_DISTINCT": _CountDistinct,
     b"COUNT_DISTINCTISH": _CountDistinct,
     b"FIRST_VALUE": _FirstValue,
-    b"MAX": partial(_Extreme, max),
-    b"MIN": partial(_Extreme, min),
+    b"MAX": partial(_Extreme, max, -math.inf),
+    b"MIN": partial(_Extreme, min, math.inf),
     b"QUANTILE": _Quantile,
     b"RANDOM_SAMPLE": _RandomSample,
     b"STDDEV": _StandardDeviation,

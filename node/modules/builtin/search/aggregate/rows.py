@@ -90,5 +90,5 @@ def parse_sort_keys(words: Sequence[bytes]) -> SortKeys:
 
 def take_limit(args: Arguments) -> Select:
     """Take `offset count`."""
-    offset, count = (args.take_integer("LIMIT") for _ in range(2))
+    offset, count = args.take_limit()
     return Select((), offset, offset + count)

@@ -15,11 +15,11 @@ SCHEMA = "idx PREFIX 1 d: SCHEMA a NUMERIC b NUMERIC t TEXT v VECTOR FLAT 6 TYPE
 ORIGIN = ("PARAMS", 2, "origin", bytes(4))
 
 REDUCERS: dict[str, Callable[[list[float]], Any]] = {
-    "SUM 1 @b": math.fsum,
+    "SUM 1 @b": lambda values: math.fsum(values or [math.nan]),
     "AVG 1 @b": lambda values: statistics.mean(values or [math.nan]),
     "STDDEV 1 @b": lambda values: statistics.stdev(values) if len(values) > 1 else 0,
-    "MIN 1 @b": lambda values: min(values, default=None),
-    "MAX 1 @b": lambda values: max(values, default=None),
+    "MIN 1 @b": lambda values: min(values, default=math.inf),
+    "MAX 1 @b": lambda values: max(values, default=-math.inf),
     "QUANTILE 2 @b 0.5": lambda values: statistics.median_low(values or [math.nan]),
     "COUNT_DISTINCT 1 @b": lambda values: len(set(values)),
     "TOLIST 1 @b": lambda values: sorted(set(values)),
@@ -83,6 +83,7 @@ def sort(random: Random, rows: Rows) -> tuple[str, Rows]:
 
 def limit(random: Random, rows: Rows) -> tuple[str, Rows]:
     offset, count = random.randrange(4), random.randrange(25)
+    offset = offset if count else 0
     return f"LIMIT {offset} {count}", rows[offset:][:count]
 
 
