@@ -1,6 +1,7 @@
 """Turning text into terms: tokenization, stop words and stemming."""
 
 import re
+import unicodedata
 from collections.abc import Iterator
 from functools import cache
 from typing import Any, Final
@@ -21,15 +22,37 @@ LANGUAGES: Final = frozenset({
 })
 # fmt: on
 
-LETTER: Final = r"[^\x00-/:-@\[-^`{-\x7f\ud800-\udfff]"
-"""Any character but ASCII controls, spaces and punctuation other than `_`, and bytes that are not UTF-8."""
-WORD: Final = rf"(?:{LETTER}+|\\[\t-~])++"
+FOLDINGS: Final = {
+    "english": {},
+    "greek": str.maketrans("ΆΈΉΊΌΎΏΪΫάέήίόύώϊϋΐΰ", "αεηιουωιυαεηιουωιυιυ"),  # Words in capitals have no accents.
+    "turkish": str.maketrans("I", "\N{LATIN SMALL LETTER DOTLESS I}"),
+}
+"""What a language replaces before Unicode's case folding. The other languages are like English."""
+
+
+def _list_separators() -> str:
+    """Return the ranges of Unicode's first plane that are controls, spaces, punctuation or symbols, except `_`."""
+    categories = map(unicodedata.category, map(chr, range(1 << 16)))
+    flags = bytearray(category[0] in "PSZ" or category in ("Cc", "Cs") for category in categories)
+    flags[ord("_")], flags[ord("\N{ZERO WIDTH SPACE}")] = False, True
+    return "".join(rf"\u{run.start():04x}-\u{run.end() - 1:04x}" for run in re.finditer(b"\1+", flags))
+
+
+_EMOJI: Final = r"\u2600-\u27bf\u2b00-\u2bff\U0001f000-\U0001faff"
+_IGNORED: Final = r"[\xad\u055b\u055c\u055e\u061c\u0640\u200c-\u200f\u202a-\u202e\u2060-\u2069\ufe00-\ufe0f\ufeff]"
+"""Soft hyphens, Armenian intonation marks, the Arabic tatweel, joiners, direction marks and variation selectors."""
+_CATALAN_DOT: Final = "·(?<=[lL]·)(?=[lL])"
+LETTER: Final = f"[^{_list_separators()}{_EMOJI}]"
+WORD: Final = rf"(?:(?!{_IGNORED})(?:{LETTER}+(?:{_CATALAN_DOT}|)|\\[\t-~]|{_IGNORED})++|[{_EMOJI}])"
 """A word never has a character below the tab, so those can serve as markers."""
 STEM_MARK: Final = "\x02"
 """Precedes a stem, to keep it apart from the word with the same spelling."""
 
 _STEMMED_LENGTHS: Final = range(4, 128)
+_COMPOSED_LENGTH_MAX: Final = 256
+"""Composing a run of accents takes quadratic time."""
 _WORD: Final = re.compile(WORD)
+_IGNORED_CHARACTER: Final = re.compile(_IGNORED)
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 
 
@@ -38,28 +61,42 @@ def unescape(text: str) -> str:
     return _ESCAPE.sub(r"\1", text) if "\\" in text else text
 
 
-def fold_case(text: str) -> str:
-    """Return text in lower case. A sigma has one form, so that a word's prefix stays its prefix."""
-    return text.lower().replace("\N{GREEK SMALL LETTER FINAL SIGMA}", "\N{GREEK SMALL LETTER SIGMA}")
+def fold_word(word: str, language: str) -> str:
+    """Return the form that a word has in any case, and however its accents are encoded."""
+    if word.isascii() and language != "turkish":
+        return word.lower()
+    word = _compose(_IGNORED_CHARACTER.sub("", word))
+    if replacements := FOLDINGS.get(language):
+        word = word.translate(replacements)
+    return _compose(word.casefold().replace("i\N{COMBINING DOT ABOVE}", "i"))
 
 
-def normalize_term(data: bytes) -> str:
-    """Return the term for a word of a query. It cannot be mistaken for a stem."""
-    return fold_case(data.decode(errors="replace")).replace(STEM_MARK, "\ufffd")
+def _compose(word: str) -> str:
+    return unicodedata.normalize("NFC", word) if len(word) <= _COMPOSED_LENGTH_MAX else word
 
 
-def split_words(text: str, stop_words: frozenset[str]) -> list[str]:
-    """Return the words of a text in lower case, without stop words."""
-    words = _WORD.findall(fold_case(text))
-    if "\\" in text:
-        words = [*map(unescape, words)]
-    return [word for word in words if word not in stop_words]
+def decode_word(data: bytes) -> str:
+    """Decode a word of a query, so that it cannot be mistaken for a marker."""
+    return re.sub(r"[\0-\x08]", "\ufffd", data.decode(errors="replace"))
 
 
-def locate_words(text: str) -> Iterator[tuple[str, int, int]]:
-    """Yield each word in lower case, including stop words, with its start and end."""
+def split_words(text: str) -> list[str]:
+    """Return the words of a text, without their escapes."""
+    words = _WORD.findall(text)
+    return [*map(unescape, words)] if "\\" in text else words
+
+
+def fold_words(text: str, language: str) -> list[str]:
+    """Return the folded words of a text."""
+    if text.isascii() and language != "turkish":
+        return split_words(text.lower())
+    return [fold_word(word, language) for word in split_words(text)]
+
+
+def locate_words(text: str, language: str) -> Iterator[tuple[str, int, int]]:
+    """Yield each folded word with its start and end."""
     for found in _WORD.finditer(text):
-        yield unescape(fold_case(found[0])), found.start(), found.end()
+        yield fold_word(unescape(found[0]), language), found.start(), found.end()
 
 
 def parse_language(name: bytes) -> str:

@@ -158,7 +158,8 @@ async def update_synonyms(context: Context, index: bytes, group: bytes, terms: l
     schema = catalog.resolve(context, index)
     if terms[0].upper() == b"SKIPINITIALSCAN":
         raise unsupported("SKIPINITIALSCAN")
-    synonyms = catalog.read_synonyms(context, schema).with_terms(group, map(analysis.normalize_term, terms))
+    words = [analysis.fold_word(analysis.decode_word(term), schema.language) for term in terms]
+    synonyms = catalog.read_synonyms(context, schema).with_terms(group, words)
     await context.update_metadata({catalog.SYNONYMS + schema.name: synonyms.to_bytes()})
     return OK
 

@@ -24,13 +24,20 @@ async def prepare(context: Context, schema: Schema, query: Query, *, is_scored: 
     """
     plan = query.plan = parse_query(schema, query, catalog.read_synonyms(context, schema))
     if not context.is_local and (plan.expanding or (is_scored and plan.words)):
-        parts = await context.fan_out(commands.measure_terms, query.pack())
-        for expansions in zip(*(expansions for _, expansions in parts), strict=True):
-            check_expansions(len(set().union(*expansions)), query.expansions_max)
-        query.statistics = tuple(Statistics.merge([Statistics(*statistics) for statistics, _ in parts]))
+        await _gather_statistics(context, query)
+        # A term's frequency covers all TEXT fields, and a shard may have the term only outside a pattern's fields.
+        if is_scored and any(node.patterns and len(node.fields) < len(schema.text_fields) for node in plan.words):
+            await _gather_statistics(context, query)
     if is_scored and query.scorer == "BM25STD.NORM":
         query.top_score = max(await context.fan_out(commands.find_top_score, query.pack())) or 1.0
     return plan
+
+
+async def _gather_statistics(context: Context, query: Query) -> None:
+    parts = await context.fan_out(commands.measure_terms, query.pack())
+    for expansions in zip(*(expansions for _, expansions in parts), strict=True):
+        check_expansions(len(set().union(*expansions)), query.expansions_max)
+    query.statistics = tuple(Statistics.merge([Statistics(*statistics) for statistics, _ in parts]))
 
 
 def format_resp3_reply(results: Sequence[object], total: int) -> dict[bytes, object]:

@@ -63,19 +63,15 @@ def parse_summary(args: Arguments) -> Summary:
 
 
 class MarkedText:
-    """A field's value, and which of its words match a query.
+    """A field's value, and which of its words match a query."""
 
-    Args:
-        language: The language in which the field is stemmed, if it is.
-    """
-
-    def __init__(self, value: bytes, terms: Set[str], language: str | None, deadline: Deadline) -> None:
+    def __init__(self, value: bytes, terms: Set[str], language: str, deadline: Deadline, *, is_stemmed: bool) -> None:
         self._text = decode_text(value)
-        self._words = [*deadline.watch(locate_words(self._text))]
+        self._words = [*deadline.watch(locate_words(self._text, language))]
         self._hits = [
             position
             for position, (word, _, _) in enumerate(self._words)
-            if word in terms or (language and stem_term(word, language) in terms)
+            if word in terms or (is_stemmed and stem_term(word, language) in terms)
         ]
 
     def render(self, highlight: Highlight | None, summary: Summary | None) -> bytes:

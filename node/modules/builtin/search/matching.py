@@ -44,8 +44,7 @@ class Matcher:
         """Return the terms of visible documents that a clause's patterns match, in ascending order."""
         if node not in self._expansions:
             terms = set()
-            # Statistics cover all TEXT fields, so a shard must report a word that only others have in the clause's.
-            for name in self.index.schema.text_fields if isinstance(node, nodes.Words) else node.fields:
+            for name in node.fields:
                 field = self.index.get_field(name, TermIndex)
                 for pattern in self.deadline.watch(node.patterns):
                     found = expand_pattern(field.vocabulary, pattern, self.deadline)
@@ -112,7 +111,10 @@ class Matcher:
         return candidates if isinstance(node, nodes.Optional) else found
 
     def _check_positions(self, node: nodes.Intersection, candidates: BitMap) -> BitMap:
-        locator = self.create_locator(node.children)
+        clauses: list[nodes.Clause] = []
+        for child in node.children:
+            clauses += nodes.find_words(child) if isinstance(child, nodes.Compound) else [child]
+        locator = self.create_locator(clauses)
         if locator.clause_count < 2:
             return candidates
         if "NOOFFSETS" in self.index.schema.flags:

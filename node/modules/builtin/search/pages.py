@@ -182,8 +182,8 @@ class _Loader:
             return value
         highlight = Highlight(*page.highlight) if page.highlight else None
         summary = Summary(*page.summary) if page.summary else None
-        language = None if "NOSTEM" in schema.fields[name].flags else document.language
-        return MarkedText(value, self._terms.get(name, set()), language, self._matches.deadline).render(
+        terms, is_stemmed = self._terms.get(name, set()), "NOSTEM" not in schema.fields[name].flags
+        return MarkedText(value, terms, document.language, self._matches.deadline, is_stemmed=is_stemmed).render(
             highlight if highlight and name in (highlight.fields or schema.text_fields) else None,
             summary if summary and name in (summary.fields or schema.text_fields) else None,
         )

@@ -8,7 +8,7 @@ from typing import Final
 from pyredis_cluster.node.modules.api import CommandError, decode_text
 from pyredis_cluster.node.modules.builtin.json.paths import parse_path
 
-from .analysis import STOP_WORDS, fold_case, parse_language
+from .analysis import STOP_WORDS, fold_word, parse_language
 from .arguments import Arguments, unsupported
 
 TEXT: Final = "TEXT"
@@ -68,7 +68,10 @@ class Field:
 
     def fold_case(self, text: str) -> str:
         """Return a tag or word as it is indexed."""
-        return text if "CASESENSITIVE" in self.flags else fold_case(text)
+        if "CASESENSITIVE" in self.flags:
+            return text
+        # A sigma has one form, so that a tag's prefix stays its prefix.
+        return text.lower().replace("\N{GREEK SMALL LETTER FINAL SIGMA}", "\N{GREEK SMALL LETTER SIGMA}")
 
 
 @dataclass(eq=False)
@@ -101,6 +104,8 @@ def parse_schema(name: bytes, creation: Sequence[bytes], *additions: Sequence[by
         if not args:
             raise CommandError("No schema found")
         _parse_index_option(schema, args)
+    if schema.stop_words is not STOP_WORDS:
+        schema.stop_words = frozenset(fold_word(word, schema.language) for word in schema.stop_words)
     _add_fields(schema, args)
     text_fields_max = TEXT_FIELDS_MAX
     if "MAXTEXTFIELDS" not in schema.flags and _count_text_fields(schema) <= NARROW_TEXT_FIELDS_MAX:
@@ -139,7 +144,7 @@ def _parse_index_option(schema: Schema, args: Arguments) -> None:
         case "PAYLOAD_FIELD":
             schema.payload_field = args.take(option)
         case "STOPWORDS":
-            schema.stop_words = frozenset(fold_case(decode_text(word)) for word in args.take_counted(option))
+            schema.stop_words = frozenset(map(decode_text, args.take_counted(option)))
         case "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFREQS":
             schema.flags.add(option)
         case "TEMPORARY" | "SKIPINITIALSCAN" | "NOFIELDS" | "INDEXALL":

@@ -8,7 +8,7 @@ import numpy as np
 from pyredis_cluster.node.modules.builtin.vectors import Array
 from pyroaring import BitMap
 
-from .index.fields import VALUE_BREAK, TextIndex
+from .index.fields import TextIndex
 from .index.storage import to_array, unite
 from .matching import Matcher
 from .positions import measure_slop
@@ -22,8 +22,10 @@ _SCORE_MAX: Final = float(np.finfo(np.float64).max)
 
 
 def measure_statistics(matcher: Matcher) -> Statistics:
-    """Return the statistics of the visible documents."""
+    """Return the statistics of the visible documents, also for any terms that other shards have reported."""
     terms = {term for node in matcher.plan.words for term in matcher.list_terms(node)}
+    if matcher.query.statistics is not None:
+        terms.update(Statistics(*matcher.query.statistics).frequencies)
     frequencies = {term: _count_documents(matcher, term) for term in matcher.deadline.watch(terms)}
     return Statistics(len(matcher.visible), matcher.index.count_words(matcher.visible), frequencies)
 
@@ -75,13 +77,13 @@ class _Scorer:
     def score(self, found: BitMap) -> Array:
         matcher = self._matcher
         scores = self._score_node(matcher.plan.root, found)
-        if self._function == "TFIDF":
+        if self._function == "TFIDF" and self._texts:
             is_by_length = matcher.query.scorer == "TFIDF.DOCNORM"
-            norms = self._lengths if is_by_length else np.array([*map(self._find_top_frequency, found)])
+            norms = self._lengths if is_by_length else matcher.index.top_frequencies.array[self._ids]
             scores /= np.where(norms > 0, norms, 1)
         if self._function in ("TFIDF", "BM25") and len(matcher.plan.words) > 1:
             locator = matcher.create_locator(matcher.plan.words)
-            scores /= [self._measure_spread(locator.locate(doc_id)) for doc_id in matcher.deadline.watch(found)]
+            scores /= [self._measure_spread(locator.locate(doc_id)) for doc_id in found]
         return scores
 
     def _score_node(self, node: nodes.Clause, found: BitMap) -> Array:
@@ -134,16 +136,8 @@ class _Scorer:
                 scores /= frequencies + _LEGACY_K1 * (1 + self._average_length) / 2
         return scores
 
-    def _find_top_frequency(self, doc_id: int) -> float:
-        self._matcher.deadline.check()
-        frequencies: dict[str, float] = {}
-        for text in self._texts:
-            for word in text.read_words(doc_id)[1]:
-                frequencies[word] = frequencies.get(word, 0) + text.field.weight
-        frequencies[VALUE_BREAK] = 0
-        return max(frequencies.values())
-
     def _measure_spread(self, clauses: list[list[int]]) -> float:
         """Return the root of the sum of the squared distances between consecutive clauses."""
-        slops = [measure_slop(pair, self._matcher.deadline, is_ordered=False) or 0 for pair in pairwise(clauses)]
-        return math.hypot(*(slop + 1 for slop in slops)) or 1.0
+        deadline = self._matcher.deadline
+        gaps = [(measure_slop(pair, deadline, is_ordered=False) or 0) + 1 for pair in pairwise(clauses)]
+        return math.hypot(*gaps) or 1.0

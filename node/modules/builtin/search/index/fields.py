@@ -3,8 +3,7 @@
 import string
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
-from itertools import chain
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -21,14 +20,14 @@ from pyroaring import BitMap
 from sortedcontainers import SortedList
 
 from .. import geo
-from ..analysis import STEM_MARK, split_words, stem_term
+from ..analysis import STEM_MARK, fold_words, stem_term
 from ..query.plan import GeoRadius, Knn, NumericRange, VectorRange
 from ..schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from .storage import Postings, Rows, store, to_array, to_bitmap
 
 VALUE_BREAK: Final = "\x01"
 """Stands between the words of two strings in a JSON array."""
-_WORD_BREAK: Final = "\x00"
+WORD_BREAK: Final = "\x00"
 
 _TagValues = bytes | tuple[str, ...]
 """The single string of a TAG field, or else the strings that its JSON values stand for."""
@@ -132,7 +131,9 @@ class TextIndex(TermIndex):
     Attributes:
         lengths: The number of words in each document.
         word_count: Their sum.
-        position_bytes: The approximate size of the stored word sequences.
+        sequences: The language in which each document is stemmed, or "", and its words, each before a `WORD_BREAK`.
+            They give the positions of terms, and what to remove.
+        position_bytes: Their approximate size.
     """
 
     def __init__(self, schema: Schema, field: Field) -> None:
@@ -141,8 +142,9 @@ class TextIndex(TermIndex):
         self.word_count = self.position_bytes = 0
         self._stop_words = schema.stop_words
         self._counts_repeats = "NOFREQS" not in schema.flags
-        self._texts: dict[int, str] = {}
-        """Each document's language and words, joined. They give the positions of terms, and what to remove."""
+        self.sequences: dict[int, str] = {}
+        self._inflections: dict[str, dict[str, tuple[str, ...]]] = {}
+        """For each language, the words of each stem's term."""
         self._repeats: list[Postings] = []
         """Element N has the documents in which the number of a term's repetitions has bit N set."""
 
@@ -155,47 +157,55 @@ class TextIndex(TermIndex):
         for text in map(self._to_string, flatten(values)):
             if words:
                 words.append(VALUE_BREAK)
-            words += [""] if self._indexes_empty and not text else split_words(text, self._stop_words)
+            folded = [word for word in fold_words(text, language) if word not in self._stop_words]
+            words += [""] if self._indexes_empty and not text else folded
         if not words or "NOINDEX" in self.field.flags:
             return ""
-        return _WORD_BREAK.join(["" if "NOSTEM" in self.field.flags else language, *words])
+        return WORD_BREAK.join(["" if "NOSTEM" in self.field.flags else language, *words, ""])
 
     def set(self, doc_id: int, parsed: str) -> None:
         self.lengths.reserve(doc_id + 1)
-        if parsed == self._texts.get(doc_id):
+        if parsed == self.sequences.get(doc_id):
             return
-        if doc_id in self._texts:
+        if doc_id in self.sequences:
             self._remove(doc_id)
         if parsed:
-            self._texts[doc_id] = parsed
+            self.sequences[doc_id] = parsed
             self._add(doc_id)
 
     def _add(self, doc_id: int) -> None:
-        counts, length = self._count_terms(doc_id)
+        language, counts = self.count_words(doc_id)
+        length = counts.total()
+        inflections = self._inflections.setdefault(language, {})
+        for word, term in _add_stems(counts, language):
+            if word not in (known := inflections.get(term, ())):
+                inflections[term] = (*known, word)
         for term in filter(_is_word, self.postings.add(doc_id, counts)):
             self.vocabulary.add(term)
         for postings, terms in self._split_repeats(counts):
             postings.add(doc_id, terms)
         self.lengths.array[doc_id] = length
         self.word_count += length
-        self.position_bytes += len(self._texts[doc_id])
+        self.position_bytes += len(self.sequences[doc_id])
 
     def _remove(self, doc_id: int) -> None:
-        counts, length = self._count_terms(doc_id)
+        language, counts = self.count_words(doc_id)
+        length = counts.total()
+        _add_stems(counts, language)
         for term in filter(_is_word, self.postings.remove(doc_id, counts)):
             self.vocabulary.remove(term)
+            self._remove_inflection(term)
         for postings, terms in self._split_repeats(counts):
             postings.remove(doc_id, terms)
         self.lengths.array[doc_id] = 0
         self.word_count -= length
-        self.position_bytes -= len(self._texts.pop(doc_id))
+        self.position_bytes -= len(self.sequences.pop(doc_id))
 
-    def _count_terms(self, doc_id: int) -> tuple[Counter[str], int]:
-        """Return the frequency of each of a document's terms, and the number of its words."""
-        language, words = self.read_words(doc_id)
-        stems = [term for word in words if (term := stem_term(word, language))] if language else ()
-        counts = Counter(chain(words, stems))
-        return counts, len(words) - counts.pop(VALUE_BREAK, 0)
+    def _remove_inflection(self, word: str) -> None:
+        for language, inflections in self._inflections.items():
+            term = language and stem_term(word, language)
+            if term and (others := tuple(each for each in inflections.pop(term, ()) if each != word)):
+                inflections[term] = others
 
     def _split_repeats(self, counts: Counter[str]) -> Iterator[tuple[Postings, list[str]]]:
         repeats = {term: count - 1 for term, count in counts.items() if count > 1} if self._counts_repeats else {}
@@ -204,10 +214,17 @@ class TextIndex(TermIndex):
                 self._repeats.append(Postings())
             yield self._repeats[bit], [term for term, count in repeats.items() if count >> bit & 1]
 
-    def read_words(self, doc_id: int) -> tuple[str, list[str]]:
-        """Return the language in which a document is stemmed, or "", and its words."""
-        language, *words = self._texts.get(doc_id, "").split(_WORD_BREAK)
-        return language, words
+    def count_words(self, doc_id: int) -> tuple[str, Counter[str]]:
+        """Return the language in which a document is stemmed, or "", and the frequencies of its words."""
+        language, *words, _ = self.sequences.get(doc_id, WORD_BREAK).split(WORD_BREAK)
+        counts = Counter(words)
+        counts.pop(VALUE_BREAK, 0)
+        return language, counts
+
+    def list_words(self, terms: Iterable[str], language: str) -> Collection[str]:
+        """Return the words that are indexed under some terms in the documents of a language."""
+        inflections = self._inflections[language]
+        return {word for term in terms if term in self.postings for word in inflections.get(term, (term,))}
 
     def find_frequencies(self, term: str) -> list[tuple[BitMap, int]]:
         """Return sets of documents with numbers. A term's frequency is the sum for the sets that a document is in."""
@@ -215,6 +232,23 @@ class TextIndex(TermIndex):
             return []
         repeats = [(each.get(term), 1 << bit) for bit, each in enumerate(self._repeats) if term in each]
         return [(self.postings.get(term), 1), *repeats]
+
+
+def _add_stems(counts: Counter[str], language: str) -> list[tuple[str, str]]:
+    """Add the frequencies of stems to those of words. Return the words that have a stem, each with its term."""
+    stems = [(word, term) for word in counts if (term := stem_term(word, language))] if language else []
+    for word, term in stems:
+        counts[term] = counts.get(term, 0) + counts[word]
+    return stems
+
+
+def find_top_frequency(texts: Sequence[TextIndex], doc_id: int) -> float:
+    """Return the weighted frequency of a document's most frequent word."""
+    frequencies: dict[str, float] = {}
+    for text in texts:
+        for word, count in text.count_words(doc_id)[1].items():
+            frequencies[word] = frequencies.get(word, 0) + count * text.field.weight
+    return max(frequencies.values(), default=0)
 
 
 def _is_word(term: str) -> bool:

@@ -15,7 +15,7 @@ from ..aggregate.expressions import compile_expression
 from ..aggregate.values import Value, to_number
 from ..documents import Document, format_value, read_document
 from ..schema import NUMERIC, Field, Schema
-from .fields import FIELD_INDEXES, FieldIndex, TermIndex, TextIndex, VectorFieldIndex, flatten
+from .fields import FIELD_INDEXES, FieldIndex, TermIndex, TextIndex, VectorFieldIndex, find_top_frequency, flatten
 from .storage import store, to_array, to_bitmap
 
 F = TypeVar("F", bound=FieldIndex)
@@ -28,6 +28,7 @@ class Index:
         ids: The ID of each key.
         documents: All IDs.
         scores: The score that each document has regardless of the query.
+        top_frequencies: The weighted frequency of each document's most frequent word, if there are TEXT fields.
         failures: The reason for each key that cannot be indexed, from the oldest.
     """
 
@@ -36,6 +37,7 @@ class Index:
         self.ids: dict[bytes, int] = {}
         self.documents = BitMap()
         self.scores = Column(np.float64)
+        self.top_frequencies = Column(np.float64)
         self.failures: dict[bytes, str] = {}
         self.fields = {name: FIELD_INDEXES[field.type](schema, field) for name, field in schema.fields.items()}
         self.texts = [self.get_field(name, TextIndex) for name in schema.text_fields]
@@ -57,7 +59,7 @@ class Index:
     @property
     def table_bytes(self) -> int:
         """The size of the arrays that have a row for each ID."""
-        return self.scores.array.nbytes + self._slots.array.nbytes
+        return self.scores.array.nbytes + self.top_frequencies.array.nbytes + self._slots.array.nbytes
 
     def get_field(self, name: bytes, kind: Callable[..., F]) -> F:
         """Return the index of a field, which must be of the class `kind`."""
@@ -146,6 +148,8 @@ class Index:
                     each.sort_keys.pop(doc_id, None)
                 else:
                     each.sort_keys[doc_id] = sort_key
+        if self.texts:
+            store(self.top_frequencies, doc_id, find_top_frequency(self.texts, doc_id))
 
     def _read_score(self, document: Document) -> float:
         score = to_number(document.read(self.schema.score_field) or None)

@@ -12,6 +12,7 @@ from . import plan as nodes
 _GROUP_NAMES: Final = {
     nodes.Intersection: "INTERSECT ",
     nodes.Union: "UNION ",
+    nodes.Compound: "UNION ",
     nodes.Not: "NOT",
     nodes.Optional: "OPTIONAL",
 }

@@ -7,18 +7,18 @@ from typing import Any, Final
 from lark import Token, Tree
 from pyredis_cluster.node.modules.api import CommandError, decode_text, encode_text
 
-from ..analysis import STEM_MARK, WORD, fold_case, normalize_term, split_words, stem, unescape
+from ..analysis import FOLDINGS, STEM_MARK, decode_word, fold_word, split_words, stem, unescape
 from ..arguments import unsupported
 from ..schema import GEO, NUMERIC, TEXT, Schema
 from ..synonyms import Synonyms
-from .plan import Clause, Everything, Intersection, Keys, Not, Optional, Plan, Union, VectorRange, Words
+from .plan import Clause, Compound, Everything, Intersection, Keys, Not, Optional, Plan, Union, VectorRange, Words
 from .predicates import Predicates, build_range, check_indexes_empty, create_pattern
 from .request import Query
-from .syntax import error_at, parse_syntax
+from .syntax import NAME, error_at, parse_syntax
 
 DEPTH_MAX: Final = 128
 
-_NAME: Final = re.compile(WORD)
+_NAME: Final = re.compile(NAME)
 
 _Scope = Sequence[bytes] | None
 """The fields of the enclosing `@field:`, if there is one."""
@@ -58,6 +58,8 @@ class _Builder:
         self._query = query
         self._synonyms = synonyms
         self._stop_words = frozenset() if query.keeps_stop_words else schema.stop_words
+        self._language = query.language or schema.language
+        self._foldings = [self._language, *(FOLDINGS if schema.language_field else [schema.language])]
         self._fields: Sequence[bytes] = schema.text_fields
         if query.in_fields is not None:
             self._fields = [name for name in schema.text_fields if name in query.in_fields]
@@ -102,43 +104,63 @@ class _Builder:
         predicates = self.predicates
         match token.type:
             case "TERM":
-                return self._build_word(normalize_term(predicates.substitute(token, token)), fields)
+                return self._build_term(token, fields)
             case "PHRASE":
                 return self._build_phrase(token[1:-1], fields)
             case "AFFIX":
                 affix = predicates.parse_affix(token, token)
-                return Words(fields, (), [create_pattern(fold_case(affix))]) if affix else Union(())
+                return self._build_pattern(affix, fields) if affix else Union(())
             case "WILDCARD":
                 wildcard = predicates.parse_wildcard(token, token.strip('"'))
-                return Words(fields, (), [create_pattern(fold_case(wildcard))])
+                return self._build_pattern(wildcard, fields)
             case "FUZZY":
                 distance = len(token) - len(token.lstrip("%"))
-                word = normalize_term(predicates.substitute(token, token[distance:-distance]))
-                return Words(fields, (), [create_pattern(word, distance)])
+                word = decode_word(predicates.substitute(token, token[distance:-distance]))
+                return self._build_pattern(word, fields, distance)
             case "COMPARISON":
                 return predicates.build_comparison(token)
             case "MISSING":
                 return predicates.build_missing(token)
         return Everything()
 
-    def _build_word(self, word: str, fields: Sequence[bytes]) -> Clause | None:
+    def _fold(self, word: str) -> list[str]:
+        """Return a word's form in the query's language, and any others that it has in the documents' languages."""
+        return [*dict.fromkeys([fold_word(word, language) for language in self._foldings])]
+
+    def _build_pattern(self, text: str, fields: Sequence[bytes], distance: int = 0) -> Clause:
+        return Words(fields, (), [create_pattern(each, distance) for each in self._fold(text)])
+
+    def _build_term(self, token: Token, fields: Sequence[bytes]) -> Clause | None:
+        word = decode_word(self.predicates.substitute(token, token))
+        whole = self._build_word(word, fields, is_verbatim=self._query.is_verbatim)
+        parts = split_words(word if token.startswith("$") else token)
+        if whole is None or parts == [word]:
+            return whole
+        if not (words := self._build_words(parts, fields, is_verbatim=self._query.is_verbatim)):
+            return whole
+        has_positions = "NOOFFSETS" not in self._schema.flags
+        return Compound([whole, Intersection(words, 0, True) if has_positions else Intersection(words)])
+
+    def _build_words(self, words: list[str], fields: Sequence[bytes], *, is_verbatim: bool) -> list[Clause]:
+        watched = self.predicates.deadline.watch(words)
+        return [node for word in watched if (node := self._build_word(word, fields, is_verbatim=is_verbatim))]
+
+    def _build_word(self, word: str, fields: Sequence[bytes], *, is_verbatim: bool) -> Clause | None:
         if not word:
             check_indexes_empty([self._schema.fields[name] for name in fields])
             return Words(fields, [""])
-        if word in self._stop_words:
+        terms = self._fold(word)
+        if not self._stop_words.isdisjoint(terms):
             return None
-        terms = [word]
-        if not self._query.is_verbatim:
+        if not is_verbatim:
             if any("NOSTEM" not in self._schema.fields[name].flags for name in fields):
-                root = stem(word, self._query.language or self._schema.language)
+                root = stem(terms[0], self._language)
                 terms += [STEM_MARK + root, root]
-            terms += self._synonyms.find(word)
+            terms += self._synonyms.find(fold_word(word, self._schema.language))
         return Words(fields, [*dict.fromkeys(terms)])
 
     def _build_phrase(self, text: str, fields: Sequence[bytes]) -> Clause | None:
-        if not text:
-            return self._build_word("", fields)
-        words = [Words(fields, [word]) for word in self.predicates.deadline.watch(split_words(text, self._stop_words))]
+        words = self._build_words(split_words(text) if text else [""], fields, is_verbatim=True)
         return Intersection(words, 0, True) if len(words) > 1 else next(iter(words), None)
 
     def _apply_attributes(self, node: Clause, token: Token) -> None:

@@ -56,6 +56,10 @@ class Union(Group):
     """Matches any child, so nothing if it has none."""
 
 
+class Compound(Union):
+    """A term such as `3.11`. One child matches it as a single word, and the other matches its parts."""
+
+
 class Not(Group):
     """Matches what its only child does not."""
 

@@ -15,15 +15,17 @@ QUERY_BYTES_MAX: Final = 1 << 20
 TOKENS_MAX: Final = 16_384
 _CACHED_BYTES_MAX: Final = 512
 
+NAME: Final = r"(?:[^\x00-/:-@\[-^`{-\x7f\ud800-\udfff]+|\\[\t-~])++"
+"""In a field's name, only ASCII spaces and punctuation need a backslash."""
 QUOTED: Final = r"""(?:"(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+')"""
 TAG: Final = rf"\s*+(?:[w*]?{QUOTED}\*?\s*+(?=[|}}])|(?:[^{{}}|\\]|\\.)*+)"
 
 _TOKENS: Final = {
     "KNN": r"=>\s*+\[[^\]]*+\]",
     "ATTRIBUTES": r"=>\s*+\{[^}]*+\}",
-    "COMPARISON": rf"@{WORD}\s*+(?:[=!]=|[<>]=?)\s*+[-+$.\w]++",
-    "FIELDS": rf"@{WORD}(?:\|{WORD})*+\s*+:",
-    "MISSING": rf"(?i:ismissing)\s*+\(\s*+@{WORD}\s*+\)",
+    "COMPARISON": rf"@{NAME}\s*+(?:[=!]=|[<>]=?)\s*+[-+$.\w]++",
+    "FIELDS": rf"@{NAME}(?:\|{NAME})*\s*+:",
+    "MISSING": rf"(?i:ismissing)\s*+\(\s*+@{NAME}\s*+\)",
     "TAGS": rf"\{{{TAG}(?:\|{TAG})*+\}}",
     "RANGE": r"\[[^\]]*+\]",
     "WILDCARD": rf"""w(?='){QUOTED}|"w(?='){QUOTED}\"""",

@@ -87,11 +87,13 @@ def test_results_do_not_depend_on_the_number_of_shards() -> None:
         options = ["WITHSCORES", "SCORER", rng.choice(scorers), *rng.choice(extras).split()]
         commands.append(oracle.generate_query()[0] + options)
     commands += [("HSET", f"doc:x{number}", "tag", f"xx{number}") for number in range(21)]
+    commands += [("HSET", f"doc:y{number}", "body", f"yy{number} yyy") for number in range(21)]
+    commands += [("HSET", "doc:y", "title", "yyy"), ("FT.SEARCH", "idx", "@title:yy*", "WITHSCORES")]
     commands += [("FT.TAGVALS", "idx", "tag"), ("FT.SEARCH", "idx", "@tag:{xx*}"), ("FT.DROPINDEX", "idx", "DD")]
     replies = []
     with LocalCluster(replicas=0) as cluster:
         for node in cluster.nodes:
-            node.call("CONFIG", "SET", "search.max-expansions", 20)
+            node.call("CONFIG", "SET", "search-max-prefix-expansions", 20)
         for database in 0, 1:  # The second is not sharded.
             with redis.Redis.from_url(cluster.gateway_url, socket_timeout=60) as client:
                 pipeline = client.pipeline(transaction=False)

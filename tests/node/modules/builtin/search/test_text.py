@@ -1,0 +1,93 @@
+"""Words in any language: splitting, case folding, patterns and positions."""
+
+# ruff: noqa: RUF001
+
+from __future__ import annotations
+
+import json
+import unicodedata
+from itertools import product
+from random import Random
+
+import pytest
+from pyredis_cluster.node.modules.builtin.search import analysis, positions
+
+from tests.support.node import Node
+
+from .support import ask, find
+
+SPELLINGS = {
+    "arabic": "كتاب كتـــاب",
+    "armenian": "ինչպես ԻՆՉՊԵՍ ինչպե՞ս",
+    "catalan": "col·legi COL·LEGI",
+    "english": "fir FIR ﬁr fi\xadr \ufefffir\u200e",
+    "french": "œillère ŒILLÈRE",
+    "german": "Straße STRASSE STRAẞE",
+    "greek": "οδός ΟΔΟΣ Οδός",
+    "hindi": "\u095bिंदगी",
+    "russian": "ёжик ЁЖИК",
+    "tamil": "மொழி",
+    "turkish": "ışıktaki IŞIKTAKİ Işıktaki",
+}
+WORDS = [
+    *" ".join(SPELLINGS.values()).split(),
+    *["3.11", "-5", "1.2.3", "3.11rc1", "v2.0", "1,000", "2024-01-15", "covid-19"],
+    *["baker’s", "the", "running", "a_b", "İzmir", "🍕", "❤️", "m²", "c++"],
+]
+SEPARATORS = " \n,.!?/&#“”„«»‘’—–…¿¡،؟।։־、，€™°\xa0\u2009\u200b\u3000"
+
+
+@pytest.mark.parametrize("language", sorted(analysis.LANGUAGES))
+def test_plain_text_finds_itself(language: str) -> None:
+    node, rng = Node(), Random(language)
+    ask(node, "FT.CREATE", "idx", *rng.choice([("LANGUAGE", language), ("LANGUAGE_FIELD", "l")]), "SCHEMA", "t", "TEXT")
+    for _ in range(8):
+        noise = "".join(chr(rng.randrange(0x80, 0x3100)) for _ in range(4))
+        text = "".join(word + rng.choice(SEPARATORS) for word in rng.sample([noise, "larch", *rng.sample(WORDS, 4)], 6))
+        node.ask("HSET", "k", "t", text, "l", language)
+        for query in text, f'"{text}"', "$text", "larch":
+            assert find(node, query, "PARAMS", 2, "text", text) == "k", text
+        assert find(node, text, "DIALECT", 1, "SLOP", 0, "INORDER") == "k", text
+        assert find(node, f"{text} 3.12") == "", text
+        assert b"larch" in ask(node, "FT.EXPLAIN", "idx", text)
+
+
+@pytest.mark.parametrize("language", SPELLINGS)
+def test_spellings_of_a_word_match_each_other(language: str) -> None:
+    node, words = Node(), SPELLINGS[language].split()
+    ask(node, "FT.CREATE", "idx", "LANGUAGE", language, "SCHEMA", "t", "TEXT", "NOSTEM")
+    for stored, word in product({*words, *(unicodedata.normalize("NFD", each) for each in words)}, repeat=2):
+        node.ask("HSET", "k", "t", f"“{stored}”")
+        [_, _, [_, marked]] = ask(node, "FT.SEARCH", "idx", f"{word} {word}* %x{word}%", "HIGHLIGHT")
+        assert marked.count(b"<b>") == 1 and marked.endswith("</b>”".encode())
+
+
+def test_expansions_count_only_in_the_fields_of_a_clause() -> None:
+    node = Node()
+    node.ask("CONFIG", "SET", "search-max-prefix-expansions", 2)
+    ask(node, "FT.CREATE", "idx", "SCHEMA", "name", "TEXT", "sku", "TEXT")
+    node.ask("HSET", "k", "name", "skier", "sku", "sk1er sk2er sk3er")
+    for pattern in "sk*", "*er", "%skxer%", "w'sk?er'":
+        assert find(node, f"@name:{pattern}") == find(node, pattern, "INFIELDS", 1, "name") == "k"
+        assert "more than 2 terms" in str(ask(node, "FT.SEARCH", "idx", pattern, "DIALECT", 2))
+
+
+@pytest.mark.parametrize("searched_words_max", [0, 16])
+def test_slop_equals_a_scan_and_stems_no_document(searched_words_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(positions, "_SEARCHED_WORDS_MAX", searched_words_max)
+    node, rng = Node(), Random(0)
+    ask(node, "FT.CREATE", "idx", "ON", "JSON", "LANGUAGE_FIELD", "$.l", "SCHEMA", "$.a", "TEXT", "$.b", "TEXT")
+    gaps = {}
+    for _ in range(60):
+        key, language = rng.choice("xyz"), rng.choice(["english", "russian"])
+        a, b, c = (rng.choices(["run", "runs", "running", "cat", "cats", "dog"], k=2) for _ in range(3))
+        node.ask("JSON.SET", key, "$", json.dumps({"l": language, "a": [" ".join(a), " ".join(b)], "b": " ".join(c)}))
+        stems = [word[:3] if language == "english" else word for word in [*a, *[""] * 99, *b, *c]]
+        runs, cats = ([at for at, each in enumerate(stems) if each == stem] for stem in ("run", "cat"))
+        gaps[key] = min((abs(run - cat) - 1 for run, cat in product(runs, cats)), default=999)
+        find(node, "*")
+        with monkeypatch.context() as patch:
+            patch.delattr(analysis, "_load_stemmer")  # The query's own words are too short to need it.
+            for slop in max(gaps[key] - 1, 0), gaps[key] % 999:
+                found = find(node, "run cat", "SLOP", slop, "SCORER", rng.choice(["BM25", "TFIDF"]))
+                assert found.split() == sorted(each for each in gaps if gaps[each] <= slop)
