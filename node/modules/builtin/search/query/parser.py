@@ -14,7 +14,7 @@ from ..synonyms import Synonyms
 from .plan import Clause, Compound, Everything, Intersection, Keys, Not, Optional, Plan, Union, VectorRange, Words
 from .predicates import Predicates, build_range, check_indexes_empty, create_pattern
 from .request import Query
-from .syntax import NAME, error_at, parse_syntax
+from .syntax import NAME, QUERY_BYTES_MAX, error_at, parse_syntax
 
 DEPTH_MAX: Final = 128
 
@@ -131,7 +131,9 @@ class _Builder:
         return Words(fields, (), [create_pattern(each, distance) for each in self._fold(text)])
 
     def _build_term(self, token: Token, fields: Sequence[bytes]) -> Clause | None:
-        word = decode_word(self.predicates.substitute(token, token))
+        if len(data := self.predicates.substitute(token, token)) > QUERY_BYTES_MAX:
+            raise CommandError(f"The text of `{token}` is longer than {QUERY_BYTES_MAX} bytes")
+        word = decode_word(data)
         whole = self._build_word(word, fields, is_verbatim=self._query.is_verbatim)
         parts = split_words(word if token.startswith("$") else token)
         if whole is None or parts == [word]:
