@@ -73,14 +73,19 @@ def madd(context: Context, samples: list[tuple[WritableKey[TimeSeries], bytes, b
     """
     from .engine import writes
 
+    writer = writes.Writer(context, b"ts.add")
+
     def add_one(key: WritableKey[TimeSeries], timestamp: bytes, value: bytes) -> int | CommandError:
         try:
             time_ms = context.now_ms if timestamp == b"*" else parse_integer(timestamp, INVALID_TIMESTAMP)
-            return writes.add_to_existing(context, key, time_ms, _parse_value(value))
+            number = _parse_value(value)
+            return writer.write(require_value(key), (b"TS.ADD", key.name, b"%d" % time_ms, value), time_ms, number)
         except CommandError as error:
             return CommandError(error.message, error.code)  # The original's traceback would form a reference cycle.
 
-    return [add_one(*sample) for sample in samples]
+    replies = [add_one(*sample) for sample in samples]
+    writer.flush()
+    return replies
 
 
 @module.command("ts.incrby", in_place=True)
@@ -165,7 +170,7 @@ def link(context: Context, source: WritableKey[TimeSeries], destination: Writabl
 
 @module.command("ts._apply", in_place=True, admin=True)
 def apply(context: Context, key: WritableKey[TimeSeries], event: bytes, *effect: bytes) -> str:
-    """An internal command that replicates a change to one side of a compaction rule.
+    """An internal command that replicates late samples, or a change to one side of a compaction rule.
 
     Complexity: That of the original command
     """

@@ -56,6 +56,14 @@ class Chunk(NamedTuple):
             raise ValueError("the timestamps are not ascending")
         return cls(int(decoded[0]), int(decoded[-1]), length, times, values)
 
+    def get(self, time_ms: int) -> float | None:
+        """Return the value at a time up to `last_ms`. The values are decoded only if there is one."""
+        _decompress(self.times, "i64", times := np.empty(self.length, TIME))
+        if times[at := times.searchsorted(time_ms)] != time_ms:
+            return None
+        _decompress(self.values, "f64", values := np.empty(self.length, VALUE))
+        return float(values[at])
+
     @property
     def size_bytes(self) -> int:
         return len(self.times) + len(self.values)

@@ -9,15 +9,17 @@ arithmetic or other keys. A new rule is replicated as TS._LINK with both keys, s
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from math import isnan, nan
 from typing import Final
 
+import numpy as np
 from pyredis_cluster.node.modules.api import CommandError, Context, WritableKey, parse_float
 
 from ..base import INVALID_TIMESTAMP, INVALID_VALUE, TIME_MAX_MS, TimeSeries, require_value
 from .aggregation import Sample
 from .arguments import parse_natural, parse_span
+from .chunks import TIME
 from .payload import deserialize_links, serialize_links
 from .query import Query, View, run
 from .series import Rule, Series
@@ -31,18 +33,28 @@ _EVENTS: Final = frozenset(
 
 def apply(context: Context, name: bytes, series: Series, event: bytes, *effect: bytes) -> None:
     """Make, report and replicate a change to one key."""
+    event_count = 1
     match effect if event in _EVENTS else ():
-        case (b"PUT", timestamp, value):
-            number = nan if value == b"nan" else parse_float(value, INVALID_VALUE)
-            series.put(parse_natural(timestamp, INVALID_TIMESTAMP), number)
+        case (b"PUT", *pairs) if pairs and len(pairs) % 2 == 0:
+            series.put(dict(map(_parse_sample, pairs[::2], pairs[1::2])))
+            event_count = len(pairs) // 2
+        case (b"REMOVE", *timestamps) if not series.rules:
+            changes = {parse_natural(each, INVALID_TIMESTAMP): None for each in timestamps}
+            series.delete_expired()
+            series.samples.update(changes)
         case (b"DEL", start, end):
             series.delete(*parse_span(start, end))
         case (b"LINKS", links):
             series.source, series.rules = _parse_links(links)
         case _:
             raise CommandError("syntax error")
-    context.mark_modified(name, event)
+    for _ in range(event_count):
+        context.mark_modified(name, event)
     context.replicate_as(b"TS._APPLY", name, event, *effect)
+
+
+def _parse_sample(timestamp: bytes, value: bytes) -> Sample:
+    return parse_natural(timestamp, INVALID_TIMESTAMP), nan if value == b"nan" else parse_float(value, INVALID_VALUE)
 
 
 # Links
@@ -123,96 +135,105 @@ def open_view(context: Context, name: bytes, series: Series, *, latest: bool) ->
     if latest and series.source is not None and (source := find_source(context, name, series)):
         context.check_key(series.source)
         rule = source.rules[name]
-        found = _aggregate(View(source.samples, source.needed_from_ms), rule, rule.open_ms, rule.open_ms)
+        found = _aggregate(View(source.samples, source.needed_from_ms), rule, [rule.open_ms])
         extra = found[0] if found and found[0][0] > series.samples.last_ms else None
     return View(series.samples, series.retained_from_ms, extra)
 
 
-def put(context: Context, name: bytes, series: Series, event: bytes, time_ms: int, value: float) -> None:
-    """Store a sample, and update the buckets that it closes or changes."""
-    effect = event, b"PUT", b"%d" % time_ms, b"%r" % value
-    if not series.needs_compaction(time_ms):
-        apply(context, name, series, *effect)
-        return
-    is_exempt = context.is_replaying and time_ms > series.samples.last_ms  # 0.2.0 accepted and journaled more appends.
-    destinations = _open_destinations(context, name, series, TIME_MAX_MS if is_exempt else time_ms)
-    changes_numbers = not isnan(value) or ((old := series.samples.get(time_ms)) is not None and not isnan(old))
-    _change(context, name, series, destinations, (time_ms, time_ms), effect, changes_numbers=changes_numbers)
-
-
-def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: int) -> None:
-    """Delete a range that has samples, and update the closed buckets from the first to the last of them."""
-    destinations = _open_destinations(context, name, series, from_ms)
-    (first, _), (last, _) = (next(series.samples.scan(from_ms, to_ms, reverse=each)) for each in (False, True))
-    span = int(first[0]), int(last[-1])
-    _change(context, name, series, destinations, span, (b"ts.del", b"DEL", *(b"%d" % each for each in span)))
-
-
-def _change(
-    context: Context,
-    name: bytes,
-    series: Series,
-    destinations: dict[bytes, Series],
-    span: tuple[int, int],
-    effect: tuple[bytes, ...],
-    *,
-    changes_numbers: bool = True,
-) -> None:
-    """Apply an effect to the samples in `span`, and write the buckets that this closes or changes."""
-    _keep_rules(context, name, series, destinations)
-    source, rules = View(series.samples, series.needed_from_ms), {**series.rules}
-    apply(context, name, series, *effect)
-    for each, rule in rules.items():
-        _rewrite(context, each, destinations[each], source, rule, span)
-        due = [rule.open_ms] if span[0] > rule.bucket_last(rule.open_ms) else []
-        if rule.aggregator == "twa" and changes_numbers:
-            due += _find_neighbors(source, rule, span)
-        for at_ms in due:
-            _store(context, each, destinations[each], _aggregate(source, rule, at_ms, at_ms))
-
-
-def _open_destinations(context: Context, name: bytes, series: Series, from_ms: int) -> dict[bytes, Series]:
-    """Return the destinations, or raise CommandError if one of them cannot follow a change from `from_ms` on."""
+def open_destinations(context: Context, name: bytes, series: Series) -> dict[bytes, Series]:
+    """Return the destinations, or raise CommandError if the caller cannot write to one of them."""
     destinations = find_destinations(context, name, series)
     for each in destinations:
         context.check_key(each, write=True)
-        if from_ms < (limit_ms := max(series.rules[each].writable_from_ms, series.retained_from_ms)):
+    return destinations
+
+
+def check_writable(series: Series, destinations: Iterable[bytes], from_ms: int) -> None:
+    """Raise CommandError if a destination cannot follow a change from `from_ms` on."""
+    retained_from_ms = series.retained_from_ms
+    for each in destinations:
+        if from_ms < (limit_ms := max(series.rules[each].writable_from_ms, retained_from_ms)):
             raise CommandError(
                 f"TSDB: the samples before {limit_ms} are final, because they precede a compaction rule or have been "
                 "older than the retention period. To change them, delete the rule first."
             )
-    return destinations
 
 
-def _rewrite(
-    context: Context, name: bytes, destination: Series, source: View, rule: Rule, span: tuple[int, int]
+def store(context: Context, name: bytes, series: Series, event: bytes, samples: list[Sample]) -> None:
+    """Store samples that need no compaction."""
+    if samples:
+        apply(context, name, series, event, b"PUT", *[b"%r" % number for sample in samples for number in sample])
+
+
+def put(
+    context: Context,
+    name: bytes,
+    series: Series,
+    event: bytes,
+    samples: list[Sample],
+    destinations: dict[bytes, Series],
 ) -> None:
-    """Write or delete the closed buckets that overlap `span`."""
-    from_ms, to_ms = rule.bucket_start(span[0]), min(span[1], rule.open_ms - 1)
-    if from_ms > to_ms:
+    """Store ascending samples, and write each bucket that they close or change once."""
+    _keep_rules(context, name, series, destinations)
+    source, rules = View(series.samples, series.needed_from_ms), {**series.rules}
+    times = [time_ms for time_ms, _ in samples]
+    erased = [at for at, value in samples if isnan(value) and _has_number(series, at)]
+    changed_numbers = sorted(erased + [at for at, value in samples if not isnan(value)])
+    store(context, name, series, event, samples)
+    for each, rule in rules.items():
+        destination, open_ms = destinations[each], series.rules[each].open_ms
+        due = [rule.open_ms, *times, *_find_neighbors(source, rule, changed_numbers)]
+        buckets = _aggregate(source, rule, [at for at in due if at < open_ms])
+        if emptied := {rule.bucket_start(at) for at in erased if at < open_ms}.difference(dict(buckets)):
+            apply(context, each, destination, b"ts.del", b"REMOVE", *[b"%d" % at for at in sorted(emptied)])
+        store(context, each, destination, b"ts.add:dest", buckets)
+
+
+def delete(context: Context, name: bytes, series: Series, from_ms: int, to_ms: int) -> None:
+    """Delete a range that has samples, and update the closed buckets from the first to the last of them."""
+    destinations = open_destinations(context, name, series)
+    check_writable(series, destinations, from_ms)
+    (first, _), (last, _) = (next(series.samples.scan(from_ms, to_ms, reverse=each)) for each in (False, True))
+    ends = [int(first[0]), int(last[-1])]
+    _keep_rules(context, name, series, destinations)
+    source, rules = View(series.samples, series.needed_from_ms), {**series.rules}
+    apply(context, name, series, b"ts.del", b"DEL", *(b"%d" % each for each in ends))
+    for each, rule in rules.items():
+        destination, due = destinations[each], [*ends, *_find_neighbors(source, rule, ends)]
+        buckets = _aggregate(source, rule, [at for at in due if at < rule.open_ms])
+        from_ms, to_ms = rule.bucket_start(ends[0]), min(ends[1], rule.open_ms - 1)
+        kept_count = sum(from_ms <= at <= to_ms and destination.samples.get(at) is not None for at, _ in buckets)
+        if destination.samples.count(from_ms, to_ms) > kept_count:
+            apply(context, each, destination, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
+        store(context, each, destination, b"ts.add:dest", buckets)
+
+
+def _has_number(series: Series, time_ms: int) -> bool:
+    return (value := series.samples.get(time_ms)) is not None and not isnan(value)
+
+
+def _find_neighbors(source: View, rule: Rule, changed: list[int]) -> Iterator[int]:
+    """For `twa`, yield the times of the numbers around some ascending times, since their buckets depend on those."""
+    if rule.aggregator != "twa":
         return
-    samples = _aggregate(source, rule, from_ms, to_ms)
-    if destination.samples.count(from_ms, to_ms) > sum(destination.samples.get(at) is not None for at, _ in samples):
-        apply(context, name, destination, b"ts.del", b"DEL", b"%d" % from_ms, b"%d" % to_ms)
-    _store(context, name, destination, samples)
+    for group in source.samples.group_nearby(changed):
+        for edge_ms, before in (group[0], True), (group[-1], False):
+            if sample := source.find_neighbor(Query(), edge_ms, before=before):
+                yield sample[0]
+        if group[1:] and (blocks := [*source.scan(Query(), group[0], group[-1])]):
+            numbers = np.concatenate([times[~np.isnan(values)] for times, values in blocks])
+            rows = np.union1d(numbers.searchsorted(group) - 1, numbers.searchsorted(group, "right"))
+            yield from numbers[rows[(rows >= 0) & (rows < len(numbers))]].tolist()
 
 
-def _find_neighbors(source: View, rule: Rule, span: tuple[int, int]) -> Iterator[int]:
-    """Yield a time in each closed bucket outside `span` whose `twa` depends on the numbers in it."""
-    for edge_ms, before in zip(span, (True, False), strict=True):
-        sample = source.find_neighbor(Query(), edge_ms, before=before)
-        if sample and sample[0] < rule.open_ms and rule.bucket_start(sample[0]) != rule.bucket_start(edge_ms):
-            yield sample[0]
-
-
-def _aggregate(view: View, rule: Rule, from_ms: int, to_ms: int) -> list[Sample]:
-    """Aggregate the buckets from that of `from_ms` to that of `to_ms`."""
-    from_ms = max(rule.first_ms, rule.bucket_start(from_ms))
-    query = Query(from_ms, rule.bucket_last(to_ms), (rule.aggregator,), rule.bucket_ms, rule.align_ms)
-    times, [values] = run(view, query, twa_to_ms=TIME_MAX_MS)
-    return [*zip(times.tolist(), values.tolist(), strict=True)]
-
-
-def _store(context: Context, name: bytes, destination: Series, samples: list[Sample]) -> None:
-    for time_ms, value in samples:
-        apply(context, name, destination, b"ts.add:dest", b"PUT", b"%d" % time_ms, b"%r" % value)
+def _aggregate(view: View, rule: Rule, due: list[int]) -> list[Sample]:
+    """Aggregate the buckets that contain these times, in ascending order. Empty ones are left out."""
+    buckets: list[Sample] = []
+    for starts in view.samples.group_nearby(sorted({*map(rule.bucket_start, due)})):
+        span = max(rule.first_ms, starts[0]), rule.bucket_last(starts[-1])
+        query = Query(*span, (rule.aggregator,), rule.bucket_ms, rule.align_ms)
+        times, [values] = run(view, query, twa_to_ms=TIME_MAX_MS)
+        wanted = np.array(starts, TIME)
+        is_due = wanted[wanted.searchsorted(times)] == times
+        buckets += zip(times[is_due].tolist(), values[is_due].tolist(), strict=True)
+    return buckets

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
@@ -15,6 +16,7 @@ from .chunks import SAMPLE_BYTES, SAMPLES_MAX, TIME, VALUE, Array, Block, Chunk,
 _MERGED_CHUNKS: Final = 8
 """A short tail saves memory, but long chunks compress better and decode faster. So this many tails are merged."""
 _BLOCK_CHUNKS_MAX: Final = 16
+_NEARBY_CHUNKS: Final = 8
 _FIRST: Final = attrgetter("first_ms")
 _LAST: Final = attrgetter("last_ms")
 
@@ -53,9 +55,19 @@ class Samples:
     # Reading
 
     def get(self, time_ms: int) -> float | None:
-        if time_ms >= self.last_ms:
-            return self.values[-1] if time_ms == self.last_ms else None
-        return next((float(values[0]) for _, values in self.scan(time_ms, time_ms)), None)
+        if time_ms > self.last_ms:
+            return None
+        if (index := self.find_chunk(time_ms)) < len(self.chunks):
+            return self.chunks[index].get(time_ms)
+        return self.values[at] if self.times[at := bisect_left(self.times, time_ms)] == time_ms else None
+
+    def find_chunk(self, time_ms: int) -> int:
+        """Return the index of the chunk that a time belongs in, or the number of chunks for the tail."""
+        return bisect_left(self.chunks, time_ms, key=_LAST)
+
+    def group_nearby(self, times: list[int]) -> Iterator[list[int]]:
+        """Split ascending times into groups that are cheaper to read as one range than one by one."""
+        return ([*group] for _, group in groupby(times, lambda each: self.find_chunk(each) // _NEARBY_CHUNKS))
 
     def count(self, from_ms: int, to_ms: int) -> int:
         total = max(0, bisect_right(self.times, to_ms) - bisect_left(self.times, from_ms))
@@ -84,7 +96,7 @@ class Samples:
             yield self._copy_tail()
 
     def _locate(self, from_ms: int, to_ms: int) -> slice:
-        return slice(bisect_left(self.chunks, from_ms, key=_LAST), bisect_right(self.chunks, to_ms, key=_FIRST))
+        return slice(self.find_chunk(from_ms), bisect_right(self.chunks, to_ms, key=_FIRST))
 
     def _copy_tail(self) -> Block:
         return np.array(self.times, TIME), np.array(self.values, VALUE)
@@ -99,12 +111,23 @@ class Samples:
         if len(self.times) > self._tail_max:
             self._seal()
 
-    def put(self, time_ms: int, value: float) -> None:
-        """Add or replace any sample."""
-        if time_ms > self.last_ms:
+    def update(self, changes: Mapping[int, float | None]) -> None:
+        """Add, replace or, for None, delete any samples. Those in one chunk are changed together."""
+        times, start = sorted(changes), 0
+        while start < len(times):
+            if (index := self.find_chunk(times[start])) < len(self.chunks):
+                stop = bisect_right(times, self.chunks[index].last_ms)
+                self._update_chunk(index, {each: changes[each] for each in times[start:stop]})
+                start = stop
+            else:
+                self._update_tail(times[start], changes[times[start]])
+                start += 1
+
+    def _update_tail(self, time_ms: int, value: float | None) -> None:
+        if value is None:
+            self.delete(time_ms, time_ms)
+        elif time_ms > self.last_ms:
             self.append(time_ms, value)
-        elif self.chunks and time_ms <= self.chunks[-1].last_ms:
-            self._put_in_chunk(bisect_left(self.chunks, time_ms, key=_LAST), time_ms, value)
         elif self.times[at := bisect_left(self.times, time_ms)] == time_ms:
             self.values[at] = value
         else:
@@ -113,13 +136,16 @@ class Samples:
             if len(self.times) > self._tail_max:
                 self._seal()
 
-    def _put_in_chunk(self, index: int, time_ms: int, value: float) -> None:
+    def _update_chunk(self, index: int, changes: dict[int, float | None]) -> None:
         times, values = decode([self.chunks[index]])
-        if times[at := times.searchsorted(time_ms)] == time_ms:
-            values[at] = value
-        else:
-            times, values = np.insert(times, at, time_ms), np.insert(values, at, value)
-        self.chunks[index : index + 1] = self._encode(times, values)
+        rows = times.searchsorted(changed := np.array([*changes], TIME))
+        is_kept = np.ones(len(times), bool)
+        is_kept[rows[times[rows] == changed]] = False
+        added = {time_ms: value for time_ms, value in changes.items() if value is not None}
+        times = np.concatenate((times[is_kept], np.array([*added], TIME)))
+        values = np.concatenate((values[is_kept], [*added.values()]))
+        order = times.argsort(kind="stable")
+        self.chunks[index : index + 1] = self._encode(times[order], values[order])
 
     def delete(self, from_ms: int, to_ms: int) -> None:
         if from_ms > to_ms:
@@ -139,7 +165,7 @@ class Samples:
 
     def drop_chunks_before(self, time_ms: int) -> None:
         if self.chunks and self.chunks[0].last_ms < time_ms:
-            del self.chunks[: bisect_left(self.chunks, time_ms, key=_LAST)]
+            del self.chunks[: self.find_chunk(time_ms)]
 
     def _seal(self) -> None:
         times, values = self._copy_tail()

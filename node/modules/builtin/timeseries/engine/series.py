@@ -148,17 +148,18 @@ class Series:
         samples = self.samples
         return rule.aggregator == "twa" and (not rule.open_ms <= samples.last_ms < time_ms or isnan(samples.values[-1]))
 
-    def put(self, time_ms: int, value: float) -> None:
-        """Add or replace a sample, and open its buckets. Those that it closes stay readable until the next write."""
-        retained_from_ms = self.retained_from_ms
-        if time_ms < retained_from_ms:
+    def put(self, samples: dict[int, float]) -> None:
+        """Add or replace samples, and open their buckets. Those that they close stay readable until the next write."""
+        retained_from_ms, last_ms = self.retained_from_ms, max(samples)
+        if last_ms < retained_from_ms:
             return
         if retained_from_ms:
+            samples = {time_ms: value for time_ms, value in samples.items() if time_ms >= retained_from_ms}
             self._trim()
         for name, rule in self.rules.items():
-            if time_ms > rule.bucket_last(rule.open_ms):
-                self.rules[name] = rule._replace(open_ms=rule.bucket_start(time_ms))
-        self.samples.put(time_ms, value)
+            if last_ms > rule.bucket_last(rule.open_ms):
+                self.rules[name] = rule._replace(open_ms=rule.bucket_start(last_ms))
+        self.samples.update(samples)
 
     def delete(self, from_ms: int, to_ms: int) -> None:
         """Delete a range. If that removes the latest samples, open the bucket after those that remain."""

@@ -1,16 +1,17 @@
-"""The commands that change a series. One without links is replicated as a command, with an explicit timestamp."""
+"""The commands that change a series. A simple append is replicated as a command, with an explicit timestamp."""
 
 from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Sequence
-from math import isfinite, isinf, isnan
+from math import isfinite, isinf, isnan, nan
 from typing import Final
 
 from pyredis_cluster.node.modules.api import CommandError, Context, WritableKey, WrongTypeError, parse_float
 
 from ..base import INVALID_TIMESTAMP, TimeSeries, require_value
 from . import compaction
+from .aggregation import Sample
 from .arguments import AddOptions, AlterOptions, CreateOptions, IncrementOptions, parse_natural, parse_span
 from .series import Series, Settings
 
@@ -40,11 +41,6 @@ def add(context: Context, key: WritableKey[TimeSeries], time_ms: int, value: flo
     options = AddOptions.read(args)
     request = b"TS.ADD", key.name, b"%d" % time_ms, b"%r" % value, *args
     return _create_or_write(context, key, options, request, time_ms, value, options.on_duplicate)
-
-
-def add_to_existing(context: Context, key: WritableKey[TimeSeries], time_ms: int, value: float) -> int:
-    request = b"TS.ADD", key.name, b"%d" % time_ms, b"%r" % value
-    return _write(context, require_value(key).series, request, time_ms, value, None)
 
 
 def increment(
@@ -90,59 +86,128 @@ def _create_or_write(
     policy: str | None,
 ) -> int:
     if (stored := key.get()) is not None:
-        return _write(context, stored.series, request, time_ms, value, policy)
-    _check_timestamp(series := Series(options.to_settings(_DEFAULTS)), time_ms)
-    series.put(time_ms, value)
+        writer = Writer(context, request[0].lower())
+        reply = writer.write(stored, request, time_ms, value, policy)
+        writer.flush()
+        return reply
+    series = Series(options.to_settings(_DEFAULTS))
+    _check_timestamp(time_ms)
+    series.samples.append(time_ms, value)
     key.set(TimeSeries(series))
     context.replicate_as(*request)
     return time_ms
 
 
-def _write(
-    context: Context, series: Series, request: Sequence[bytes], time_ms: int, value: float, policy: str | None
-) -> int:
-    """Store a sample as the policies allow, and return the reply. `request` is a command that does the same."""
-    event, name = request[0].lower(), request[1]
-    if not series.try_append(time_ms, value):
-        _check_timestamp(series, time_ms)
-        policy = policy or series.settings.policy
-        if (
-            policy == "last"
-            and _is_near_last(series, time_ms, value)
-            and not compaction.find_source(context, name, series)
-        ):
-            return series.samples.last_ms
-        if (previous := series.samples.get(time_ms)) is not None:
-            value = _resolve_duplicate(policy, previous, value)
-        if series.has_links:
-            compaction.put(context, name, series, event, time_ms, value)
-            return time_ms
-        series.put(time_ms, value)
-    context.mark_modified(name, event)
-    context.replicate_as(*request)
-    return time_ms
+class Writer:
+    """Writes the samples of one command to existing series. Call `flush` at the end.
+
+    The outcome is that of writing them one by one, but chunks and buckets are not computed again for each.
+    """
+
+    def __init__(self, context: Context, event: bytes) -> None:
+        self._context = context
+        self._event = event
+        self._batches: dict[bytes, _Batch] = {}
+
+    def write(
+        self, stored: TimeSeries, request: Sequence[bytes], time_ms: int, value: float, policy: str | None = None
+    ) -> int:
+        """Accept a sample as the policies allow, and return the reply. `request` is a command that does the same."""
+        name, series, batches = request[1], stored.series, self._batches
+        if name not in batches:
+            for linked in stored.linked_keys() if batches else ():
+                if linked in batches:  # Both sides of a rule write to its destination, so their order matters.
+                    batches.pop(linked).flush()
+            if series.try_append(time_ms, value):
+                self._context.mark_modified(name, self._event)
+                self._context.replicate_as(*request)
+                return time_ms
+            batches[name] = _Batch(self._context, name, series, self._event)
+        return batches[name].add(time_ms, value, policy or series.settings.policy)
+
+    def flush(self) -> None:
+        for batch in self._batches.values():
+            batch.flush()
 
 
-def _check_timestamp(series: Series, time_ms: int) -> None:
+class _Batch:
+    """The samples that one series has accepted, but not stored yet."""
+
+    def __init__(self, context: Context, name: bytes, series: Series, event: bytes) -> None:
+        self._context = context
+        self._name = name
+        self._series = series
+        self._event = event
+        self._samples: list[Sample] = []
+        self._values: dict[int, float] = {}
+        self._last_ms = series.samples.last_ms
+        self._last_value = series.samples.values[-1] if series.samples.values else nan
+        self._destinations: dict[bytes, Series] | None = None
+        """None until a sample needs a compaction."""
+
+    def add(self, time_ms: int, value: float, policy: str) -> int:
+        series = self._series
+        _check_timestamp(time_ms)
+        if 0 < series.settings.retention_ms < self._last_ms - time_ms:
+            raise CommandError("TSDB: Timestamp is older than retention")
+        if policy != "last":
+            previous = self._values[time_ms] if time_ms in self._values else series.samples.get(time_ms)
+            value = value if previous is None else _resolve_duplicate(policy, previous, value)
+        elif self._is_near_last(time_ms, value) and not compaction.find_source(self._context, self._name, series):
+            return self._last_ms
+        if series.rules:
+            self._check_rules(time_ms)
+        if time_ms >= self._last_ms and self._destinations is None and not self._samples:
+            self._store([(time_ms, value)])  # Whether the next sample needs a compaction may depend on this one.
+        else:
+            self._samples.append((time_ms, value))
+            self._values[time_ms] = value
+        if time_ms >= self._last_ms:
+            self._last_ms, self._last_value = time_ms, value
+        return time_ms
+
+    def flush(self) -> None:
+        samples = sorted(self._samples, key=operator.itemgetter(0))
+        if samples[1:] and self._series.settings.retention_ms:  # The second write drops what the first has expired.
+            self._store(samples[:-1])
+            self._store(samples[-1:])
+        elif samples:
+            self._store(samples)
+
+    def _is_near_last(self, time_ms: int, value: float) -> bool:
+        """Return whether IGNORE applies to a sample. It never does if a value is NaN."""
+        settings = self._series.settings
+        if settings.policy != "last" or not 0 <= time_ms - self._last_ms <= settings.ignore_ms:
+            return False
+        return abs(value - self._last_value) <= settings.ignore_difference
+
+    def _check_rules(self, time_ms: int) -> None:
+        context, series, destinations = self._context, self._series, self._destinations
+        if destinations is None:
+            if not series.needs_compaction(time_ms):
+                return
+            destinations = compaction.open_destinations(context, self._name, series)
+        if not (context.is_replaying and time_ms > self._last_ms):  # 0.2.0 accepted and journaled more appends.
+            compaction.check_writable(series, destinations, time_ms)
+        self._destinations = destinations
+
+    def _store(self, samples: list[Sample]) -> None:
+        if self._destinations is None:
+            compaction.store(self._context, self._name, self._series, self._event, samples)
+        else:
+            compaction.put(self._context, self._name, self._series, self._event, samples, self._destinations)
+
+
+def _check_timestamp(time_ms: int) -> None:
     if time_ms < 0:
         raise CommandError(f"{INVALID_TIMESTAMP}, must be a nonnegative integer")
-    if time_ms < series.retained_from_ms:
-        raise CommandError("TSDB: Timestamp is older than retention")
-
-
-def _is_near_last(series: Series, time_ms: int, value: float) -> bool:
-    """Return whether IGNORE applies to a sample. It never does if a value is NaN."""
-    settings, samples = series.settings, series.samples
-    if settings.policy != "last" or not samples.values or not 0 <= time_ms - samples.last_ms <= settings.ignore_ms:
-        return False
-    return abs(value - samples.values[-1]) <= settings.ignore_difference
 
 
 def _resolve_duplicate(policy: str, previous: float, value: float) -> float:
     if policy == "block":
         raise CommandError("TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode")
-    if policy not in _COMBINE:
-        return previous if policy == "first" else value
+    if policy == "first":
+        return previous
     if isnan(previous) != isnan(value):
         raise CommandError(f"TSDB: Error at upsert, the policy {policy.upper()} cannot combine NaN with a number")
     return _check_overflow(_COMBINE[policy](previous, value))
