@@ -14,7 +14,7 @@ from .context import Context
 from .module import Directive, Module
 from .observers import Database, Observer, ObserverType
 from .replies import OK, EncodedReply, Status, encode_text
-from .shard_functions import NotReadyError, ShardFunction
+from .shard_functions import NotReadyError, ShardFunction, UnfinishedError
 from .signature import Counted
 from .values import Key, Value, WritableKey
 
@@ -41,6 +41,7 @@ __all__ = [
     "Options",
     "ShardFunction",
     "Status",
+    "UnfinishedError",
     "Value",
     "WritableKey",
     "WrongTypeError",

@@ -14,7 +14,7 @@ from ..protocol.doubles import format_double
 from ..protocol.errors import CommandError
 from ..protocol.reply import RESP3
 from .linked_keys import find_linked
-from .replies import decode_reply, encode_text
+from .replies import EncodedReply, decode_reply, encode_reply, encode_text
 from .services import Services
 from .tasks import Task
 from .values import Key, Value, check_is_running
@@ -159,6 +159,10 @@ class Context:
             caller.propagated = [[*args]]
         else:
             caller.propagated.append([*args])
+
+    def encode(self, value: object) -> EncodedReply:
+        """Encode a part of the reply now, so that a long reply can be built in steps."""
+        return EncodedReply(encode_reply(value, self._caller.resp))
 
     def start_task(self, task: Task) -> None:
         """Advance a generator between commands until it ends. It must not use the context, or change stored data.

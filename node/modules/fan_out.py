@@ -194,6 +194,7 @@ class Coordinator(Context):
         self._caller.blocking.extend_timeout(self._caller, self._caller.config.fan_out_timeout_ms)
         if self.can_wait:
             await _Wait([partial(self._services.reactor.sleep, 1)])
+            self._check_role()
 
     async def apply_changes(self, changes: Changes) -> None:
         """Change the metadata of any modules, and wait until every shard has it."""
@@ -230,6 +231,8 @@ class Coordinator(Context):
                     raise CommandError(f"{_PARTIAL}: {message}" if is_partial else message, code)
                 if answer.outcome is Outcome.RETRY:
                     self._obstacle = answer.value
+                elif answer.outcome is Outcome.UNFINISHED:
+                    self._obstacle, self._delay_ms = answer.value, 0
                 else:
                     results.append(answer.value)
                     missing &= ~answer.slots
@@ -254,17 +257,20 @@ class Coordinator(Context):
             head = [b"CLUSTER", b"FANOUT", self._encode_request(function.name, argument)]
             pending = [shards.send(node, [*head, slot_set.encode(each)]) for node, each in by_owner.items()]
             answers += map(_decode_answer, await _Wait(pending))
-        if _LOST not in answers and all(answer.outcome in (Outcome.RETRY, Outcome.STALE) for answer in answers):
+        if _LOST not in answers and all(answer.outcome not in (Outcome.DONE, Outcome.FAILED) for answer in answers):
             self._has_effects, self._may_restart = before
         elif function.is_write and isinstance(self._entries, _RecordedEntries):
             self._premises |= self._entries.select(self._entries.names)
         if _LOST in answers and not function.is_repeatable:
             self._obstacle = _LOST.value
             raise _GiveUp
-        if client.context.state.is_replica and not self._was_replica:
+        self._check_role()
+        return answers
+
+    def _check_role(self) -> None:
+        if self._caller.context.state.is_replica and not self._was_replica:
             self._obstacle = "This node has become a replica"  # Its own results may never be committed.
             raise _Restart
-        return answers
 
     def _encode_request(self, function: str, argument: object) -> bytes:
         user, name, version = self._caller.user, self._command.name, self._version
@@ -272,7 +278,7 @@ class Coordinator(Context):
         return pack(Request(*caller, name, self._args[:2], version, function, argument))
 
     async def _back_off(self) -> None:
-        self._delay_ms = min(2 * self._delay_ms, RETRY_DELAY_MAX_MS)
+        self._delay_ms = min(2 * self._delay_ms or 1, RETRY_DELAY_MAX_MS)
         await _Wait([partial(self._services.reactor.sleep, self._delay_ms)])
 
     def _check_nesting(self, command: Command) -> CommandError | None:

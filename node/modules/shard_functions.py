@@ -25,6 +25,10 @@ class NotReadyError(Exception):
     """A shard function has changed nothing, and asks to be called again soon. The message says why."""
 
 
+class UnfinishedError(NotReadyError):
+    """A shard function has used up a time slice, and asks to be called again as soon as other clients have run."""
+
+
 class ShardFunction(NamedTuple, Generic[A, R]):
     """The result of `Module.shard_function`."""
 
@@ -41,6 +45,7 @@ class Outcome(enum.IntEnum):
     FAILED = 1  # The message and the code of an error
     RETRY = 2  # Why nothing has run
     STALE = 3  # None: the coordinator and the shard have different metadata
+    UNFINISHED = 4  # As for RETRY, but the next call need not wait
 
 
 class Answer(NamedTuple):
@@ -107,7 +112,7 @@ def call(
         result = function.function(ShardContext(services, client, args, slots, is_write=function.is_write), argument)
         return Answer(Outcome.DONE, result, slots)
     except NotReadyError as reason:
-        return Answer(Outcome.RETRY, str(reason))
+        return Answer(Outcome.UNFINISHED if isinstance(reason, UnfinishedError) else Outcome.RETRY, str(reason))
     except CommandError as error:
         error.__traceback__ = None  # A shared error object would otherwise accumulate frames.
         return Answer(Outcome.FAILED, (error.message, error.code))

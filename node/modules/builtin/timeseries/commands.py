@@ -5,9 +5,18 @@ from __future__ import annotations
 from math import isfinite, nan
 from typing import Any, Literal
 
-from pyredis_cluster.node.modules.api import OK, CommandError, Context, Key, WritableKey, parse_float, parse_integer
+from pyredis_cluster.node.modules.api import (
+    OK,
+    CommandError,
+    Context,
+    Key,
+    WritableKey,
+    create_random,
+    parse_float,
+    parse_integer,
+)
 
-from .base import INVALID_TIMESTAMP, INVALID_VALUE, TimeSeries, module, require_value
+from .base import INDEX, INVALID_TIMESTAMP, INVALID_VALUE, TimeSeries, module, require_value
 
 __all__ = ["module"]
 
@@ -227,17 +236,19 @@ def revrange(
 
 
 @module.shard_function()
-def select_on_shard(context: Context, request: tuple[str, list[bytes]]) -> list[Any]:
-    from .engine import arguments, selection
+def select_on_shard(context: Context, request: tuple[bytes, str, list[bytes]]) -> list[Any]:
+    from .engine import arguments
 
-    return selection.select(context, arguments.parse_selection(*request))
+    query_id, command, args = request
+    return INDEX.get(context).select(context, query_id, arguments.parse_selection(command, args))
 
 
 async def _select(context: Context, command: str, args: list[bytes]) -> Any:
     from .engine import arguments, selection
 
     request = arguments.parse_selection(command, args)
-    return selection.merge(request, await context.fan_out(select_on_shard, (command, args)), context.protocol)
+    answers = await context.fan_out(select_on_shard, (create_random().randbytes(16), command, args))
+    return await selection.Merger(context, request).merge(answers)
 
 
 @module.command("ts.queryindex")

@@ -113,11 +113,10 @@ def run(view: View, query: Query, rows_max: int = TIME_MAX_MS, *, twa_to_ms: int
     return _avoid_overflow(compute, query.aggregators).take(count, reverse=query.reverse)
 
 
-def reduce(results: list[Rows], reducer: str) -> Rows:
+def reduce(rows: Rows, reducer: str) -> Rows:
     """Combine the values that have the same timestamp, in ascending order."""
-    times = np.concatenate([rows.times for rows in results])
-    order = times.argsort(kind="stable")
-    times, values = times[order], np.concatenate([rows.columns[0] for rows in results])[order]
+    order = rows.times.argsort(kind="stable")
+    times, values = rows.times[order], rows.columns[0][order]
 
     def compute(scale: float) -> Rows:
         accumulator = Accumulator([reducer, "countall"])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -40,14 +40,14 @@ class Budget:
         return rows
 
 
-def encode_rows(rows: Rows, protocol: int) -> EncodedReply:
+def encode_rows(rows: Rows, protocol: int) -> Iterator[bytes]:
+    """Yield the pieces of an encoded array."""
     template = b"*%d\r\n:%%d\r\n" % (1 + len(rows.columns)) + _VALUE_FORMATS[protocol] * len(rows.columns)
-    parts = [b"*%d\r\n" % len(rows.times)]
+    yield b"*%d\r\n" % len(rows.times)
     for start in range(0, len(rows.times), _ROWS_PER_STEP):
         span = slice(start, start + _ROWS_PER_STEP)
         texts = [_format_values(column[span].tolist(), protocol) for column in rows.columns]
-        parts.append(b"".join([template % row for row in zip(rows.times[span].tolist(), *texts, strict=True)]))
-    return EncodedReply(b"".join(parts))
+        yield b"".join([template % row for row in zip(rows.times[span].tolist(), *texts, strict=True)])
 
 
 def encode_sample(sample: Sample | None, protocol: int) -> list[object]:
@@ -70,7 +70,8 @@ def get(context: Context, key: Key[TimeSeries], *, latest: bool) -> object:
 
 def read_range(context: Context, key: Key[TimeSeries], args: Sequence[bytes], *, reverse: bool) -> EncodedReply:
     series, query = require_value(key).series, parse_range(args, reverse=reverse)
-    return encode_rows(Budget().run(open_view(context, key.name, series, latest=query.latest), query), context.protocol)
+    rows = Budget().run(open_view(context, key.name, series, latest=query.latest), query)
+    return EncodedReply(b"".join(encode_rows(rows, context.protocol)))
 
 
 def describe(context: Context, key: Key[TimeSeries], *, debug: bool) -> dict[Status, Any]:
