@@ -48,10 +48,17 @@ S = TypeVar("S", bound=Observer)
 class Database:
     """An observer's view of this node's part of a database. Reads have no side effects and check no permissions."""
 
-    def __init__(self, database: stored.Database, module: str, start_task: Callable[[Task], None]) -> None:
+    def __init__(
+        self,
+        database: stored.Database,
+        module: str,
+        start_task: Callable[[Task], None],
+        is_out_of_memory: Callable[[], bool],
+    ) -> None:
         self._database = database
         self._module = module
         self._start_task = start_task
+        self._is_out_of_memory = is_out_of_memory
 
     def __len__(self) -> int:
         return len(self._database)
@@ -70,6 +77,10 @@ class Database:
     def monotonic_ms(self) -> int:
         """The clock for timeouts."""
         return self._database.keyspace.clock.monotonic_ms
+
+    def is_out_of_memory(self) -> bool:
+        """Return whether work that adds memory should pause: the node is well over `maxmemory`, and cannot evict."""
+        return self._is_out_of_memory()
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """Return the next cursor, which is 0 at the end, and about `count` keys, with the guarantees of SCAN."""
@@ -126,10 +137,17 @@ class Observers:
         types: Returns the observer types of the loaded modules.
     """
 
-    def __init__(self, keyspace: Keyspace, tasks: Tasks, types: Callable[[], Iterable[ObserverType[Any]]]) -> None:
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        tasks: Tasks,
+        types: Callable[[], Iterable[ObserverType[Any]]],
+        is_out_of_memory: Callable[[], bool],
+    ) -> None:
         self._keyspace = keyspace
         self._tasks = tasks
         self._types = types
+        self._is_out_of_memory = is_out_of_memory
         keyspace.on_metadata_changed.append(self.on_metadata_changed)
         self._open: dict[stored.Database, Mapping[ObserverType[Any], Any]] = dict.fromkeys(keyspace.databases, {})  # noqa: RUF024
         """The inner mappings are replaced instead of changed, because an observer may be closed during a loop."""
@@ -145,7 +163,7 @@ class Observers:
             start_task = partial(self._tasks.start, owner=owner, on_failure=partial(self._close, *owner))
             self._open[database] = {
                 **self._open[database],
-                kind: kind.factory(Database(database, kind.module, start_task)),
+                kind: kind.factory(Database(database, kind.module, start_task, self._is_out_of_memory)),
             }
             self._keyspace.observe(self, wanted=True)
         observer: S = self._open[database][kind]

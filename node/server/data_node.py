@@ -94,7 +94,9 @@ class DataNode(Server):
         )
         self.keyspace_events = KeyspaceEvents(context, self.dispatcher, self.pubsub)
         self.module_tasks: Tasks = Tasks(self.reactor, self.journal)
-        self.observers: Observers = Observers(self.keyspace, self.module_tasks, modules.observer_types)
+        self.observers: Observers = Observers(
+            self.keyspace, self.module_tasks, modules.observer_types, lambda: self.eviction.is_overrun()
+        )
         self.keyspace_listeners = KeyspaceListeners(context, self.blocking, self.dispatcher, modules, self)
         modules.on_change += [
             self.users.reapply_rules,

@@ -55,6 +55,9 @@ LARGE_BYTES = 1 << 20
 SLACK_SHARE = 2048
 """Eviction continues to 1/2048 below the limit, so that it need not resume after every write."""
 
+OVERRUN_SHARE = 20
+"""Background work may exceed the limit by 1/20, so that a full node or its replica can rebuild the indexes it had."""
+
 GROWTH_PER_INPUT_BYTE = 8
 """An upper bound of the memory that small values take per byte of input."""
 
@@ -243,6 +246,15 @@ class Eviction:
             if not self.lazy_free.free_now():
                 return False
         return True
+
+    def is_overrun(self) -> bool:
+        """Return whether background work must stop allocating, because no eviction will make room for it."""
+        limit_bytes, allocated = self._config.maxmemory, self.allocated
+        if not limit_bytes or (allocated.is_current and allocated.latest() <= limit_bytes):
+            return False
+        if self._may_measure():
+            self.check_limit()
+        return self._excess_bytes > limit_bytes // OVERRUN_SHARE and not (self._applies() and self._has_candidates())
 
     # Evicting
 

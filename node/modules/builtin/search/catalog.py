@@ -53,6 +53,12 @@ async def extend_definition(context: Context, name: bytes, args: Sequence[bytes]
     await context.update_metadata({INDEX + name: data})
 
 
+def is_extension(data: bytes, previous: bytes) -> bool:
+    """Return whether FT.ALTER leads from one value of an index's entry to another."""
+    commands = msgpack.unpackb(previous)
+    return bool(msgpack.unpackb(data)[: len(commands)] == commands)
+
+
 _load_synonyms: Final = lru_cache(16)(Synonyms.from_bytes)
 
 

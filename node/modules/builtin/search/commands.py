@@ -36,7 +36,7 @@ def load_libraries(context: Context, _: None) -> None:
 
 @module.command("ft.alter", write=True)
 async def alter_index(context: Context, index: bytes, change: list[bytes]) -> Status:
-    """Adds attributes to an index, and builds it again."""
+    """Adds attributes to an index, and builds them in the background."""
     from . import catalog
 
     schema, args = catalog.resolve(context, index), Arguments(change)
@@ -70,8 +70,9 @@ def delete_documents(context: Context, name: bytes) -> bool:
     """Delete some of an index's documents, and return whether there are more."""
     from . import catalog
 
-    catalog.check_access(context, catalog.resolve(context, name), write=True)
-    index = INDEXES.get(context).open(name, can_wait=context.can_wait)
+    schema = catalog.resolve(context, name)
+    catalog.check_access(context, schema, write=True)
+    index = INDEXES.get(context)[name].open(schema.fields, can_wait=context.can_wait)
     documents = index.select_slots(context.slots)
     for key in index.find_keys(islice(documents, _DELETE_BATCH_SIZE)):
         context.call("DEL", key)
@@ -194,7 +195,7 @@ def find_tags(context: Context, request: tuple[bytes, bytes, int]) -> list[bytes
     from .index.fields import TagIndex
 
     name, field, limit = request
-    index = INDEXES.get(context).open(catalog.resolve(context, name).name, can_wait=context.can_wait)
+    index = INDEXES.get(context)[catalog.resolve(context, name).name].open([field], can_wait=context.can_wait)
     tags = index.get_field(field, TagIndex)
     return [
         *map(encode_text, islice(index.select_terms(tags, tags.vocabulary, index.select_slots(context.slots)), limit))

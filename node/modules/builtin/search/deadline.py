@@ -13,7 +13,7 @@ class Deadline:
 
     __slots__ = ("_end",)
 
-    def __init__(self, timeout_ms: int) -> None:
+    def __init__(self, timeout_ms: float) -> None:
         self._end = monotonic() + timeout_ms / 1000
 
     def has_passed(self) -> bool:

@@ -15,16 +15,19 @@ _MEGABYTE: Final = 1 << 20
 
 
 def measure_index(context: Context, name: bytes) -> dict[str, Any]:
-    """Return this shard's figures. It waits for recent writes to be indexed, but not for the initial scan."""
-    schema, indexes = catalog.resolve(context, name), INDEXES.get(context)
-    if not indexes.catch_up(schema.name) and indexes.estimate_progress(schema.name) == 1:
-        indexes.open(schema.name, can_wait=context.can_wait)
-    index = indexes.indexes[schema.name]
+    """Return this shard's figures. It waits for recent writes to be indexed, but not for a build."""
+    schema = catalog.resolve(context, name)
+    indexer = INDEXES.get(context)[schema.name]
+    indexer.build()
+    progress = indexer.estimate_progress()
+    index = indexer.open((), can_wait=context.can_wait) if progress == 1 else indexer.index
+    indexer.purge()
     visible, failures = index.select_slots(context.slots), index.select_failures(context.slots)
     inverted = [field for field in index.fields.values() if isinstance(field, TermIndex)]
-    share = len(visible) / max(len(index.ids), 1)  # Sizes are not kept by slot.
+    share = len(visible) / max(len(index.documents), 1)  # Sizes are not kept by slot.
     return {
-        "progress": indexes.estimate_progress(schema.name),
+        "progress": progress,
+        "is_paused": indexer.is_paused(),
         "failure": [encode_text(index.failures[failures[-1]]), failures[-1]] if failures else None,
         "sums": {
             "num_docs": len(visible),
@@ -65,6 +68,7 @@ def describe_index(schema: Schema, parts: list[dict[str, Any]], protocol: int) -
             "indexing failures": sums["hash_indexing_failures"],
             "last indexing error": error,
             "last indexing error key": key,
+            "background indexing status": "OOM failure" if any(part.get("is_paused") for part in parts) else "OK",
         },
     }
 

@@ -127,7 +127,7 @@ class Matcher:
         return found
 
     def _to_filter(self, candidates: BitMap) -> BitMap | None:
-        return None if len(candidates) == len(self.index.ids) else candidates
+        return None if len(candidates) == len(self.index.documents) else candidates
 
     def _select_nearest(self, knn: nodes.Knn, candidates: BitMap) -> BitMap:
         distances = self.index.get_field(knn.field, VectorFieldIndex).find_nearest(knn, self._to_filter(candidates))

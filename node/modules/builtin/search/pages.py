@@ -71,7 +71,7 @@ class Page:
 
 def find_page(context: Context, query: Sequence[Any], page: Page) -> tuple[int, list[Hit]]:
     """Return the number of matches, and those that can be on the page."""
-    matches = find_matches(context, query)
+    matches = find_matches(context, query, [page.sort_by])
     if not page.count or not matches:
         return len(matches), []
     hits = _find_hits(matches, page)

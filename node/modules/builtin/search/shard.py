@@ -1,8 +1,9 @@
 """A shard's part of a query: its matches, with their scores, distances and fields."""
 
 import heapq
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import cached_property
+from itertools import chain
 from typing import Any
 
 import numpy as np
@@ -74,21 +75,24 @@ class Matches:
         return rows + [self._found.rank(self.index.ids[key]) - 1 for key in keys]
 
 
-def _create_matcher(context: Context, packed: Sequence[Any]) -> Matcher:
+def _create_matcher(context: Context, packed: Sequence[Any], fields: Iterable[bytes | None] = ()) -> Matcher:
     query = Query(*packed)
     schema = catalog.resolve(context, query.index)
     plan = getattr(packed, "plan", None) or parse_query(schema, query, catalog.read_synonyms(context, schema))
-    index = INDEXES.get(context).open(schema.name, can_wait=context.can_wait)
+    index = INDEXES.get(context)[schema.name].open(chain(plan.find_fields(), fields), can_wait=context.can_wait)
     return Matcher(index, index.select_slots(context.slots), query, plan, Deadline(query.timeout_ms))
 
 
-def find_matches(context: Context, packed: Sequence[Any]) -> Matches:
+def find_matches(context: Context, packed: Sequence[Any], fields: Iterable[bytes | None]) -> Matches:
     """Check the caller's permissions, and run a prepared `Query.pack()` in a shard function.
+
+    Args:
+        fields: The attributes that the caller will read from the index, such as one to sort by.
 
     Raises:
         NotReadyError: If the index is incomplete.
     """
-    return Matches(_create_matcher(context, packed))
+    return Matches(_create_matcher(context, packed, fields))
 
 
 def measure_terms(context: Context, packed: Sequence[Any]) -> tuple[Any, list[list[bytes]]]:

@@ -32,7 +32,7 @@ class Request(NamedTuple):
 
 def summarize_matches(context: Context, request: Request) -> tuple[int, list[Any]]:
     """Return the number of rows that reach the merging step, and its summary of them."""
-    matches = find_matches(context, request.query)
+    matches = find_matches(context, request.query, request.loads.values())
     execution = Execution(matches.query.params, matches.deadline)
     loader = _Loader(matches, request, execution)
     *row_steps, last = map(unpack_step, request.steps)

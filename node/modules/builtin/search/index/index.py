@@ -3,7 +3,8 @@
 import math
 from array import array
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import takewhile
 from typing import Any, TypeVar, cast
 
 import numpy as np
@@ -26,22 +27,21 @@ class Index:
 
     Attributes:
         ids: The ID of each key.
-        documents: All IDs.
+        documents: All IDs that the fields may have.
+        deleted: Those of deleted documents, which `select_slots` hides until `purge_one` has freed them.
         scores: The score that each document has regardless of the query.
         top_frequencies: The weighted frequency of each document's most frequent word, if there are TEXT fields.
         failures: The reason for each key that cannot be indexed, from the oldest.
     """
 
     def __init__(self, database: Database, schema: Schema) -> None:
-        self.schema = schema
         self.ids: dict[bytes, int] = {}
         self.documents = BitMap()
+        self.deleted = BitMap()
         self.scores = Column(np.float64)
         self.top_frequencies = Column(np.float64)
         self.failures: dict[bytes, str] = {}
-        self.fields = {name: FIELD_INDEXES[field.type](schema, field) for name, field in schema.fields.items()}
-        self.texts = [self.get_field(name, TextIndex) for name in schema.text_fields]
-        self.vectors = [each.vectors for each in self.fields.values() if isinstance(each, VectorFieldIndex)]
+        self.fields: dict[bytes, FieldIndex] = {}
         self._database = database
         self._filter = None if schema.filter is None else compile_expression(schema.filter)
         self._keys: list[bytes] = []
@@ -50,6 +50,22 @@ class Index:
         self._slot_sizes: Counter[int] = Counter()
         self._used_slots = 0
         self._memory = NativeMemory()
+        self.extend(schema)
+
+    def can_extend(self, schema: Schema) -> bool:
+        """Return whether the fields that a schema adds leave the meaning of the FILTER as it is."""
+        return self._filter is None or (schema.fields.keys() - self.fields).isdisjoint(self._filter.properties)
+
+    def extend(self, schema: Schema) -> None:
+        """Adopt a schema that adds fields. They are empty in each document until its next `update`."""
+        self.schema = schema
+        for name, field in schema.fields.items():
+            if name not in self.fields:
+                self.fields[name] = FIELD_INDEXES[field.type](schema, field)
+                if self._keys:
+                    self.fields[name].set(self.id_count - 1, ())  # This gives its arrays a row for each ID.
+        self.texts = [self.get_field(name, TextIndex) for name in schema.text_fields]
+        self.vectors = [each.vectors for each in self.fields.values() if isinstance(each, VectorFieldIndex)]
 
     @property
     def id_count(self) -> int:
@@ -79,10 +95,11 @@ class Index:
 
     def select_slots(self, slots: int) -> BitMap:
         """Return the documents in a bitmap of slots. If those are all, the result is `documents` itself."""
+        documents = self.documents - self.deleted if self.deleted else self.documents
         if self._used_slots & slots == self._used_slots:
-            return self.documents
+            return documents
         packed = np.frombuffer(slots.to_bytes(SLOT_COUNT // 8, "little"), np.uint8)
-        ids = to_array(self.documents)
+        ids = to_array(documents)
         return to_bitmap(ids.compress(np.unpackbits(packed, bitorder="little")[self._slots.array[ids]]))
 
     def select_terms(self, field: TermIndex, terms: Iterable[str], visible: BitMap) -> Iterable[str]:
@@ -104,13 +121,13 @@ class Index:
         """Return the keys in a bitmap of slots that cannot be indexed."""
         return [key for key in self.failures if slots >> self._database.slot_of(key) & 1]
 
-    def update(self, key: bytes) -> None:
-        """Index a key as it is now. Call `finish_updates` afterwards."""
+    def update(self, key: bytes, names: Collection[bytes] | None = None) -> None:
+        """Index a key as it is now, or only some fields if it has the others. Call `finish_updates` afterwards."""
         self.failures.pop(key, None)
         document = read_document(self._database, self.schema, key)
         try:
             if document is not None and self._passes_filter(key, document):
-                self._put(key, document)
+                self._put(key, document, names if names and key in self.ids else self.fields)
                 return
         except CommandError as error:
             self.failures[key] = error.message
@@ -121,7 +138,23 @@ class Index:
         """Account for the memory, and let the vector graphs catch up."""
         self._memory.resize(self.table_bytes + sum([field.native_bytes for field in self.fields.values()]))
         for vectors in self.vectors:
-            vectors.start_maintenance(self._database.start_task)
+            vectors.start_maintenance(self._start_while_memory_lasts)
+
+    def purge_one(self) -> None:
+        """Free a deleted document, which takes about as long as indexing it. Call `finish_updates` afterwards."""
+        doc_id = self.deleted.max()
+        for each in self.fields.values():
+            each.set(doc_id, ())
+            each.missing.discard(doc_id)
+            each.sort_keys.pop(doc_id, None)
+        self.deleted.remove(doc_id)
+        self.documents.remove(doc_id)
+        self._free_ids.append(doc_id)
+
+    def _start_while_memory_lasts(self, task: Iterator[object]) -> None:
+        database = self._database
+        if not database.is_out_of_memory():
+            database.start_task(takewhile(lambda _: not database.is_out_of_memory(), task))
 
     def _passes_filter(self, key: bytes, document: Document) -> bool:
         if self._filter is None:
@@ -133,11 +166,11 @@ class Index:
                 row[name] = to_number(value) if field and field.type == NUMERIC else value
         return self._filter.matches(row)
 
-    def _put(self, key: bytes, document: Document) -> None:
+    def _put(self, key: bytes, document: Document, names: Iterable[bytes]) -> None:
         language, score = document.language, self._read_score(document)
         doc_id = self.ids[key] if key in self.ids else self._allocate(key)
         store(self.scores, doc_id, score)
-        for each in self.fields.values():
+        for each in map(self.fields.__getitem__, names):
             field = each.field
             values = document.find(field.path)
             each.set(doc_id, each.parse(values, language))
@@ -156,6 +189,8 @@ class Index:
         return score if score is not None and math.isfinite(score) else self.schema.score
 
     def _allocate(self, key: bytes) -> int:
+        if self.deleted:  # Otherwise writers could delete documents faster than they are freed.
+            self.purge_one()
         if self._free_ids:
             doc_id = self._free_ids.pop()
             self._keys[doc_id] = key
@@ -173,13 +208,8 @@ class Index:
 
     def _remove(self, key: bytes) -> None:
         doc_id = self.ids.pop(key)
-        for each in self.fields.values():
-            each.set(doc_id, ())
-            each.missing.discard(doc_id)
-            each.sort_keys.pop(doc_id, None)
-        self.documents.remove(doc_id)
+        self.deleted.add(doc_id)
         self._keys[doc_id] = b""
-        self._free_ids.append(doc_id)
         slot = self._slots.array.item(doc_id)
         self._slot_sizes[slot] -= 1
         if not self._slot_sizes[slot]:

@@ -137,6 +137,14 @@ class Plan:
         self.ranges = [node for node in nodes if isinstance(node, VectorRange) and node.distance_name]
         self.distance_names = [node.distance_name for node in (knn, *self.ranges) if node and node.distance_name]
 
+    def find_fields(self) -> Iterator[bytes]:
+        """Yield the names of the fields that decide what matches."""
+        for node in (self.knn, *walk(self.root)):
+            if isinstance(node, Lookup):
+                yield from node.fields
+            elif isinstance(node, NumericRange | GeoRadius | Missing | VectorRange | Knn):
+                yield node.field
+
 
 def walk(node: Clause) -> Iterator[Clause]:
     """Yield a node and its descendants."""

@@ -9,7 +9,6 @@ from typing import Any
 import msgpack
 import pytest
 import redis
-from pyredis_cluster.node.modules.builtin.search.index.observer import Indexes
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.node import Node
@@ -159,14 +158,13 @@ def test_info_counts_documents_that_cannot_be_indexed(node: Node) -> None:
     node.ask("SET", "b", "no longer a hash")
     assert find(node, "*") == "c"
     info = to_dict(run(node, "FT.INFO idx"))
-    assert (info[b"num_docs"], info[b"hash_indexing_failures"], info[b"Index Errors"][-1]) == (1, 1, b"a")
+    assert (info[b"num_docs"], info[b"hash_indexing_failures"], info[b"Index Errors"][5]) == (1, 1, b"a")
 
 
-def test_info_counts_a_backlog_of_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_info_counts_a_backlog_of_writes() -> None:
     node = Node()
     run(node, "FT.CREATE idx SCHEMA n NUMERIC")
     assert find(node, "*") == ""
-    monkeypatch.setattr(Indexes.catch_up, "__defaults__", (0,))
     node.ask("HSET", "a", "n", 1)
     assert to_dict(run(node, "FT.INFO idx"))[b"num_docs"] == 1
 
