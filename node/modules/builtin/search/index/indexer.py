@@ -26,6 +26,8 @@ _CATCH_UP_MS: Final = 15
 """How long a query that can wait works on an incomplete index itself."""
 _LAG_MAX_MS: Final = 250
 """The indexing work by which writers may run ahead."""
+_STALL_MAX_MS: Final = 500
+"""The longest that keeping pace with them may occupy the node, well below the default `cluster-node-timeout`."""
 _RETRY_MAX_MS: Final = 3000
 """A waiting query that has not returned after this time is taken to have ended."""
 
@@ -156,9 +158,9 @@ class Indexer:
         """
         added_count = len(self._changed) - self._backlog
         if self._database.monotonic_ms < self._awaited_until_ms:
-            self._update_stale_keys(TIMEOUT_MS.value, 2 * added_count)
+            self._update_stale_keys(_STALL_MAX_MS, 2 * added_count)
         elif self._is_lagging:
-            self._update_stale_keys(TIMEOUT_MS.value, added_count)
+            self._update_stale_keys(_STALL_MAX_MS, added_count)
         keys_per_ms = self._update_stale_keys(duration_ms, len(self._changed) + len(self._expiries)) / duration_ms
         self._backlog = len(self._changed)
         self._is_lagging = self._backlog > keys_per_ms * _LAG_MAX_MS

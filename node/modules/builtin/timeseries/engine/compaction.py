@@ -183,7 +183,9 @@ def put(
     for each, rule in rules.items():
         destination, open_ms = destinations[each], series.rules[each].open_ms
         due = [rule.open_ms, *times, *_find_neighbors(source, rule, changed_numbers)]
-        buckets = _aggregate(source, rule, [at for at in due if at < open_ms])
+        if not (closed := [at for at in due if at < open_ms]):
+            continue
+        buckets = _aggregate(source, rule, closed)
         if emptied := {rule.bucket_start(at) for at in erased if at < open_ms}.difference(dict(buckets)):
             apply(context, each, destination, b"ts.del", b"REMOVE", *[b"%d" % at for at in sorted(emptied)])
         store(context, each, destination, b"ts.add:dest", buckets)

@@ -18,6 +18,8 @@ from .reads import Budget, encode_labels, encode_rows, encode_sample
 from .series import Labels
 
 _SLICE_S: Final = 0.01
+_ATOMIC_SHARE: Final = 5
+"""A query that cannot pause gets a fifth of the time limit, because it blocks the node."""
 _SCAN_STEPS_MIN: Final = 4
 _MERGE_STEPS_MIN: Final = 32
 
@@ -33,9 +35,10 @@ class Match(NamedTuple):
 class _Timer:
     """Divides work into time slices, and limits their sum. The first `steps_min` steps are never interrupted."""
 
-    def __init__(self, steps_min: int) -> None:
+    def __init__(self, context: Context, steps_min: int) -> None:
         self._steps_left = steps_min
-        self._remaining_s = TIMEOUT_MS.value / 1000
+        self._limit_ms = TIMEOUT_MS.value / (1 if context.can_wait else _ATOMIC_SHARE)
+        self._remaining_s = self._limit_ms / 1000
         self.start_slice()
 
     def start_slice(self) -> None:
@@ -48,7 +51,7 @@ class _Timer:
         self._steps_left -= 1
         if self._remaining_s < 0:
             raise CommandError(
-                f"TSDB: the query takes more than {TIMEOUT_MS.value} ms. Narrow it, or raise ts.timeout."
+                f"TSDB: the query takes more than {self._limit_ms:g} ms. Narrow it, or raise ts.timeout."
             )
         return self._steps_left <= 0 and self._checked_s - self._began_s > _SLICE_S
 
@@ -71,7 +74,7 @@ class Scan:
         self._slots = context.slots
         self._visited_by_slot: dict[int, list[bytes]] = {}
         self._budget = Budget()
-        self._timer = _Timer(_SCAN_STEPS_MIN)
+        self._timer = _Timer(context, _SCAN_STEPS_MIN)
 
     def advance(self, context: Context) -> bool:
         """Work for one time slice, or to the end if the caller cannot wait. Return whether `matches` is complete."""
@@ -129,7 +132,7 @@ class Merger:
         self._context = context
         self._selection = selection
         self._protocol = context.protocol
-        self._timer = _Timer(_MERGE_STEPS_MIN)
+        self._timer = _Timer(context, _MERGE_STEPS_MIN)
 
     async def merge(self, answers: list[list[Any]]) -> object:
         """Return the reply, which is ordered by key or group."""

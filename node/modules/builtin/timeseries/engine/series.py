@@ -137,6 +137,13 @@ class Series:
         samples.append(time_ms, value)
         return True
 
+    def try_replace_last(self, time_ms: int, value: float) -> bool:
+        """Replace the latest sample and return True if it has this time, and neither IGNORE nor a rule may apply."""
+        if not 0 <= time_ms == self.samples.last_ms or self.has_links or self.settings.policy == "last":
+            return False
+        self.samples.values[-1] = value
+        return True
+
     def needs_compaction(self, time_ms: int) -> bool:
         return any(self._is_due(rule, time_ms) for rule in self.rules.values())
 

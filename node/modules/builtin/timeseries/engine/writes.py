@@ -118,7 +118,7 @@ class Writer:
             for linked in stored.linked_keys() if batches else ():
                 if linked in batches:  # Both sides of a rule write to its destination, so their order matters.
                     batches.pop(linked).flush()
-            if series.try_append(time_ms, value):
+            if series.try_append(time_ms, value) or (policy == "last" and series.try_replace_last(time_ms, value)):
                 self._context.mark_modified(name, self._event)
                 self._context.replicate_as(*request)
                 return time_ms
