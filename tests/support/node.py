@@ -115,6 +115,14 @@ async def settle() -> None:
     await trio.testing.wait_all_tasks_blocked()
 
 
+async def next_iteration(node: Node) -> None:
+    """Let the commands of a serving node that have paused for a millisecond run one more time slice."""
+    await settle()
+    node.advance(1)
+    node.server.reactor.continue_later(node.server.module_tasks)
+    await settle()
+
+
 def create_keyspace(databases: int, clock: Clock | None = None) -> Keyspace:
     """Return a keyspace that belongs to no node."""
     config = Config(databases=str(databases))
