@@ -22,7 +22,7 @@ def _create_index(database: Database) -> LabelIndex:
 
 INDEX: Final = module.observer(_create_index, uses_metadata=False)
 RESULTS_MAX: Final = module.directive("ts.max-results", 2_000_000, minimum=1, maximum=1 << 30)
-TIMEOUT_MS: Final = module.directive("ts.timeout", 5000, minimum=1)
+TIMEOUT_MS: Final = module.directive("ts.timeout", 8000, minimum=1)
 
 TIME_MAX_MS: Final = (1 << 63) - 1
 INVALID_TIMESTAMP: Final = "TSDB: invalid timestamp"

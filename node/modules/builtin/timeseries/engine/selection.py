@@ -18,8 +18,8 @@ from .reads import Budget, encode_labels, encode_rows, encode_sample
 from .series import Labels
 
 _SLICE_S: Final = 0.01
-_ATOMIC_SHARE: Final = 5
-"""A query that cannot pause gets a fifth of the time limit, because it blocks the node."""
+_ATOMIC_SHARE: Final = 8
+"""A query that cannot pause gets an eighth of the time limit, because it blocks the node."""
 _SCAN_STEPS_MIN: Final = 4
 _MERGE_STEPS_MIN: Final = 32
 

@@ -65,6 +65,16 @@ def test_any_node_answers_for_the_whole_cluster(cluster: LocalCluster) -> None:
                 assert_rows(rows, [[t, reduce(reducer, [v for u, v in pairs if u == t])] for t in times], request)
 
 
+def test_query_of_many_time_slices_counts_each_series_once(cluster: LocalCluster) -> None:
+    with connect(cluster) as gateway:
+        pipeline = gateway.pipeline(transaction=False)
+        for number in range(2000):
+            pipeline.execute_command("TS.ADD", f"many{number}", 1, number, "LABELS", "many", 1)
+        pipeline.execute()
+    [(_, _, rows)] = cluster.nodes[0].call(*"TS.MRANGE - + FILTER many=1 GROUPBY many REDUCE sum".split())
+    assert rows == [[1, b"%d" % sum(range(2000))]]
+
+
 def test_rule_across_slots_is_rejected(cluster: LocalCluster) -> None:
     with pytest.raises(NodeRefused, match="CROSSSLOT"):
         cluster.primary_for("a", 0).call("TS.CREATERULE", "a", "b", "AGGREGATION", "sum", 1)
