@@ -6,6 +6,8 @@ from math import isnan
 from sys import getsizeof
 from typing import Final, NamedTuple
 
+import numpy as np
+
 from ..base import TIME_MAX_MS
 from .query import Query, View
 from .samples import Samples
@@ -190,5 +192,8 @@ class Series:
     def delete_expired(self) -> None:
         """Make expiry permanent, because a longer retention, a deletion or a new rule could undo it."""
         self.samples.delete(0, self.needed_from_ms - 1)
+        kept_for_twa = [*self.samples.scan(0, self._buckets_from_ms - 1)]
+        for times, values in kept_for_twa:  # It needs only the numbers.
+            self.samples.update(dict.fromkeys(times[np.isnan(values)].tolist()))
         for name, rule in self.rules.items():
             self.rules[name] = rule._replace(writable_from_ms=max(rule.writable_from_ms, self.retained_from_ms))
