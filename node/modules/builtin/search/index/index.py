@@ -64,6 +64,7 @@ class Index:
                 self.fields[name] = FIELD_INDEXES[field.type](schema, field)
                 if self._keys:
                     self.fields[name].set(self.id_count - 1, ())  # This gives its arrays a row for each ID.
+        self.top_frequencies.reserve(self.id_count)
         self.texts = [self.get_field(name, TextIndex) for name in schema.text_fields]
         self.vectors = [each.vectors for each in self.fields.values() if isinstance(each, VectorFieldIndex)]
 

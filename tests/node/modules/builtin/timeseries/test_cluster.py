@@ -71,7 +71,9 @@ def test_query_of_many_time_slices_counts_each_series_once(cluster: LocalCluster
         for number in range(2000):
             pipeline.execute_command("TS.ADD", f"many{number}", 1, number, "LABELS", "many", 1)
         pipeline.execute()
-    [(_, _, rows)] = cluster.nodes[0].call(*"TS.MRANGE - + FILTER many=1 GROUPBY many REDUCE sum".split())
+    [(_, _, rows)] = cluster.nodes[0].call(
+        "TS.MRANGE", "-", "+", "FILTER", "many=1", "GROUPBY", "many", "REDUCE", "sum"
+    )
     assert rows == [[1, b"%d" % sum(range(2000))]]
 
 
