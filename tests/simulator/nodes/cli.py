@@ -29,7 +29,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(PROGRAM, description=__doc__)
     parser.add_argument("seeds", type=_parse_numbers, help="for example 7, 0-99 or 3,8")
     parser.add_argument("--jobs", type=int, default=1, help="how many seeds run at a time")
-    parser.add_argument("--fault", action="append", default=[], choices=FAULTS, help="make this fault frequent")
+    parser.add_argument("--fault", action="append", default=[], choices=FAULTS, help="make it frequent; repeatable")
     parser.add_argument("--bug", choices=BUGS, metavar="NAME", help="insert this deliberate bug from bugs.py")
     parser.add_argument("--find", choices=BUGS, metavar="NAME", help="succeed once a seed fails only with this bug")
     parser.add_argument("--only", type=_parse_numbers, help="inject only the faults with these numbers")

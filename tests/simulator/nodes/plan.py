@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from itertools import count
 from random import Random
@@ -37,12 +37,12 @@ class Plan:
     bug: str | None = None
 
     @classmethod
-    def choose(cls, seed: int, required: Collection[str] = ()) -> Self:
+    def choose(cls, seed: int, required: Sequence[str] = ()) -> Self:
         """Plan with the `required` faults and some of the others, because a few kinds at a time meet more often."""
         rng = Random(seed)
         settings = Settings.choose(rng)
         usable = [each for each in FAULTS.values() if each.applies(settings)]
-        weights = {each: each.weight * rng.choice([0.02, 1]) + 10 * (each.name in required) for each in usable}
+        weights = {each: each.weight * rng.choice([0.02, 1]) + 10 * required.count(each.name) for each in usable}
         steps: list[Step] = []
         episodes = count()
         while len(steps) < STEPS_MIN:

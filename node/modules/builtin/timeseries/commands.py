@@ -5,9 +5,18 @@ from __future__ import annotations
 from math import isfinite, nan
 from typing import Any, Literal
 
-from pyredis_cluster.node.modules.api import OK, CommandError, Context, Key, WritableKey, parse_float, parse_integer
+from pyredis_cluster.node.modules.api import (
+    OK,
+    CommandError,
+    Context,
+    Key,
+    WritableKey,
+    create_random,
+    parse_float,
+    parse_integer,
+)
 
-from .base import INVALID_TIMESTAMP, INVALID_VALUE, TimeSeries, module, require_value
+from .base import INDEX, INVALID_TIMESTAMP, INVALID_VALUE, TimeSeries, module, require_value
 
 __all__ = ["module"]
 
@@ -73,14 +82,19 @@ def madd(context: Context, samples: list[tuple[WritableKey[TimeSeries], bytes, b
     """
     from .engine import writes
 
+    writer = writes.Writer(context, b"ts.add")
+
     def add_one(key: WritableKey[TimeSeries], timestamp: bytes, value: bytes) -> int | CommandError:
         try:
             time_ms = context.now_ms if timestamp == b"*" else parse_integer(timestamp, INVALID_TIMESTAMP)
-            return writes.add_to_existing(context, key, time_ms, _parse_value(value))
+            number = _parse_value(value)
+            return writer.write(require_value(key), (b"TS.ADD", key.name, b"%d" % time_ms, value), time_ms, number)
         except CommandError as error:
             return CommandError(error.message, error.code)  # The original's traceback would form a reference cycle.
 
-    return [add_one(*sample) for sample in samples]
+    replies = [add_one(*sample) for sample in samples]
+    writer.flush()
+    return replies
 
 
 @module.command("ts.incrby", in_place=True)
@@ -165,7 +179,7 @@ def link(context: Context, source: WritableKey[TimeSeries], destination: Writabl
 
 @module.command("ts._apply", in_place=True, admin=True)
 def apply(context: Context, key: WritableKey[TimeSeries], event: bytes, *effect: bytes) -> str:
-    """An internal command that replicates a change to one side of a compaction rule.
+    """An internal command that replicates late samples, or a change to one side of a compaction rule.
 
     Complexity: That of the original command
     """
@@ -222,17 +236,19 @@ def revrange(
 
 
 @module.shard_function()
-def select_on_shard(context: Context, request: tuple[str, list[bytes]]) -> list[Any]:
-    from .engine import arguments, selection
+def select_on_shard(context: Context, request: tuple[bytes, str, list[bytes]]) -> list[Any]:
+    from .engine import arguments
 
-    return selection.select(context, arguments.parse_selection(*request))
+    query_id, command, args = request
+    return INDEX.get(context).select(context, query_id, arguments.parse_selection(command, args))
 
 
 async def _select(context: Context, command: str, args: list[bytes]) -> Any:
     from .engine import arguments, selection
 
     request = arguments.parse_selection(command, args)
-    return selection.merge(request, await context.fan_out(select_on_shard, (command, args)), context.protocol)
+    answers = await context.fan_out(select_on_shard, (create_random().randbytes(16), command, args))
+    return await selection.Merger(context, request).merge(answers)
 
 
 @module.command("ts.queryindex")

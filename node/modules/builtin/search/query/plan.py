@@ -56,6 +56,10 @@ class Union(Group):
     """Matches any child, so nothing if it has none."""
 
 
+class Compound(Union):
+    """A term such as `3.11`. One child matches it as a single word, and the other matches its parts."""
+
+
 class Not(Group):
     """Matches what its only child does not."""
 
@@ -132,6 +136,14 @@ class Plan:
         self.expanding = [node for node in nodes if isinstance(node, Lookup) and node.patterns]
         self.ranges = [node for node in nodes if isinstance(node, VectorRange) and node.distance_name]
         self.distance_names = [node.distance_name for node in (knn, *self.ranges) if node and node.distance_name]
+
+    def find_fields(self) -> Iterator[bytes]:
+        """Yield the names of the fields that decide what matches."""
+        for node in (self.knn, *walk(self.root)):
+            if isinstance(node, Lookup):
+                yield from node.fields
+            elif isinstance(node, NumericRange | GeoRadius | Missing | VectorRange | Knn):
+                yield node.field
 
 
 def walk(node: Clause) -> Iterator[Clause]:

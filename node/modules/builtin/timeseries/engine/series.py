@@ -6,6 +6,8 @@ from math import isnan
 from sys import getsizeof
 from typing import Final, NamedTuple
 
+import numpy as np
+
 from ..base import TIME_MAX_MS
 from .query import Query, View
 from .samples import Samples
@@ -137,6 +139,13 @@ class Series:
         samples.append(time_ms, value)
         return True
 
+    def try_replace_last(self, time_ms: int, value: float) -> bool:
+        """Replace the latest sample and return True if it has this time, and neither IGNORE nor a rule may apply."""
+        if not 0 <= time_ms == self.samples.last_ms or self.has_links or self.settings.policy == "last":
+            return False
+        self.samples.values[-1] = value
+        return True
+
     def needs_compaction(self, time_ms: int) -> bool:
         return any(self._is_due(rule, time_ms) for rule in self.rules.values())
 
@@ -148,17 +157,18 @@ class Series:
         samples = self.samples
         return rule.aggregator == "twa" and (not rule.open_ms <= samples.last_ms < time_ms or isnan(samples.values[-1]))
 
-    def put(self, time_ms: int, value: float) -> None:
-        """Add or replace a sample, and open its buckets. Those that it closes stay readable until the next write."""
-        retained_from_ms = self.retained_from_ms
-        if time_ms < retained_from_ms:
+    def put(self, samples: dict[int, float]) -> None:
+        """Add or replace samples, and open their buckets. Those that they close stay readable until the next write."""
+        retained_from_ms, last_ms = self.retained_from_ms, max(samples)
+        if last_ms < retained_from_ms:
             return
         if retained_from_ms:
+            samples = {time_ms: value for time_ms, value in samples.items() if time_ms >= retained_from_ms}
             self._trim()
         for name, rule in self.rules.items():
-            if time_ms > rule.bucket_last(rule.open_ms):
-                self.rules[name] = rule._replace(open_ms=rule.bucket_start(time_ms))
-        self.samples.put(time_ms, value)
+            if last_ms > rule.bucket_last(rule.open_ms):
+                self.rules[name] = rule._replace(open_ms=rule.bucket_start(last_ms))
+        self.samples.update(samples)
 
     def delete(self, from_ms: int, to_ms: int) -> None:
         """Delete a range. If that removes the latest samples, open the bucket after those that remain."""
@@ -182,5 +192,8 @@ class Series:
     def delete_expired(self) -> None:
         """Make expiry permanent, because a longer retention, a deletion or a new rule could undo it."""
         self.samples.delete(0, self.needed_from_ms - 1)
+        kept_for_twa = [*self.samples.scan(0, self._buckets_from_ms - 1)]
+        for times, values in kept_for_twa:  # It needs only the numbers.
+            self.samples.update(dict.fromkeys(times[np.isnan(values)].tolist()))
         for name, rule in self.rules.items():
             self.rules[name] = rule._replace(writable_from_ms=max(rule.writable_from_ms, self.retained_from_ms))

@@ -9,7 +9,6 @@ from typing import Any
 import msgpack
 import pytest
 import redis
-from pyredis_cluster.node.modules.builtin.search.index.observer import Indexes
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.node import Node
@@ -62,6 +61,9 @@ def test_query_syntax(node: Node) -> None:
         ("world hello", "SLOP 1", "a"),
         ("world hello", "SLOP 0", ""),
         ("world hello", "INORDER", ""),
+        ("$x | $y", "PARAMS 4 x e-mail y big-world", "a b"),
+        ("$x", "PARAMS 2 x world-big", ""),
+        ("hello-big", "", "b"),
         (r"e\-mail", "", "b"),
         ('@u:"" | @g:{""}', "", "b c"),
         (r"@g:{ new york } @g:{x\-1} @g:{*ork} @g:{w'x?1'} @c:{A}", "", "a"),
@@ -100,6 +102,8 @@ def test_bad_input_is_rejected_by_name(node: Node) -> None:
         "FT.SEARCH none *": "no such index",
         "FT.SEARCH idx * SORTBY x": "not loaded nor in schema",
         "FT.SEARCH idx * LIMIT 1 1000000": "exceeds maximum",
+        "FT.SEARCH idx * LIMIT 5 0": "must be 0",
+        "FT.AGGREGATE idx * LIMIT 5 0": "must be 0",
         "FT.SEARCH idx * EXPLAINSCORE": "EXPLAINSCORE is not supported",
         f"FT.SEARCH idx {'%%moon%%|' * 500}x TIMEOUT 1": "Timeout",
         "FT.CREATE idx SCHEMA t TEXT": "already exists",
@@ -154,14 +158,13 @@ def test_info_counts_documents_that_cannot_be_indexed(node: Node) -> None:
     node.ask("SET", "b", "no longer a hash")
     assert find(node, "*") == "c"
     info = to_dict(run(node, "FT.INFO idx"))
-    assert (info[b"num_docs"], info[b"hash_indexing_failures"], info[b"Index Errors"][-1]) == (1, 1, b"a")
+    assert (info[b"num_docs"], info[b"hash_indexing_failures"], info[b"Index Errors"][5]) == (1, 1, b"a")
 
 
-def test_info_counts_a_backlog_of_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_info_counts_a_backlog_of_writes() -> None:
     node = Node()
     run(node, "FT.CREATE idx SCHEMA n NUMERIC")
     assert find(node, "*") == ""
-    monkeypatch.setattr(Indexes.catch_up, "__defaults__", (0,))
     node.ask("HSET", "a", "n", 1)
     assert to_dict(run(node, "FT.INFO idx"))[b"num_docs"] == 1
 
