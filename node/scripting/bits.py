@@ -7,19 +7,20 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import reduce
-from math import isfinite
 from operator import and_, or_, xor
+from struct import pack
 
 BITS = 32
 MASK = (1 << BITS) - 1
 HEX_DIGITS = 8
+ROUNDING_BIAS = 2.0**52 + 2.0**51
+"""Adding this rounds a number into the low bits of a double. Beyond 2**51 other bits end up there, as in Redis."""
 
 Number = int | float
 
 
 def _unsigned(value: Number) -> int:
-    number = float(value)
-    return round(number) & MASK if isfinite(number) else 0
+    return int.from_bytes(pack(">d", value + ROUNDING_BIAS)) & MASK
 
 
 def _signed(value: int) -> int:
@@ -32,10 +33,10 @@ def _fold(operator: Callable[[int, int], int]) -> Callable[..., int]:
 
 
 def _shift(shift: Callable[[int, int], int]) -> Callable[..., int]:
-    return lambda value, count=0, *_: _signed(shift(_unsigned(value), _unsigned(count) % BITS))
+    return lambda value, count: _signed(shift(_unsigned(value), _unsigned(count) % BITS))
 
 
-def _to_hex(value: Number, digits: Number = HEX_DIGITS, *_: Number) -> bytes:
+def _to_hex(value: Number, digits: Number = HEX_DIGITS) -> bytes:
     count = _signed(_unsigned(digits))
     hex_digits = b"%08x" % _unsigned(value)
     hex_digits = hex_digits[max(0, HEX_DIGITS - abs(count)) :]
@@ -43,8 +44,8 @@ def _to_hex(value: Number, digits: Number = HEX_DIGITS, *_: Number) -> bytes:
 
 
 FUNCTIONS: dict[str, Callable[..., int | bytes]] = {
-    "tobit": lambda value, *_: _signed(_unsigned(value)),
-    "bnot": lambda value, *_: _signed(~_unsigned(value)),
+    "tobit": lambda value: _signed(_unsigned(value)),
+    "bnot": lambda value: _signed(~_unsigned(value)),
     "band": _fold(and_),
     "bor": _fold(or_),
     "bxor": _fold(xor),
@@ -53,7 +54,7 @@ FUNCTIONS: dict[str, Callable[..., int | bytes]] = {
     "arshift": _shift(lambda value, count: _signed(value) >> count),
     "rol": _shift(lambda value, count: value << count | value >> (BITS - count)),
     "ror": _shift(lambda value, count: value >> count | value << (BITS - count)),
-    "bswap": lambda value, *_: _signed(int.from_bytes(_unsigned(value).to_bytes(4, "little"))),
+    "bswap": lambda value: _signed(int.from_bytes(_unsigned(value).to_bytes(4, "little"))),
     "tohex": _to_hex,
 }
 """The library's functions by name. Their arguments are already numbers."""

@@ -1,15 +1,19 @@
--- The bit library, as in Redis (LuaBitOp 1.0.2). The arithmetic is in bits.py.
+-- The bit library, as in Redis (LuaBitOp 1.0.2). The arithmetic is in bits.py, and lua_bit.c has fast paths.
 
 local host, raise = ...
-local ipairs, select, tonumber, type, unpack = ipairs, select, tonumber, type, unpack
+local max, min, pairs, select, tonumber, type, unpack = math.max, math.min, pairs, select, tonumber, type, unpack
+
+-- The least and the most arguments that each function reads. It ignores any others.
+local ONE, TWO, ALL = {1, 1}, {2, 2}, {1, math.huge}
+local ARITIES = {tobit = ONE, bnot = ONE, bswap = ONE, band = ALL, bor = ALL, bxor = ALL, lshift = TWO, rshift = TWO,
+                 arshift = TWO, rol = TWO, ror = TWO, tohex = {1, 2}}
 
 local library = {}
-for _, name in ipairs({"tobit", "bnot", "band", "bor", "bxor", "lshift", "rshift", "arshift", "rol", "ror", "bswap",
-                       "tohex"}) do
+for name, arity in pairs(ARITIES) do
     local compute = host["bit_" .. name]
     library[name] = function(...)
-        local values, count = {...}, select("#", ...)
-        for at = 1, count == 0 and 1 or count do
+        local values, count = {...}, min(select("#", ...), arity[2])
+        for at = 1, max(count, arity[1]) do
             local number = tonumber(values[at])
             if not number then
                 local kind = at > count and "no value" or type(values[at])

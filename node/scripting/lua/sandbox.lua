@@ -379,7 +379,8 @@ local json = modules.json(string, null, raise, codecs, protect, debug.getmetatab
 base.cjson = protect(json.library)
 base.cmsgpack = protect(modules.msgpack(string, host, raise, codecs))
 base.struct = protect(modules.struct(host, raise))
-base.bit = protect(modules.bit(host, raise))
+local bit = modules.bit(host, raise)
+base.bit = protect(bit)
 
 -- redis.*
 
@@ -617,7 +618,7 @@ function exports.set_memory_max_kb(size) memory_max_kb = size end
 -- Install the C extension's fast paths (node/native/src/lua/lua.c).
 local open = extension_path and package.loadlib(extension_path, "pyredis_lua_open")
 if open then
-    local overrides = {open(exports.run, functions, call, pcall_, replies.encode, read, memory_max_kb)}
+    local overrides = {open(exports.run, functions, call, pcall_, replies.encode, read, memory_max_kb, bit)}
     if overrides[1] then
         redis.call, redis.pcall, replies.encode, on_stop, exports.interpreter = unpack(overrides, 1, 5)
         codecs.encode_json, codecs.decode_json, codecs.pack, codecs.unpack = unpack(overrides, 6)

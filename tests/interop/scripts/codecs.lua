@@ -210,6 +210,9 @@ return bit.tobit('7')
 return bit.tobit('x')
 return bit.tobit()
 return bit.band()
+return {bit.tobit(2166136261 * 16777619), bit.tobit(-2^52 - 3), bit.tobit(2^53 + 6), bit.tobit(1e300)}
+return {bit.lshift(1)}
+return {bit.bnot(1, 'x'), bit.rol(1, -1, {})}
 return tostring(cjson.decode_array_with_array_mt())
 return cjson.decode_array_with_array_mt(1)
 local json = cjson.new(); json.decode_array_with_array_mt(true); return json.encode(json.decode('[[],{},[1,[]],{"a":[]}]'))

@@ -1,4 +1,4 @@
-"""The C fast paths of cjson and cmsgpack give the same results and errors as the Lua implementations."""
+"""The C fast paths of cjson, cmsgpack and bit give the same results and errors as the code that they override."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import msgpack
 import pytest
-from pyredis_cluster.node.scripting import engine
+from pyredis_cluster.node.scripting import bits, engine
 
 from tests.support.node import Node
 
@@ -127,3 +127,13 @@ def test_unusual_values_match(nodes: tuple[Node, Node], value: str) -> None:
 def test_changed_settings_apply(nodes: tuple[Node, Node]) -> None:
     script = "cjson.encode_number_precision(2) cjson.decode_max_depth(1) return {cjson.encode(1.234), pcall(cjson.decode, '[[]]')}"  # noqa: E501
     assert nodes[0].ask("EVAL", script, 0)[:2] == [b"1.2", None]
+
+
+@pytest.mark.parametrize("name", bits.FUNCTIONS)
+def test_bit_matches(nodes: tuple[Node, Node], name: str) -> None:
+    random = Random(name)
+    operands = ["nil", "{}", "'x'", "'0x1f'", "('0'):rep(40) .. 7", "0/0", "-1/0", "2.5", "-2^31", "0", "32", "-3", "4"]
+    operands += [str(random.randint(-(1 << width), 1 << width)) for width in range(2, 70, 3)]
+    for _ in range(60):
+        arguments = ", ".join(random.choices(operands, k=random.choice([0, 1, 2, 2, 2, 3])))
+        assert_same(nodes, f"local result = bit.{name}({arguments}) return result", arguments.encode())

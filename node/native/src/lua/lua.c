@@ -207,14 +207,15 @@ static int stopped(lua_State *L) {
     return 0;
 }
 
-/* Called by sandbox.lua with (start, functions, call, pcall, encode, read, memory_max_kb). Returns the C versions of
+/* Called by sandbox.lua with (start, functions, call, pcall, encode, read, memory_max_kb, bit). Returns the C versions of
    `call`, `pcall` and `encode`, the `stopped` callback, the Interpreter as a string, and the four codecs. Returns nothing
    if Lua has loaded a different copy of this library than Python has. */
 __attribute__((visibility("default"))) int pyredis_lua_open(lua_State *L) {
     if (lua.ref == NULL) {
         return 0;
     }
-    enum { START = 1, FUNCTIONS, CALL, PCALL, ENCODE, READ, MEMORY_MAX_KB };
+    enum { START = 1, FUNCTIONS, CALL, PCALL, ENCODE, READ, MEMORY_MAX_KB, BIT };
+    native_lua_override_bit(L, BIT);
     for (int function = CALL; function <= PCALL; function++) {
         lua.pushvalue(L, function);
         lua.pushvalue(L, READ);

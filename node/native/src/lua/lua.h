@@ -22,9 +22,11 @@ typedef int (*lua_CFunction)(lua_State *);
     X(void, close, (lua_State *)) \
     X(void, createtable, (lua_State *, int items, int fields)) \
     X(int, gc, (lua_State *, int what, int data)) \
+    X(void, getfield, (lua_State *, int, const char *)) \
     X(int, getmetatable, (lua_State *, int)) \
     X(int, gettop, (lua_State *)) \
     X(void, insert, (lua_State *, int)) \
+    X(int, isnumber, (lua_State *, int)) \
     X(int, next, (lua_State *, int)) \
     X(size_t, objlen, (lua_State *, int)) \
     X(int, pcall, (lua_State *, int arguments, int results, int handler)) \
@@ -38,6 +40,7 @@ typedef int (*lua_CFunction)(lua_State *);
     X(void, rawgeti, (lua_State *, int, int)) \
     X(void, rawset, (lua_State *, int)) \
     X(void, rawseti, (lua_State *, int, int)) \
+    X(void, setfield, (lua_State *, int, const char *)) \
     X(void, settop, (lua_State *, int)) \
     X(int, toboolean, (lua_State *, int)) \
     X(const char *, tolstring, (lua_State *, int, size_t *)) \
@@ -73,6 +76,9 @@ bool native_lua_push(lua_State *L, PyObject *reply);
 
 /* The fast path of replies.encode. */
 int native_lua_encode(lua_State *L);
+
+/* Put fast paths in front of the functions of the `bit` table at a stack index. */
+void native_lua_override_bit(lua_State *L, int library);
 
 /* -- The fast paths of cjson and cmsgpack. Hooks do not run inside them, so their input is bounded. */
 
