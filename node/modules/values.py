@@ -18,6 +18,11 @@ class Value(ABC):
     __slots__ = ()
 
     _type: ClassVar[ModuleType]
+    _is_packable: ClassVar[bool]
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        cls._is_packable = cls.pack is not Value.pack
 
     @abstractmethod
     def to_bytes(self) -> bytes:
@@ -43,6 +48,12 @@ class Value(ABC):
     def size_bytes(self) -> int:
         """Estimate the value's memory, for MEMORY USAGE and eviction. By default, this serializes it."""
         return len(self.to_bytes())
+
+    def pack(self) -> None:  # noqa: B027
+        """Switch to a form that takes less memory, without changing the contents. This must be quick and not fail.
+
+        The node calls it between commands, about two seconds after the value was stored or used in place.
+        """
 
     def linked_keys(self) -> Collection[bytes]:
         """Return the names of the keys that commands on this value may reach with `Context.read_linked`."""
@@ -145,7 +156,12 @@ class InPlaceKey(Key[V]):
 
     def get(self) -> V | None:
         stored = self._client.db.lookup_read(self.name)
-        return stored.value if type(stored) is self._box else self._unbox(stored)
+        if type(stored) is not self._box:
+            return self._unbox(stored)
+        value: V = stored.value
+        if value._is_packable:
+            self._client.db.unpacked.recent[self.name] = None
+        return value
 
 
 class InPlaceWritableKey(WritableKey[V]):
@@ -155,7 +171,12 @@ class InPlaceWritableKey(WritableKey[V]):
 
     def get(self) -> V | None:
         stored = self._client.db.lookup_write(self.name)
-        return stored.value if type(stored) is self._box else self._unbox(stored)
+        if type(stored) is not self._box:
+            return self._unbox(stored)
+        value: V = stored.value
+        if value._is_packable:
+            self._client.db.unpacked.recent[self.name] = None
+        return value
 
     def set(self, value: V) -> None:
         check_is_running(self._client, self._call_number)
@@ -169,6 +190,8 @@ class InPlaceWritableKey(WritableKey[V]):
         # Two keys that shared an object would change together here, but not on a node that has loaded them.
         has_one_key = self._client.command is not None and self._client.command.single_key
         database.put(self.name, box(value if has_one_key else value.copy()))
+        if value._is_packable:
+            database.unpacked.recent[self.name] = None
 
     def _replicate_deletion(self) -> None:
         return None

@@ -20,6 +20,7 @@ from ..expiry_index import AnyExpiryIndex, ExpiryIndex, SmallExpiryIndex, set_ex
 from ..table import CompactDict, Mapping, Table, scan_keys
 from ..types.array.value import Array
 from ..types.base import type_of
+from ..types.module import Box
 from ..types.packed import COLLECTIONS, Packed, has_field_ttls, kind_of, packed, unpack, unpacked
 from ..types.stream.value import Stream
 from .accesses import Accesses
@@ -266,7 +267,7 @@ class Database:
     def store(self, key: bytes, value: Value) -> None:
         """Like `set`, for a value of any type, which may have field TTLs or need packing."""
         self.set(key, value)
-        if type(value) in COLLECTIONS:
+        if type(value) in COLLECTIONS or isinstance(value, Box):
             self.unpacked.recent[key] = None
         if type(value) is not bytes:
             self.index_field_ttls(key, value)
@@ -431,13 +432,15 @@ class Database:
         return collection
 
     def pack(self, key: bytes) -> None:
-        """Pack a small collection, or the open blocks of a stream. No command may be using the value."""
+        """Pack a small collection, a module's value, or the open blocks of a stream. No command may be using it."""
         keys = self.slots[key_slot(key)]
         value = keys.get(key)
         if type(value) in COLLECTIONS:
             compact = keys[key] = packed(value)
             if type(compact) is Stream:
                 compact.pack_open_blocks()
+        elif isinstance(value, Box):
+            value.value.pack()
 
     # TTLs
 

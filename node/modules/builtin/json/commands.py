@@ -24,6 +24,8 @@ ReadKey = Key[Document]
 WriteKey = WritableKey[Document]
 
 ROOT: Final = b"."
+_WHOLE_DOCUMENT: Final[dict[tuple[bytes, ...], bytes]] = {(): b"%b", (ROOT,): b"%b", (b"$",): b"[%b]"}
+"""The replies of JSON.GET that need no parsing, by its paths."""
 
 
 def _require(document: Document | None) -> Document:
@@ -119,6 +121,8 @@ def get(
     document = key.get()
     if document is None:
         return None
+    if path in _WHOLE_DOCUMENT and not (indent or newline or space):
+        return _WHOLE_DOCUMENT[path] % document.to_bytes()
     budget = Budget()
     value: Any
     if len(path) > 1:
@@ -211,6 +215,8 @@ def set_(
     if not matches:
         return None
     document.assign(context, matches, new, budget)
+    if parsed.steps == ():
+        document.pack()
     key.set(document)
     return OK
 
@@ -241,6 +247,8 @@ def mset(context: Context, triplet: list[tuple[WriteKey, bytes, bytes]]) -> Stat
             document.put(match.parent, match.key, match.value)
         raise
     for key, document in documents.values():
+        if key.get() is None:
+            document.pack()
         key.set(document)
     return OK
 

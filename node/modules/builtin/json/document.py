@@ -1,15 +1,31 @@
 """The stored form of a JSON document, and the changes that keep its size up to date."""
 
 import math
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from pyredis_cluster.node.modules.api import CommandError, Context, Value
 
 from .limits import DEPTH_MAX, DOCUMENT_BYTES_MAX, Budget, depth_error
-from .values import CONTAINERS, clone, count_levels, dump, measure, measure_elements, measure_name, parse, walk_levels
+from .values import (
+    CONTAINERS,
+    clone,
+    count_levels,
+    dump,
+    measure,
+    measure_elements,
+    measure_name,
+    parse,
+    parse_dumped,
+    walk_levels,
+)
 
 ABSENT: Any = object()
 """The value of a member that does not exist."""
+
+PACKED_MAX_BYTES: Final = 1 << 16
+"""A document of a larger `size` stays parsed, so that no access to one of its values has to parse much text."""
+_OBJECT_BYTES: Final = 128
+"""The memory of a `Document` without its contents."""
 
 
 class Match:
@@ -25,31 +41,59 @@ class Match:
 
 
 class Document(Value):
-    """A JSON document.
+    """A JSON document, held as compact text, as parsed values, or both.
+
+    Following a path parses the text, a change drops the text, and `pack` drops the values.
 
     Attributes:
-        holder: A list of only the root value, so that the root has a parent like any other value.
-        size: Always equal to `measure` of the root value.
+        size: Always equal to `measure` of the root value, so limits do not depend on how the document is held.
     """
 
-    __slots__ = ("holder", "size")
+    __slots__ = ("_holder", "_text", "size")
 
     def __init__(self, root: Any) -> None:
-        self.holder = [root]
+        self._holder: list[Any] | None = [root]
+        self._text = b""
         self.size = measure(root)
 
+    @property
+    def holder(self) -> list[Any]:
+        """A list of only the root value, so that the root has a parent like any other value."""
+        if self._holder is None:
+            self._holder = [parse_dumped(self._text)]
+        return self._holder
+
+    def pack(self) -> None:
+        """Keep only the text of a small document. This invalidates its matches."""
+        if self.size <= PACKED_MAX_BYTES:
+            self._text, self._holder = self.to_bytes(), None
+
+    def view(self) -> Self:
+        """Return a document to read until this one changes. Reading it leaves this one packed."""
+        result = object.__new__(type(self))
+        result._holder, result._text, result.size = self._holder, self._text, self.size
+        return result
+
     def to_bytes(self) -> bytes:
-        return dump(self.holder[0]).encode()
+        return self._text or dump(self.holder[0]).encode()
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Self:
-        return cls(parse(data, math.inf))  # A document may have grown beyond the limit of one argument.
+        result = cls(parse(data, math.inf))  # A document may have grown beyond the limit of one argument.
+        result.pack()
+        return result
 
     def copy(self) -> Self:
-        return type(self)(clone(self.holder[0]))
+        result = self.view()
+        result._holder = None if self._text else clone(self._holder)
+        return result
 
     def size_bytes(self) -> int:
-        return self.size
+        return _OBJECT_BYTES + len(self._text) + (self.size if self._holder else 0)
+
+    def _record_change(self, growth_bytes: int) -> None:
+        self.size += growth_bytes
+        self._text = b""
 
     def _check_growth(self, context: Context, size_bytes: int) -> None:
         if self.size + size_bytes > DOCUMENT_BYTES_MAX:
@@ -73,7 +117,7 @@ class Document(Value):
             growth += size + (measure_name(match.key) if match.value is ABSENT else -measure(match.value))
         if growth > 0:
             self._check_growth(context, growth)
-        self.size += growth
+        self._record_change(growth)
         for match in matches:
             match.parent[match.key] = value if match is matches[0] else clone(value)
 
@@ -81,19 +125,19 @@ class Document(Value):
         """Replace a value or add a member, without checking limits. `ABSENT` removes the member, if it exists."""
         if type(parent) is dict:
             if key in parent:
-                self.size -= measure_name(key) + measure(parent[key])
+                self._record_change(-measure_name(key) - measure(parent[key]))
             if value is ABSENT:
                 parent.pop(key, None)
                 return
-            self.size += measure_name(key)
+            self._record_change(measure_name(key))
         else:
-            self.size -= measure(parent[key])
-        self.size += measure(value)
+            self._record_change(-measure(parent[key]))
+        self._record_change(measure(value))
         parent[key] = value
 
     def replace_range(self, array: list[Any], start: int, stop: int, elements: list[Any]) -> None:
         """Replace a range of an array, without checking limits."""
-        self.size += measure_elements(elements) - measure_elements(array[start:stop])
+        self._record_change(measure_elements(elements) - measure_elements(array[start:stop]))
         array[start:stop] = elements
 
     def remove(self, matches: list[Match]) -> None:
@@ -105,7 +149,7 @@ class Document(Value):
             else:
                 arrays.setdefault(id(match.parent), (match.parent, set()))[1].add(match.key)
         for array, indexes in arrays.values():
-            self.size -= measure_elements([array[index] for index in indexes])
+            self._record_change(-measure_elements([array[index] for index in indexes]))
             start, stop = min(indexes), max(indexes) + 1
             array[start:stop] = [array[index] for index in range(start, stop) if index not in indexes]
 

@@ -46,6 +46,7 @@ class _Codec:
 
         decoder = json.JSONDecoder(parse_float=_parse_float, parse_int=_parse_integer, parse_constant=_parse_float)
         self.decode_prefix = decoder.raw_decode
+        self.decode_unchecked = json.JSONDecoder().raw_decode
         self.encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
         self.encode_sorted = json.JSONEncoder(sort_keys=True).encode
         self.encode_string = json.encoder.encode_basestring
@@ -74,6 +75,11 @@ def parse(data: bytes, bytes_max: float = TEXT_BYTES_MAX) -> Any:
     except RecursionError:
         raise depth_error() from None
     return value
+
+
+def parse_dumped(data: bytes) -> Any:
+    """Parse the output of `dump`, which needs no validation."""
+    return _codec().decode_unchecked(data.decode())[0]
 
 
 def dump(value: Any) -> str:

@@ -72,7 +72,7 @@ class _JsonDocument(Document):
 
     def __init__(self, schema: Schema, value: JsonValue) -> None:
         self._schema = schema
-        self._value = value
+        self._value = value.view()
         self._budget = Budget()
 
     def find(self, path: bytes) -> list[Any]:
@@ -80,7 +80,7 @@ class _JsonDocument(Document):
         if parsed.steps is not None:
             return parsed.read_static(self._value)
         budget = self._budget
-        budget.steps_max = min(Budget.steps_max, budget.steps + _PATH_STEPS_MIN + self._value.size_bytes() // 4)
+        budget.steps_max = min(Budget.steps_max, budget.steps + _PATH_STEPS_MIN + self._value.size // 4)
         values = [match.value for match in parsed.find(self._value, budget)]
         for value in values:  # Overlapping matches can be much larger than the document.
             budget.spend_bytes(measure(value))

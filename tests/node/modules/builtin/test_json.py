@@ -308,6 +308,34 @@ def test_failures_change_nothing_and_replay_gives_the_same_data() -> None:
             replica.client.db.get_raw(args[1].encode()).value = reloaded
 
 
+def test_documents_behave_the_same_packed_and_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
+    def run_commands() -> list[str]:
+        node, rng, replies = Node(), Random(1), []
+        for args in random_commands(Random(1), 1000):
+            replies.append(repr((args, node.ask(*args), node.ask("JSON.GET", args[1]))))
+            if rng.random() < 0.5:
+                node.client.db.pack(args[1].encode())
+        return replies
+
+    with_packing = run_commands()
+    monkeypatch.setattr(Document, "pack", lambda self: None)
+    assert with_packing == run_commands()
+
+
+@pytest.mark.parametrize("command", ["JSON.GET k $[0]", "JSON.NUMINCRBY k $[0].id 1"])
+def test_idle_document_takes_little_more_than_its_text(node: Node, command: str) -> None:
+    text, database = json.dumps([{"id": number} for number in range(50)]), node.client.db
+    node.ask("JSON.SET", "k", "$", text)
+    assert node.ask("MEMORY", "USAGE", "k") < 2 * len(text)
+    database.unpacked.recent.clear()
+    node.ask(*command.split())
+    assert b"k" in database.unpacked
+    node.ask("RENAME", "k", "renamed")
+    for key in database.unpacked.recent:
+        database.pack(key)
+    assert node.ask("MEMORY", "USAGE", "renamed") < 2 * len(text)
+
+
 def test_paths_match_what_the_library_finds(node: Node) -> None:
     rng = Random(0)
     for _ in range(800):
