@@ -397,6 +397,7 @@ class DataNode(Server):
                 remedy = f"To see what can be saved, run `pyredis-cluster inspect --repair {HOST.getcwd()}`"
                 raise LoadError(f"{str(error).rstrip('.')}. {remedy}. Exiting.") from error
             self.loader.discard_damaged(error)
+        self.heap.purge()  # Decoding a large collection takes several times its final size.
         self.append_only.open()
         self.on_data_loaded()
 

@@ -274,6 +274,16 @@ def table_if_large(mapping: Mapping[V]) -> Mapping[V]:
     return Table(mapping)
 
 
+def fit_mapping(mapping: Mapping[V], keeps_order: bool) -> Mapping[V]:
+    """Like `table_if_large`, but replace a small dict with a `CompactDict` unless it must keep its insertion order."""
+    mapping = table_if_large(mapping)
+    if keeps_order or isinstance(mapping, Table) or type(mapping) is CompactDict:
+        return mapping
+    compact: CompactDict[bytes, V] = CompactDict()
+    _distribute(mapping, [compact], 0)
+    return compact
+
+
 def scan_keys(mapping: Mapping[V], cursor: int, count: int) -> tuple[int, list[bytes]]:
     """Like `scan_entries`, for the keys of whole partitions. The next cursor is a multiple of `CURSOR_UNIT`."""
     return mapping.scan(cursor, count, 1, True) if isinstance(mapping, Table) else (0, [*mapping])
@@ -289,9 +299,18 @@ def scan_entries(mapping: Mapping[V], cursor: int, count: int, width: int) -> tu
 def flatten(mapping: Mapping[V]) -> list[Any]:
     """Return alternating keys and values."""
     found: list[Any] = []
-    for entry in mapping.items():
-        found += entry
+    if native is not None and type(mapping) is CompactDict:
+        _collect(mapping, 0, maxsize, 2, found)
+    else:
+        for entry in mapping.items():
+            found += entry
     return found
+
+
+@overridden_in_c("keys_at")
+def _keys_at(mapping: Mapping[V], positions: Sequence[int]) -> list[bytes]:
+    """Return the keys at some positions in iteration order. The C version reads only those of a `CompactDict`."""
+    return [*map([*mapping].__getitem__, positions)]
 
 
 def random_key(mapping: Mapping[V], rng: Random) -> bytes:
@@ -300,7 +319,7 @@ def random_key(mapping: Mapping[V], rng: Random) -> bytes:
         return mapping.random_key(rng)
     if not mapping:
         raise KeyError("random_key of an empty mapping")
-    return next(islice(mapping, int(rng.random() * len(mapping)), None))
+    return _keys_at(mapping, [int(rng.random() * len(mapping))])[0]
 
 
 def random_positions(size: int, count: int, rng: Random) -> Sequence[int]:
@@ -315,7 +334,7 @@ def random_positions(size: int, count: int, rng: Random) -> Sequence[int]:
 def random_keys(mapping: Mapping[V], count: int, rng: Random) -> list[bytes]:
     """Pick keys as `random_positions` picks numbers. O(count)."""
     if not isinstance(mapping, Table) or abs(count) * SAMPLE_ALL_FACTOR > len(mapping):
-        return [*map([*mapping].__getitem__, random_positions(len(mapping), count, rng))]
+        return _keys_at(mapping, random_positions(len(mapping), count, rng))
     if count < 2:
         return [mapping.random_key(rng) for _ in range(abs(count))]
     chosen: dict[bytes, None] = {}

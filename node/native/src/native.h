@@ -377,13 +377,13 @@ int native_mapping_put(PyObject *mapping, PyObject *key, PyObject *value, bool f
 /* The same with a prepared entry, for a CompactDict or Table only. */
 int native_mapping_store(PyObject *mapping, PyObject *key, const Entry *entry, bool flat_only, PyObject **before);
 
-/* Whether one more entry fits without converting a dict to a Table. */
-static inline bool native_mapping_has_capacity(PyObject *mapping) {
-    return !PyDict_CheckExact(mapping) || PyDict_GET_SIZE(mapping) < constants.DICT_MAX_ENTRIES;
-}
-
 /* Return the number of entries, or -1 (without an exception) for an unknown type. */
 Py_ssize_t native_mapping_size(PyObject *mapping);
+
+/* Whether one more entry fits without converting a dict to a Table. */
+static inline bool native_mapping_has_capacity(PyObject *mapping) {
+    return IS(mapping, table) || native_mapping_size(mapping) < constants.DICT_MAX_ENTRIES;
+}
 
 /* del mapping[key]. The caller must own a reference to the key. */
 int native_delete(PyObject *mapping, PyObject *key);

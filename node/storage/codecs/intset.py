@@ -28,6 +28,16 @@ def encode(members: Iterable[int]) -> bytes:
     return _HEADER.pack(width, len(ordered)) + struct.pack(f"<{len(ordered)}{_FORMATS[width]}", *ordered)
 
 
+def encode_members(members: Iterable[int]) -> bytes:
+    """Like `encode`, without the header."""
+    return encode(members)[_HEADER.size :]
+
+
+def decode_members(data: bytes, count: int) -> tuple[int, ...]:
+    """Reverse `encode_members`, without validation."""
+    return struct.unpack(f"<{count}{_FORMATS[len(data) // count]}", data) if count else ()
+
+
 def decode(blob: bytes) -> list[int]:
     """Return the integers in ascending order. Raise `RdbFormatError` if the intset is invalid."""
     if len(blob) < _HEADER.size:
@@ -35,7 +45,7 @@ def decode(blob: bytes) -> list[int]:
     width, count = _HEADER.unpack_from(blob)
     if width not in _FORMATS or count == 0 or len(blob) != _HEADER.size + width * count:
         raise RdbFormatError("intset has an invalid size")
-    members = struct.unpack_from(f"<{count}{_FORMATS[width]}", blob, _HEADER.size)
+    members = decode_members(blob[_HEADER.size :], count)
     if any(left >= right for left, right in pairwise(members)):
         raise RdbFormatError("intset is not sorted")
     return list(members)

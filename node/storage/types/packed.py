@@ -1,10 +1,13 @@
 """Packed collections: a small, idle collection stored as one immutable object instead of dozens.
 
 Unpacking returns a new collection with the same elements, order and encoding, at about 0.1 µs per element. Only what
-Redis would keep in one listpack or intset is packed, and short lists. A sorted set is packed in ascending order.
+Redis would keep in one listpack or intset is packed, and short lists.
 
 A packed value is a Latin-1 `str`, the only `str` in the keyspace: one character for the format, then the elements as
 msgpack. Instances of a class of our own would be traversed by the garbage collector, once per key.
+
+A sorted set is packed in ascending order, with its scores as integers where those are shorter. An intset has only the
+header of a msgpack array, followed by the members as in Redis: ascending integers of 2, 4 or 8 bytes.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from typing import Any, Final, NamedTuple, TypeGuard
 from msgpack import Packer, unpackb
 
 from ...native.binding import native, overridden_in_c
+from ..codecs import intset
 from ..expiry_index import build_expiry_index
 from .hash import value as hash_values
 from .hash.value import LISTPACK_EX, Hash
@@ -46,12 +50,18 @@ NEVER_MS: Final = (1 << 8 * STAMP_BYTES) - 1
 """In a hash with field TTLs, the msgpack is followed by a little-endian stamp for each field: a time or `NEVER_MS`."""
 
 _pack: Final[Callable[[object], bytes]] = Packer(use_bin_type=False).pack
+_pack_array_header: Final[Callable[[int], bytes]] = Packer().pack_array_header
 
 
 class _Format(NamedTuple):
     kind: type
     encoding: bytes
     unpack: Callable[[bytes], Any]
+
+
+def _read_header(data: bytes) -> tuple[int, int]:
+    """Return the count in the header of a msgpack array or map, and the header's size."""
+    return (data[0] & 15, 1) if data[0] < 0xA0 else (int.from_bytes(data[1:3]), 3)
 
 
 def _hash(data: bytes) -> Hash:
@@ -61,7 +71,7 @@ def _hash(data: bytes) -> Hash:
 
 
 def _expiring_hash(data: bytes) -> Hash:
-    first = len(data) - STAMP_BYTES * (data[0] & 15 if data[0] < 0xA0 else int.from_bytes(data[1:3]))
+    first = len(data) - STAMP_BYTES * _read_header(data)[0]
     result = _hash(data[:first])
     stamps = [int.from_bytes(data[at : at + STAMP_BYTES], "little") for at in range(first, len(data), STAMP_BYTES)]
     times = zip(result.fields, stamps, strict=True)
@@ -69,15 +79,18 @@ def _expiring_hash(data: bytes) -> Hash:
     return result
 
 
-def _set(data: bytes, encoding: bytes) -> Set:
-    result = Set.__new__(Set)
-    result.entries = dict.fromkeys(unpackb(data, raw=True))
-    result.encoding = encoding
-    return result
+def _set(data: bytes) -> Set:
+    return Set(unpackb(data, raw=True), set_values.LISTPACK)
+
+
+def _integers(data: bytes) -> list[bytes]:
+    count, start = _read_header(data)
+    return [b"%d" % member for member in intset.decode_members(data[start:], count)]
 
 
 def _sorted_set(data: bytes) -> SortedSet:
-    return SortedSet.unordered(unpackb(data, raw=True, strict_map_key=False))
+    scores = unpackb(data, raw=True, strict_map_key=False)
+    return SortedSet.unordered({member: float(score) for member, score in scores.items()})
 
 
 def _list(data: bytes, encoding: bytes) -> List:
@@ -98,40 +111,47 @@ EMPTY_LIST, EMPTY_SORTED_SET = _LIST + "\x90", _SORTED_SET + "\x80"
 _FORMATS: Final[dict[str, _Format]] = {
     _HASH: _Format(Hash, hash_values.LISTPACK, _hash),
     _EXPIRING_HASH: _Format(Hash, LISTPACK_EX, _expiring_hash),
-    _SET: _Format(Set, set_values.LISTPACK, lambda data: _set(data, set_values.LISTPACK)),
-    _INTSET: _Format(Set, set_values.INTSET, lambda data: _set(data, set_values.INTSET)),
+    _SET: _Format(Set, set_values.LISTPACK, _set),
+    _INTSET: _Format(Set, set_values.INTSET, lambda data: Set(_integers(data), set_values.INTSET)),
     _SORTED_SET: _Format(SortedSet, sorted_set_values.LISTPACK, _sorted_set),
     _LIST: _Format(List, list_values.LISTPACK, lambda data: _list(data, list_values.LISTPACK)),
     _QUICKLIST: _Format(List, list_values.QUICKLIST, lambda data: _list(data, list_values.QUICKLIST)),
 }
 
 
-def _of_hash(value: Hash) -> tuple[str, object] | None:
+def _of_hash(value: Hash) -> tuple[str, bytes] | None:
     if value.encoding is not hash_values.LISTPACK or type(value.fields) is not dict:
         return None
     if value.expiries is None:
-        return _HASH, value.fields
-    return (_EXPIRING_HASH, value.fields) if max(map(value.expiry_ms, value.expiries)) < NEVER_MS else None
+        return _HASH, _pack(value.fields)
+    times_ms = [*map(value.expiry_ms, value.fields)]
+    stamps = [(when_ms & NEVER_MS).to_bytes(STAMP_BYTES, "little") for when_ms in times_ms]  # NO_TTL becomes NEVER_MS.
+    return (_EXPIRING_HASH, _pack(value.fields) + b"".join(stamps)) if max(times_ms) < NEVER_MS else None
 
 
-def _of_set(value: Set) -> tuple[str, object] | None:
-    if value.encoding is set_values.HASHTABLE:
+def _of_set(value: Set) -> tuple[str, bytes] | None:
+    if value.encoding is set_values.INTSET:
+        return _INTSET, _pack_array_header(len(value)) + intset.encode_members(map(int, value.entries))
+    return (_SET, _pack([*value.entries])) if value.encoding is set_values.LISTPACK else None
+
+
+def _of_sorted_set(value: SortedSet) -> tuple[str, bytes] | None:
+    if value.encoding is not sorted_set_values.LISTPACK or type(value.scores) is not dict:
         return None
-    return _INTSET if value.encoding is set_values.INTSET else _SET, [*value.entries]
+    scores = {
+        member: int(score) if score.is_integer() and -(2.0**31) <= score < 2.0**32 else score
+        for member, score in sorted(value.scores.items(), key=itemgetter(1, 0))
+    }
+    return _SORTED_SET, _pack(scores)
 
 
-def _of_sorted_set(value: SortedSet) -> tuple[str, object] | None:
-    is_small = value.encoding is sorted_set_values.LISTPACK and type(value.scores) is dict
-    return (_SORTED_SET, dict(sorted(value.scores.items(), key=itemgetter(1, 0)))) if is_small else None
-
-
-def _of_list(value: List) -> tuple[str, object] | None:
+def _of_list(value: List) -> tuple[str, bytes] | None:
     if value.size_bytes > PACKED_MAX_LIST_BYTES:
         return None
-    return _LIST if value.encoding is list_values.LISTPACK else _QUICKLIST, [*value]
+    return _LIST if value.encoding is list_values.LISTPACK else _QUICKLIST, _pack([*value])
 
 
-_CONTENT: Final[dict[type, Callable[[Any], tuple[str, object] | None]]] = {
+_CONTENT: Final[dict[type, Callable[[Any], tuple[str, bytes] | None]]] = {
     Hash: _of_hash,
     Set: _of_set,
     SortedSet: _of_sorted_set,
@@ -146,12 +166,7 @@ def packed(value: Any) -> Any:
     content = _CONTENT.get(type(value))
     if content is None or not 0 < len(value) <= PACKED_MAX_ELEMENTS or (found := content(value)) is None:
         return value
-    tag, elements = found
-    data = _pack(elements)
-    if tag == _EXPIRING_HASH:  # NO_TTL becomes NEVER_MS.
-        data += b"".join(
-            [(value.expiry_ms(field) & NEVER_MS).to_bytes(STAMP_BYTES, "little") for field in value.fields]
-        )
+    tag, data = found
     return tag + data.decode("latin-1")
 
 
@@ -196,7 +211,8 @@ def strings_of(value: Packed, start: int, stop: int) -> list[bytes]:
     """Return a slice of a list or set, or of a hash's alternating fields and values. It must be in bounds."""
     if value[0] in HASH_FORMATS:
         return [*chain.from_iterable(unpack(value).fields.items())][start:stop]
-    elements: list[bytes] = unpackb(value[1:].encode("latin-1"), raw=True)
+    data = value[1:].encode("latin-1")
+    elements: list[bytes] = _integers(data) if value[0] == _INTSET else unpackb(data, raw=True)
     return elements[start:stop]
 
 
@@ -255,7 +271,7 @@ def encoding_of(value: Packed) -> bytes:
     return _FORMATS[value[0]].encoding
 
 
-# Edited copies. Only the C extension makes them, for a few entries at a time. None means that the caller must unpack.
+# Edited copies. Only the C extension makes them. None means that the caller must unpack.
 
 
 @overridden_in_c("packed_with_entries")

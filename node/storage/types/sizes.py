@@ -8,7 +8,6 @@ from sys import getsizeof
 from typing import Any
 
 from ...native.binding import overridden_in_c
-from ..table import Table
 
 DICT_ENTRY_BYTES = 42
 """A dict's overhead per entry at a typical load: index, hash and two references."""
@@ -36,9 +35,9 @@ def ttl_bytes(key: bytes) -> int:
 
 
 def mapping_bytes(entries: Any, samples: int) -> int:
-    """Estimate the size of a dict or `Table` with its keys and values."""
-    measure = entry_bytes if type(entries) is Table else _dict_entry_bytes
-    spare_bytes = 0 if type(entries) is Table else object_bytes(entries) - DICT_ENTRY_BYTES * len(entries)
+    """Estimate the size of a dict, `CompactDict` or `Table` with its keys and values."""
+    measure = _dict_entry_bytes if type(entries) is dict else entry_bytes
+    spare_bytes = object_bytes(entries) - DICT_ENTRY_BYTES * len(entries) if type(entries) is dict else 0
     return spare_bytes + extrapolate((measure(*entry) for entry in entries.items()), len(entries), samples)
 
 

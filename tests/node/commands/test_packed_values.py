@@ -110,7 +110,7 @@ def test_unpacking_does_not_count_as_a_change(node: Node) -> None:
     other = node.connect()
     node.run(b"WATCH", b"hash", client=other)
     dirty = node.server.keyspace.dirty
-    assert node.ask("HDEL", "hash", *range(2, 200)) == 0
+    assert node.ask("HDEL", "hash", *range(2, 2000)) == 0
     assert not isinstance(node.client.db.get_raw(b"hash"), Packed)
     assert node.server.keyspace.dirty == dirty
     assert node.run(b"MULTI", client=other) == b"+OK\r\n"

@@ -20,6 +20,10 @@ pytestmark = [pytest.mark.exhaustive, pytest.mark.c_extension]
 TEXTS = st.integers(-3, 40).map(b"%d".__mod__) | st.sampled_from([b"", b"a", b"b", b"x" * 31, b"x" * 32])
 LONG = st.sampled_from([b"y" * 64, b"y" * 65, b"y" * 300])
 SCORES = st.sampled_from([b"0", b"-0", b"1", b"2.5", b"-inf", b"1e300", b"7"])
+INTEGERS = st.sampled_from(
+    [b"%d" % (sign * 2**bits + step) for sign in (1, -1) for bits in (5, 7, 8, 15, 16, 31, 32, 63) for step in (-1, 0)]
+)
+SCORES |= INTEGERS
 INDEXES = st.integers(-20, 20).map(b"%d".__mod__)
 LEX = TEXTS.map(b"[".__add__) | TEXTS.map(b"(".__add__) | st.sampled_from([b"-", b"+"])
 HASHES, SETS, ZSETS, LISTS = b"{k}h", b"{k}s", b"{k}z", b"{k}l"
@@ -33,6 +37,7 @@ def arguments(name: bytes, key: bytes, *each: st.SearchStrategy[bytes]) -> st.Se
 COMMANDS = st.one_of(
     arguments(b"HSET", HASHES, TEXTS, TEXTS | LONG),
     arguments(b"SADD", SETS, TEXTS | LONG),
+    arguments(b"SADD", SETS, INTEGERS),
     arguments(b"ZADD", ZSETS, SCORES, TEXTS | LONG),
     arguments(b"RPUSH", LISTS, TEXTS | LONG),
     arguments(b"LPUSH", LISTS, TEXTS),

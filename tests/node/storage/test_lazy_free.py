@@ -49,6 +49,8 @@ def test_small_values_are_not_queued() -> None:
 
 def test_each_type_is_freed_incrementally() -> None:
     for value in large_values(20_000):
+        if isinstance(value, List):  # A whole block is freed as quickly as one element of the other types.
+            value.push([b"x"] * 200_000, False, -2)
         lazy_free = LazyFree()
         lazy_free.add(value)
         assert lazy_free.pending == 1

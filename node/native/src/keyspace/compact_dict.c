@@ -713,6 +713,12 @@ static PyObject *iterate(PyObject *self, PyObject *(*result)(const Entry *entry)
     return (PyObject *)iterator;
 }
 
+/* `filter` calls this much faster than the slot's wrapper. */
+static PyObject *contains_method(PyObject *self, PyObject *key) {
+    int found = contains(self, key);
+    return found < 0 ? NULL : PyBool_FromLong(found);
+}
+
 static PyObject *keys_method(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     return iterate(self, native_key_of);
 }
@@ -830,6 +836,31 @@ static PyObject *collect_keys(PyObject *module, PyObject *args) {
     return Py_BuildValue("(nn)", at, count);
 }
 
+static PyObject *keys_at(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2) {
+        return PyErr_Format(PyExc_TypeError, "expected _keys_at(mapping, positions)");
+    }
+    PyObject *keys = is_compact(args[0]) ? Py_NewRef(args[0]) : PySequence_List(args[0]);
+    PyObject *found = keys == NULL ? NULL : PySequence_List(args[1]);
+    for (Py_ssize_t i = 0; found != NULL && i < Py_SIZE(found); i++) {
+        size_t at = PyLong_AsSize_t(PyList_GET_ITEM(found, i));
+        PyObject *key;
+        if (at >= (size_t)PyObject_Size(keys)) {
+            key = PyErr_Format(PyExc_IndexError, "no key at position %zu", at);
+        } else if (is_compact(keys)) {
+            Entry entry = native_compact_at((CompactDict *)keys, at);
+            key = native_key_of(&entry);
+        } else {
+            key = Py_NewRef(PyList_GET_ITEM(keys, at));
+        }
+        if (key == NULL || PyList_SetItem(found, i, key) < 0) {
+            Py_CLEAR(found);
+        }
+    }
+    Py_XDECREF(keys);
+    return found;
+}
+
 #define PART_BITS 3 /* the highest bits of a tag select a part of a Table's partition */
 
 static PyObject *collect_entries(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -856,6 +887,7 @@ static PyObject *collect_entries(PyObject *module, PyObject *const *args, Py_ssi
 
 PyMethodDef native_compact_functions[] = {
     {"collect_entries", (PyCFunction)collect_entries, METH_FASTCALL},
+    {"keys_at", (PyCFunction)keys_at, METH_FASTCALL},
     {"collect_keys", collect_keys, METH_VARARGS},
     {"distribute_entries", distribute_entries, METH_VARARGS},
     {"measure_flat_entries", measure_flat_entries, METH_VARARGS},
@@ -872,6 +904,7 @@ static PyMethodDef methods[] = {
     {"values", values_method, METH_NOARGS},
     {"items", items_method, METH_NOARGS},
     {"__class_getitem__", Py_GenericAlias, METH_O | METH_CLASS},
+    {"__contains__", contains_method, METH_O | METH_COEXIST},
     {"__sizeof__", sizeof_method, METH_NOARGS},
     {NULL},
 };

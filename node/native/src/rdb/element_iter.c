@@ -52,17 +52,22 @@ bool native_next_packed(PackedIter *packed, Slice *string) {
     return true;
 }
 
-bool native_next_score(PackedIter *packed, double *score) {
-    if (packed->left == 0 || packed->end - packed->at < 9 || *packed->at++ != 0xCB) {
-        return false;
+size_t native_put_score(unsigned char *at, double score) {
+    int64_t number = score >= INT32_MIN && score <= UINT32_MAX ? (int64_t)score : 0;
+    if (number != score) {
+        *at = PACKED_DOUBLE;
+        memcpy(&number, &score, sizeof score);
+    } else if (number < PACKED_FIXINT_MIN) {
+        *at = PACKED_INT8 + (number < INT8_MIN) + (number < INT16_MIN);
+    } else if (number > INT8_MAX) {
+        *at = PACKED_UINT8 + (number > UINT8_MAX) + (number > UINT16_MAX);
+    } else {
+        *at = (unsigned char)number;
+        return 1;
     }
-    packed->left--;
-    uint64_t bits;
-    memcpy(&bits, packed->at, sizeof bits);
-    bits = __builtin_bswap64(bits);
-    memcpy(score, &bits, sizeof bits);
-    packed->at += sizeof bits;
-    return true;
+    size_t width = 1u << (*at & 3);
+    memcpy(at + 1, &(uint64_t){__builtin_bswap64((uint64_t)number << (64 - 8 * width))}, width);
+    return 1 + width;
 }
 
 bool native_next_scored(PackedIter *packed, Scored *scored) {

@@ -93,10 +93,9 @@ static void add_name(Loader *loader, Slice string) {
 }
 
 static void add_score(Loader *loader, double score) {
-    unsigned char bytes[SCORE_BYTES];
-    native_put_score(bytes, score);
+    unsigned char bytes[SCORE_MAX_BYTES];
     loader->valid = loader->valid && !isnan(score);
-    native_put(&loader->body, bytes, sizeof bytes);
+    native_put(&loader->body, bytes, native_put_score(bytes, score));
 }
 
 static void add_score_text(Loader *loader, Slice string) {
@@ -155,7 +154,7 @@ static PyObject *read_set(Loader *loader, Next next, Input *in, size_t members) 
     bool has_integers = true;
     long long number;
     Slice string;
-    if (members > (size_t)loader->threshold[INTSET_ENTRIES] && members > (size_t)loader->threshold[SET_ENTRIES]) {
+    if (members > (size_t)loader->threshold[SET_ENTRIES]) {
         return NULL;
     }
     reset_names(loader, members);
@@ -166,18 +165,13 @@ static PyObject *read_set(Loader *loader, Next next, Input *in, size_t members) 
         has_integers = has_integers && native_int64(string.data, string.size, &number);
         add_name(loader, string);
     }
-    bool fits = has_integers
-        ? members <= (size_t)loader->threshold[INTSET_ENTRIES]
-        : members <= (size_t)loader->threshold[SET_ENTRIES] && loader->longest <= loader->threshold[SET_VALUE];
-    return !fits ? NULL
-                 : build_packed(loader, has_integers ? constants.PACKED_INTSET : constants.PACKED_SET,
-                                (Py_ssize_t)members, 0x90, 0xDC);
+    bool fits = !has_integers && loader->longest <= loader->threshold[SET_VALUE]; /* Python converts to an intset */
+    return fits ? build_packed(loader, constants.PACKED_SET, (Py_ssize_t)members, 0x90, 0xDC) : NULL;
 }
 
 /* Read an intset, which must be sorted (Redis: intset.c). */
 static PyObject *read_intset(Loader *loader, Slice blob) {
     uint32_t header[2] = {0, 0}; /* integer width and count */
-    long long last = 0;
     if (blob.size >= (Py_ssize_t)sizeof header) {
         memcpy(header, blob.data, sizeof header);
     }
@@ -186,14 +180,11 @@ static PyObject *read_intset(Loader *loader, Slice blob) {
         || (size_t)blob.size != sizeof header + (size_t)width * members) {
         return NULL;
     }
-    const char *at = blob.data + sizeof header;
-    for (uint32_t i = 0; i < members; i++, at += width) {
-        int64_t number = at[width - 1] < 0 ? -1 : 0;
-        memcpy(&number, at, width);
-        loader->valid = loader->valid && (i == 0 || number > last);
-        last = number;
-        add_string(loader, native_format_integer(&loader->inner, number));
+    Intset set = {(const unsigned char *)blob.data + sizeof header, members, width};
+    for (size_t i = 1; i < members; i++) {
+        loader->valid = loader->valid && intset_at(set, i - 1) < intset_at(set, i);
     }
+    native_put(&loader->body, set.data, set.count * set.width);
     return build_packed(loader, constants.PACKED_INTSET, members, 0x90, 0xDC);
 }
 

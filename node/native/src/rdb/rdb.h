@@ -107,19 +107,66 @@ bool native_iter_list(ElementIter *elements, PyObject *nodes);
 /* Begin to read a msgpack array or map. */
 bool native_open_packed(PackedIter *packed, Slice string);
 
-/* Read the next string, the next score of a packed sorted set, or both. */
+/* Read the next string, or the next member and score of a packed sorted set. */
 bool native_next_packed(PackedIter *packed, Slice *string);
-bool native_next_score(PackedIter *packed, double *score);
 bool native_next_scored(PackedIter *packed, Scored *scored);
 
-/* Write a score of a packed sorted set. */
-#define SCORE_BYTES 9
-static inline void native_put_score(unsigned char *at, double score) {
-    uint64_t bits;
-    score += 0.0; /* a listpack has no negative zero */
-    memcpy(&bits, &score, sizeof bits);
-    *at = 0xCB;
-    memcpy(at + 1, &(uint64_t){__builtin_bswap64(bits)}, sizeof bits);
+/* -- The scores of a packed sorted set: msgpack's shortest integer of up to 32 bits, or else a double */
+
+#define SCORE_MAX_BYTES 9
+enum { PACKED_DOUBLE = 0xCB, PACKED_UINT8 = 0xCC, PACKED_INT8 = 0xD0, PACKED_FIXINT_MIN = -32 };
+
+/* Write a score and return its size. Like a listpack, this drops the sign of zero. */
+size_t native_put_score(unsigned char *at, double score);
+
+static inline bool native_next_score(PackedIter *packed, double *score) {
+    const unsigned char *at = packed->at;
+    if (packed->left == 0 || at >= packed->end) {
+        return false;
+    }
+    int tag = *at++, width = (int8_t)tag >= PACKED_FIXINT_MIN ? 0 : 1 << (tag & 3);
+    if (width > packed->end - at) {
+        return false;
+    }
+    if (width == sizeof *score) {
+        uint64_t bits;
+        memcpy(&bits, at, sizeof bits);
+        memcpy(score, &(uint64_t){__builtin_bswap64(bits)}, sizeof bits);
+        at += sizeof bits;
+    } else {
+        int64_t number = width == 0 ? (int8_t)tag : tag >= PACKED_INT8 ? (int8_t)*at++ : *at++;
+        while (--width > 0) {
+            number = number * 256 + *at++;
+        }
+        *score = (double)number;
+    }
+    *packed = (PackedIter){at, packed->end, packed->left - 1};
+    return true;
+}
+
+/* -- The members of an intset, packed or in a snapshot: ascending little-endian integers of one width */
+
+typedef struct {
+    const unsigned char *data;
+    size_t count, width;
+} Intset;
+
+static inline Intset intset_of(PackedIter packed) {
+    return (Intset){packed.at, packed.left, packed.left == 0 ? 0 : (size_t)(packed.end - packed.at) / packed.left};
+}
+
+static inline int64_t intset_at(Intset set, size_t index) {
+    const unsigned char *at = set.data + index * set.width;
+    switch (set.width) {
+    case 2: return *(int16_t *)memcpy(&(int16_t){0}, at, 2);
+    case 4: return *(int32_t *)memcpy(&(int32_t){0}, at, 4);
+    case 8: return *(int64_t *)memcpy(&(int64_t){0}, at, 8);
+    default: return 0;
+    }
+}
+
+static inline uint32_t intset_width(int64_t number) {
+    return number == (int16_t)number ? 2 : number == (int32_t)number ? 4 : 8;
 }
 
 /* -- Values (save_values.c) */

@@ -107,33 +107,35 @@ static int compare_numbers(const void *first, const void *second) {
 }
 
 /* An intset is the integer width and the count, 4 bytes each, followed by the sorted integers (Redis: intset.c). */
-static int begin_intset(ValueWriter *writer) {
-    Output *blob = &writer->scratch;
-    uint32_t header[2] = {2, 0};
-    blob->size = 0;
-    native_put(blob, header, sizeof header);
-    for (Slice string; writer->elements.next(&writer->elements, &string); header[1]++) {
-        long long number = 0;
+static int begin_intset(ValueWriter *writer, Intset set) {
+    if (set.count == 0) {
+        return -1;
+    }
+    uint32_t width = Py_MAX(intset_width(intset_at(set, 0)), intset_width(intset_at(set, set.count - 1)));
+    uint32_t header[2] = {width, (uint32_t)set.count};
+    writer->scratch.size = 0;
+    native_put(&writer->scratch, header, sizeof header);
+    for (size_t i = 0; i < set.count; i++) {
+        native_put(&writer->scratch, set.data + i * set.width, width);
+    }
+    return begin_blob(writer, constants.TYPE_SET_INTSET);
+}
+
+static int begin_unpacked_intset(ValueWriter *writer) {
+    long long number;
+    writer->order.size = 0;
+    for (Slice string; writer->elements.next(&writer->elements, &string);) {
         if (!native_int64(string.data, string.size, &number)) {
             return -1;
         }
-        native_put(blob, &(int64_t){number}, sizeof(int64_t));
+        native_put(&writer->order, &number, sizeof number);
     }
-    if (blob->failed || header[1] == 0) {
+    size_t count = writer->order.size / sizeof number;
+    if (writer->order.failed || count == 0) {
         return -1;
     }
-    int64_t *numbers = (int64_t *)(blob->data + sizeof header);
-    qsort(numbers, header[1], sizeof *numbers, compare_numbers);
-    int64_t low = numbers[0], high = numbers[header[1] - 1];
-    header[0] = low >= INT16_MIN && high <= INT16_MAX ? 2 : low >= INT32_MIN && high <= INT32_MAX ? 4 : 8;
-    memcpy(blob->data, header, sizeof header);
-    char *at = (char *)numbers;
-    for (uint32_t i = 0; i < header[1]; i++, at += header[0]) {
-        int64_t number = numbers[i];
-        memcpy(at, &number, header[0]);
-    }
-    blob->size = (size_t)(at - blob->data);
-    return begin_blob(writer, constants.TYPE_SET_INTSET);
+    qsort(writer->order.data, count, sizeof number, compare_numbers);
+    return begin_intset(writer, (Intset){(unsigned char *)writer->order.data, count, sizeof number});
 }
 
 /* -- Sorted sets */
@@ -306,7 +308,7 @@ static int begin_packed(ValueWriter *writer, Slice value) {
         return begin_elements(writer, constants.TYPE_SET, (Py_ssize_t)writer->elements.packed.left);
     }
     if (form == constants.PACKED_INTSET) {
-        return begin_intset(writer);
+        return begin_intset(writer, intset_of(writer->elements.packed));
     }
     if (form == constants.PACKED_SORTED_SET) {
         return begin_packed_sorted_set(writer);
@@ -345,7 +347,7 @@ int native_begin_value(ValueWriter *writer, const Entry *entry) {
         PyObject *entries = FIELD(value, set, entries);
         return !native_iter_mapping(&writer->elements, entries, false) ? -1
             : has_encoding(FIELD(value, set, encoding), "intset")
-            ? begin_intset(writer)
+            ? begin_unpacked_intset(writer)
             : begin_elements(writer, constants.TYPE_SET, native_mapping_size(entries));
     }
     if (IS(value, sorted_set)) {

@@ -1,10 +1,10 @@
 /* Reading and writing small collections in packed form (node/storage/types/packed.py).
 
-   Operations scan the elements linearly, as with Redis's listpacks. */
+   Operations scan the elements linearly, as with Redis's listpacks. An intset is searched by bisection. */
 
 #include "../rdb/rdb.h"
 
-#define ADDED_MAX_ELEMENTS 64 /* each one needs a linear scan */
+#define ADDED_MAX_ELEMENTS 512 /* each one needs a linear scan */
 #define HEAD_BYTES 4 /* the format byte, and a msgpack header for up to 65,535 elements */
 #define ENTRIES_MAX 4096 /* PACKED_MAX_ELEMENTS */
 #define STAMP_BYTES 6
@@ -90,9 +90,9 @@ static bool find(PackedIter *packed, const Shape *shape, Slice key) {
             *packed = rest;
             return true;
         }
-        if (shape->is_scored && rest.end - rest.at >= SCORE_BYTES) {
-            rest = (PackedIter){rest.at + SCORE_BYTES, rest.end, rest.left - 1};
-        } else if (shape->strings == 2 && !next_string(&rest, &string)) {
+        double score;
+        if (shape->strings == 2
+            && !(shape->is_scored ? native_next_score(&rest, &score) : next_string(&rest, &string))) {
             break;
         }
     }
@@ -112,6 +112,67 @@ static unsigned char *append(Slice key, size_t value_bytes) {
     }
     edited.count++;
     return put_string(data, key);
+}
+
+/* -- Intsets */
+
+/* Return whether a number is a member. `*index` receives the position where it is, or belongs. */
+static bool find_integer(Intset set, int64_t number, size_t *index) {
+    size_t low = 0, high = set.count;
+    while (low < high) {
+        size_t middle = (low + high) / 2;
+        if (intset_at(set, middle) < number) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    *index = low;
+    return low < set.count && intset_at(set, low) == number;
+}
+
+static bool find_in_intset(Intset set, Slice member, size_t *index) {
+    long long number;
+    return native_int64(member.data, member.size, &number) && find_integer(set, number, index);
+}
+
+/* Return a list of the members in [start, stop). */
+static PyObject *format_integers(Intset set, Py_ssize_t start, Py_ssize_t stop) {
+    PyObject *found = PyList_New(stop - start);
+    Input buffer;
+    for (Py_ssize_t at = start; found != NULL && at < stop; at++) {
+        Slice member = native_format_integer(&buffer, intset_at(set, (size_t)at));
+        if ((PyList_GET_ITEM(found, at - start) = PyBytes_FromStringAndSize(member.data, member.size)) == NULL) {
+            Py_CLEAR(found);
+        }
+    }
+    return found;
+}
+
+/* Add a member to the edit buffer, widening the others if necessary. Returns false if out of memory. */
+static bool add_integer(Intset set, int64_t number) {
+    size_t index, width = Py_MAX(set.width, intset_width(number));
+    if (find_integer(set, number, &index)) {
+        return true;
+    }
+    if (splice(edited.out.size, 0, set.count * (width - set.width)) == NULL) {
+        return false;
+    }
+    set.data = first_element();
+    for (size_t at = set.count; width > set.width && at-- > 0;) {
+        memcpy(first_element() + at * width, &(int64_t){intset_at(set, at)}, width);
+    }
+    unsigned char *place = splice(HEAD_BYTES + index * width, 0, width);
+    edited.count++;
+    return place != NULL && memcpy(place, &number, width);
+}
+
+static void remove_integer(Intset set, Slice member) {
+    size_t index;
+    if (find_in_intset(set, member, &index)) {
+        splice(HEAD_BYTES + index * set.width, set.width, 0);
+        edited.count--;
+    }
 }
 
 /* -- Arguments */
@@ -211,6 +272,9 @@ static PyObject *packed_find(PyObject *module, PyObject *const *args, Py_ssize_t
     if (count != 2 || !PyBytes_CheckExact(args[1]) || !open_view(args[0], &view)) {
         return PyErr_Format(PyExc_TypeError, "expected packed_find(packed, key)");
     }
+    if (view.shape.form == constants.PACKED_INTSET) {
+        return Py_NewRef(find_in_intset(intset_of(view.packed), slice_of(args[1]), &(size_t){0}) ? Py_True : Py_None);
+    }
     if (!find(&view.packed, &view.shape, slice_of(args[1]))) {
         Py_RETURN_NONE;
     }
@@ -263,6 +327,9 @@ static PyObject *packed_strings(PyObject *module, PyObject *const *args, Py_ssiz
     if (start < 0 || stop < start || !iter_packed_object(args[0], &strings) || (size_t)stop > strings.left) {
         return PyErr_Format(PyExc_TypeError, "expected packed_strings(packed, start, stop)");
     }
+    if (PyUnicode_1BYTE_DATA(args[0])[0] == constants.PACKED_INTSET) {
+        return format_integers(intset_of(strings), start, stop);
+    }
     skip_strings(&strings, start);
     return take_strings(&strings, stop - start);
 }
@@ -291,13 +358,15 @@ static PyObject *packed_filter(PyObject *module, PyObject *const *args, Py_ssize
     PyObject *found = PyList_New(0);
     size_t mask = UINT_MAX >> __builtin_clz(2 * (unsigned)view.packed.left + 1);
     memset(table, 0, (mask + 1) * sizeof *table);
-    for (Slice member; next_string(&view.packed, &member);) {
+    bool is_intset = view.shape.form == constants.PACKED_INTSET;
+    for (Slice member; !is_intset && next_string(&view.packed, &member);) {
         *cell_for(table, mask, member) = member;
     }
     for (Py_ssize_t i = 0; found != NULL && i < Py_SIZE(args[0]); i++) {
         PyObject *member = PyList_GET_ITEM(args[0], i);
-        if ((cell_for(table, mask, slice_of(member))->data != NULL) == (args[2] == Py_True)
-            && PyList_Append(found, member) < 0) {
+        bool is_member = is_intset ? find_in_intset(intset_of(view.packed), slice_of(member), &(size_t){0})
+                                   : cell_for(table, mask, slice_of(member))->data != NULL;
+        if (is_member == (args[2] == Py_True) && PyList_Append(found, member) < 0) {
             Py_CLEAR(found);
         }
     }
@@ -417,8 +486,10 @@ static bool put_field(const Shape *shape, Slice key, Slice value, long long when
 static bool add_member(const Shape *shape, Slice member) {
     PackedIter packed = iter_edited(shape);
     long long number;
-    return (shape->form != constants.PACKED_INTSET || native_int64(member.data, member.size, &number))
-        && (find(&packed, shape, member) || append(member, 0) != NULL);
+    if (shape->form == constants.PACKED_INTSET) {
+        return native_int64(member.data, member.size, &number) && add_integer(intset_of(packed), number);
+    }
+    return find(&packed, shape, member) || append(member, 0) != NULL;
 }
 
 static PyObject *packed_with_entries(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -428,7 +499,8 @@ static PyObject *packed_with_entries(PyObject *module, PyObject *const *args, Py
     }
     Py_ssize_t entries_max = Py_MIN(limit(args[2]), ENTRIES_MAX), when_ms = limit(args[4]), width = view.shape.strings;
     bool fits = Py_SIZE(args[1]) <= entries_max * width;
-    for (Py_ssize_t i = 0; fits && i + width <= Py_SIZE(args[1]); i += width) {
+    for (Py_ssize_t i = 0; fits && (Py_ssize_t)edited.count <= entries_max && i + width <= Py_SIZE(args[1]);
+         i += width) {
         PyObject *const *entry = &PyList_GET_ITEM(args[1], i);
         fits = width == 1 ? add_member(&view.shape, slice_of(entry[0]))
                           : put_field(&view.shape, slice_of(entry[0]), slice_of(entry[1]), when_ms);
@@ -449,6 +521,10 @@ static PyObject *packed_without_entries(PyObject *module, PyObject *const *args,
         PackedIter packed = iter_edited(&view.shape);
         Slice key = slice_of(PyList_GET_ITEM(args[1], i)), value;
         double score;
+        if (view.shape.form == constants.PACKED_INTSET) {
+            remove_integer(intset_of(packed), key);
+            continue;
+        }
         if (!find(&packed, &view.shape, key)) {
             continue;
         }
@@ -468,23 +544,25 @@ static PyObject *packed_without_entries(PyObject *module, PyObject *const *args,
 /* Set a member's score, keeping the entries in order. Returns the previous score, or NaN for a new member. */
 static double put_scored(const Shape *shape, Scored new) {
     PackedIter packed = iter_edited(shape);
-    size_t size = data_bytes(new.member) + SCORE_BYTES, place = HEAD_BYTES, old_place = 0;
+    unsigned char score[SCORE_MAX_BYTES];
+    size_t score_size = native_put_score(score, new.score), place = HEAD_BYTES, old_place = 0, old_size = 0;
     double before = NAN;
     Scored entry;
     for (const unsigned char *at = packed.at; next_scored(&packed, &entry); at = packed.at) {
         if (entry.member.size == new.member.size && compare_slices(entry.member, new.member) == 0) {
             before = entry.score;
+            old_size = (size_t)(packed.at - at);
             old_place = (size_t)(at - (unsigned char *)edited.out.data);
         } else if (compare_scored(entry, new) < 0) {
             place += (size_t)(packed.at - at);
         }
     }
     if (old_place != 0) {
-        splice(old_place, size, 0);
+        splice(old_place, old_size, 0);
     }
-    unsigned char *data = splice(place, 0, size);
+    unsigned char *data = splice(place, 0, data_bytes(new.member) + score_size);
     if (data != NULL) {
-        native_put_score(put_string(data, new.member), new.score);
+        memcpy(put_string(data, new.member), score, score_size);
         edited.count += old_place == 0;
     }
     return before;
@@ -525,19 +603,12 @@ static PyObject *packed_without_ranks(PyObject *module, PyObject *const *args, P
     return end_copy(view.shape, false);
 }
 
-static PyObject *packed_spliced(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+static PyObject *block_spliced(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     View view;
-    if (count != 4 || !open_view(args[0], &view) || view.shape.form != constants.PACKED_LIST) {
-        Py_RETURN_NONE;
+    if (count != 4 || !open_view(args[0], &view) || native_listpack_bytes(args[3]) < 0) {
+        return PyErr_Format(PyExc_TypeError, "expected _splice_block(block, start, stop, elements)");
     }
     Py_ssize_t length = (Py_ssize_t)view.count, start = limit(args[1]), stop = limit(args[2]);
-    Py_ssize_t more_bytes = native_listpack_bytes(args[3]);
-    /* An element takes at most one byte more in a listpack than in msgpack. */
-    Py_ssize_t size_bytes = constants.HEADER_BYTES + PyUnicode_GET_LENGTH(args[0]) + length + more_bytes;
-    if (more_bytes < 0 || size_bytes > constants.ANY_FITS_BYTES
-        || length + Py_SIZE(args[3]) > constants.NODE_MAX_ELEMENTS) {
-        Py_RETURN_NONE;
-    }
     Py_ssize_t replaced = PySlice_AdjustIndices(length, &start, &stop, 1);
     PackedIter rest = view.packed;
     skip_strings(&rest, start);
@@ -552,8 +623,25 @@ static PyObject *packed_spliced(PyObject *module, PyObject *const *args, Py_ssiz
     return native_pair(edited.out.failed ? PyErr_NoMemory() : end_copy(view.shape, false), removed);
 }
 
+static PyObject *packed_spliced(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    View view;
+    if (count != 4 || !open_view(args[0], &view) || view.shape.form != constants.PACKED_LIST) {
+        Py_RETURN_NONE;
+    }
+    Py_ssize_t length = (Py_ssize_t)view.count;
+    Py_ssize_t more_bytes = native_listpack_bytes(args[3]);
+    /* An element takes at most one byte more in a listpack than in msgpack. */
+    Py_ssize_t size_bytes = constants.HEADER_BYTES + PyUnicode_GET_LENGTH(args[0]) + length + more_bytes;
+    if (more_bytes < 0 || size_bytes > constants.ANY_FITS_BYTES
+        || length + Py_SIZE(args[3]) > constants.NODE_MAX_ELEMENTS) {
+        Py_RETURN_NONE;
+    }
+    return block_spliced(module, args, count);
+}
+
 PyMethodDef native_packed_functions[] = {
     {"packed_indexes", (PyCFunction)packed_indexes, METH_FASTCALL},
+    {"block_spliced", (PyCFunction)block_spliced, METH_FASTCALL},
     {"packed_spliced", (PyCFunction)packed_spliced, METH_FASTCALL},
     {"packed_with_scores", (PyCFunction)packed_with_scores, METH_FASTCALL},
     {"packed_without_ranks", (PyCFunction)packed_without_ranks, METH_FASTCALL},

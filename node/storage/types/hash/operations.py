@@ -20,7 +20,7 @@ from pyredis_cluster.node.protocol.errors import WrongTypeError
 from ...keyspace.database import Database, Value
 from ...keyspace.expiry_rule import ExpiryPolicy
 from ...keyspace.observer import SubkeyEvent
-from ...table import SAMPLE_ALL_FACTOR, Mapping, flatten, random_keys, random_positions, scan_entries
+from ...table import SAMPLE_ALL_FACTOR, Mapping, Table, flatten, random_keys, random_positions, scan_entries
 from ..packed import (
     EMPTY_HASH,
     HASH_FORMATS,
@@ -184,7 +184,7 @@ def _sample_unexpired(db: Database, key: bytes, count: int, value: Hash) -> list
     due = value.expiries.due(keyspace.clock.unix_ms, DELETED_MAX_FIELDS)
     if due and keyspace.expiry_policy is ExpiryPolicy.DELETE:
         _expire(db, key, value, due, due)
-    if type(fields) is dict or abs(count) * SAMPLE_ALL_FACTOR > len(fields):
+    if type(fields) is not Table or abs(count) * SAMPLE_ALL_FACTOR > len(fields):
         return random_keys(_unexpired(db, value), count, keyspace.rng)
     chosen: list[bytes] = []
     for _ in range(DRAWS_MAX):

@@ -13,7 +13,7 @@ from typing import Protocol, final
 from pyredis_cluster.node.native.binding import overridden_in_c
 
 from ...expiry_index import AnyExpiryIndex, SmallExpiryIndex, set_expiry_time
-from ...table import DICT_MAX_ENTRIES, Mapping, Table, table_if_large
+from ...table import DICT_MAX_ENTRIES, Mapping, Table, fit_mapping
 
 LISTPACK = b"listpack"
 LISTPACK_EX = b"listpackex"
@@ -61,10 +61,10 @@ class Hash:
         """Build a hash in the encoding that loading it would give. O(n)."""
         result = cls()
         fields = dict(items)
-        result.fields = table_if_large(fields)
         longest = max(chain(map(len, fields), map(len, fields.values())), default=0)
         if len(fields) > entries_max or longest > value_max_bytes:
             result.encoding = HASHTABLE
+        result.fields = fit_mapping(fields, result.encoding is LISTPACK)
         for field, when_ms in expiries:
             result.set_expiry(field, when_ms)
         return result
@@ -79,8 +79,12 @@ class Hash:
             len(pairs) // 2 > limits.hash_max_listpack_entries or max(map(len, pairs)) > limits.hash_max_listpack_value
         ):
             self.encoding = HASHTABLE
+            self.fields = fit_mapping(self.fields, False)
             return self.update(pairs, limits)  # the C version now applies
         fields = self.fields
+        if len(pairs) // 2 > DICT_MAX_ENTRIES and self.encoding is HASHTABLE and not isinstance(fields, Table):
+            self.fields = Table(fields)  # inserting into a `CompactDict` is O(n)
+            return self.update(pairs, limits)
         before = len(fields)
         strings = iter(pairs)
         for field in strings:
@@ -88,8 +92,7 @@ class Hash:
         size = len(fields)
         if size > limits.hash_max_listpack_entries:
             self.encoding = HASHTABLE
-        if size > DICT_MAX_ENTRIES and type(fields) is dict:
-            self.fields = Table(fields)
+        self.fields = fit_mapping(fields, self.encoding is LISTPACK)
         return size - before
 
     def expiry_ms(self, field: bytes) -> int:
@@ -108,8 +111,7 @@ class Hash:
     def copy(self) -> Hash:
         result = Hash()
         result.encoding = self.encoding
-        fields = self.fields
-        result.fields = dict(fields) if type(fields) is dict else Table(dict(fields.items()))
+        result.fields = fit_mapping(dict(self.fields.items()), self.encoding is LISTPACK)
         for field in self.expiries or ():
             result.set_expiry(field, self.expiry_ms(field))
         return result

@@ -15,10 +15,13 @@ from ..digest import mix_ordered
 from ..readers import PartsReader, StringsReader, read_blob
 from ..rewrite import batched_commands
 from ..sizes import extrapolate, object_bytes
-from .value import END_NODES, LISTPACK, List, Node, listpack_bytes
+from .value import LISTPACK, List, Node, listpack_bytes
 
 NODE_MAX_BYTES: Final = 8192
 """The size limit of a saved node with more than one element (list-max-listpack-size -2)."""
+
+BOUNDARY_BYTES: Final = 40
+"""The memory for the index at which a node starts."""
 
 
 @register
@@ -38,10 +41,10 @@ class ListType(ValueType[List]):
 
     def content_bytes(self, value: List, samples: int) -> int:
         nodes, measure = value.nodes, partial(_node_bytes, samples=samples)
-        interior = range(END_NODES, len(nodes) - END_NODES)
-        ends_bytes = sum(map(measure, nodes[:END_NODES] + nodes[-END_NODES:] if interior else nodes))
+        interior = range(1, len(nodes) - 1)
+        ends_bytes = sum(map(measure, (nodes[0], nodes[-1]) if interior else nodes))
         interior_bytes = extrapolate((measure(nodes[at]) for at in interior), len(interior), samples)
-        return getsizeof(nodes) + ends_bytes + interior_bytes
+        return getsizeof(nodes) + BOUNDARY_BYTES * len(nodes) + ends_bytes + interior_bytes
 
     def digest(self, value: List, digest: int) -> int:
         return mix_ordered(digest, value)

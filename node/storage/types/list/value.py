@@ -1,14 +1,15 @@
 """The list type: a sequence of short nodes, like Redis's quicklist.
 
-The nodes near both ends are Python lists, and the others are packed into blocks. The encoding is the name that Redis
+The first and last node may be Python lists. The others are packed into blocks. The encoding is the name that Redis
 would report (t_list.c): a listpack becomes a quicklist when it exceeds list-max-listpack-size, and changes back at half
 that size. `fill` arguments are that setting: a number of entries (0 counts as 1), or a size class from -1 (4 KB) to -5.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
-from itertools import chain
+from itertools import chain, pairwise
 from typing import Final, final
 
 from msgpack import Packer, unpackb
@@ -18,8 +19,6 @@ LISTPACK = b"listpack"
 QUICKLIST = b"quicklist"
 
 NODE_MAX_ELEMENTS: Final = 128
-END_NODES: Final = 6
-"""The number of nodes at each end that stay unpacked."""
 BLOCK_MAX_BYTES: Final = 1 << 16
 """A larger node stays unpacked, since packing would save little."""
 
@@ -32,7 +31,8 @@ ANY_FITS_BYTES: Final = 4096
 """The smallest size class."""
 
 Block = str
-"""A character for the number of elements, then the elements as msgpack. The garbage collector ignores a `str`."""
+"""A node in the format of a packed list (`packed.py`): a tag, then msgpack. The garbage collector ignores a `str`."""
+BLOCK_TAG: Final = "q"
 Node = list[bytes] | Block
 
 _pack: Final[Callable[[object], bytes]] = Packer(use_bin_type=False).pack
@@ -53,6 +53,29 @@ def _elements(node: Node) -> list[bytes]:
     return node if isinstance(node, list) else unpackb(node[1:].encode("latin-1"), raw=True)
 
 
+@overridden_in_c("packed_strings")
+def _read_block(block: Block, start: int, stop: int) -> list[bytes]:
+    return _elements(block)[start:stop]
+
+
+@overridden_in_c("block_spliced")
+def _splice_block(block: Block, start: int, stop: int, elements: list[bytes]) -> tuple[Node, list[bytes]]:
+    """Return a copy with other elements in place of a slice, and the replaced elements."""
+    old = _elements(block)
+    return _packed(old[:start] + elements + old[stop:]), old[start:stop]
+
+
+def _count(node: Node) -> int:
+    if isinstance(node, list):
+        return len(node)
+    return ord(node[3]) if node[1] == "\xdc" else ord(node[1]) & 15  # msgpack's array 16 or fixarray
+
+
+def _packed(node: Node) -> Node:
+    is_packable = isinstance(node, list) and listpack_bytes(node) <= BLOCK_MAX_BYTES
+    return BLOCK_TAG + _pack(node).decode("latin-1") if is_packable else node
+
+
 def _may_contain(node: Node, element: bytes) -> bool:
     """Rule out most nodes without unpacking them. A block contains its elements verbatim."""
     if isinstance(node, Block):
@@ -62,22 +85,24 @@ def _may_contain(node: Node, element: bytes) -> bool:
 
 @final
 class List:
-    """A list. Pushes and pops are O(1), and access by index is linear in the number of nodes to the nearer end.
+    """A list. Pushes and pops are O(1), and access by index is O(log n).
 
     Attributes:
         nodes: At least one node. Only an empty list has an empty one.
         size_bytes: The size that the list would have as one listpack, with integers counted as strings.
     """
 
-    __slots__ = ("encoding", "length", "nodes", "size_bytes")
+    __slots__ = ("_boundaries", "encoding", "length", "nodes", "size_bytes")
 
     def __init__(self, elements: list[bytes], encoding: bytes = LISTPACK) -> None:
         self.encoding = encoding
         self.length = len(elements)
         self.size_bytes = HEADER_BYTES + listpack_bytes(elements)
         self.nodes: list[Node] = [elements[:NODE_MAX_ELEMENTS]]
-        for start in range(NODE_MAX_ELEMENTS, len(elements), NODE_MAX_ELEMENTS):
-            self._insert_node(len(self.nodes), elements[start : start + NODE_MAX_ELEMENTS])
+        self._boundaries = [*range(NODE_MAX_ELEMENTS, len(elements), NODE_MAX_ELEMENTS)]
+        """Where each node but the first starts. The origin is arbitrary, so the end nodes can grow and shrink."""
+        if self._boundaries:
+            self.nodes = [_packed(elements[start : start + NODE_MAX_ELEMENTS]) for start in (0, *self._boundaries)]
 
     @classmethod
     def of(cls, elements: list[bytes], fill: int) -> List:
@@ -89,6 +114,7 @@ class List:
     def copy(self) -> List:
         result = List([], self.encoding)
         result.nodes, result.length, result.size_bytes = [node[:] for node in self.nodes], self.length, self.size_bytes
+        result._boundaries = self._boundaries[:]
         return result
 
     def __len__(self) -> int:
@@ -128,44 +154,36 @@ class List:
             node = self.nodes[position] = _elements(node)
         return node
 
-    def _read(self, position: int) -> list[bytes]:
-        """Return a node's elements. One near an end stays unpacked, because it is likely to be read again."""
-        node = self.nodes[position]
-        if isinstance(node, list):
-            return node
-        return _elements(node) if END_NODES <= position < len(self.nodes) - END_NODES else self._open(position)
-
     def _close(self, position: int) -> None:
-        """Remove a node if it is empty, or pack it if it is far from both ends."""
+        """Remove a node if it is empty, or pack it unless it is at an end."""
         nodes = self.nodes
-        node = nodes[position]
-        if not node and len(nodes) > 1:
+        if not nodes[position] and len(nodes) > 1:
             del nodes[position]
-        elif END_NODES <= position < len(nodes) - END_NODES and isinstance(node, list):
-            is_small = listpack_bytes(node) <= BLOCK_MAX_BYTES
-            nodes[position] = chr(len(node)) + _pack(node).decode("latin-1") if is_small else node
+        elif 0 < position < len(nodes) - 1:
+            nodes[position] = _packed(nodes[position])
 
-    def _insert_node(self, position: int, node: list[bytes]) -> None:
-        self.nodes.insert(position, node)
-        if len(self.nodes) > 2 * END_NODES:
-            self._close(END_NODES)
-            self._close(len(self.nodes) - END_NODES - 1)
+    def _reindex(self, left: bool, unchanged: int) -> None:
+        """Update the boundaries after a change on one side that spared `unchanged` nodes on the other. O(the rest)."""
+        nodes, boundaries = self.nodes, self._boundaries
+        kept = min(unchanged, len(nodes) - 1, len(boundaries))
+        if left:
+            at = boundaries[-kept] if kept else 0
+            found = [at := at - _count(node) for node in nodes[len(nodes) - 1 - kept : 0 : -1]]
+            boundaries[: len(boundaries) - kept] = found[::-1]
+        else:
+            at = boundaries[kept - 1] if kept else 0
+            boundaries[kept:] = [at := at + _count(node) for node in nodes[kept:-1]]
 
     def _locate(self, index: int) -> tuple[int, int]:
         """Return the position of the node with an element, and the offset in it. Raise `IndexError`."""
-        if 0 <= index <= self.length // 2:
-            for position, node in enumerate(self.nodes):
-                count = ord(node[0]) if type(node) is Block else len(node)
-                if index < count:
-                    return position, index
-                index -= count
-        elif 0 <= index < self.length:
-            index -= self.length
-            for position, node in enumerate(reversed(self.nodes), 1):
-                index += ord(node[0]) if type(node) is Block else len(node)
-                if index >= 0:
-                    return len(self.nodes) - position, index
-        raise IndexError(index)
+        if not 0 <= index < self.length:
+            raise IndexError(index)
+        beyond_first, boundaries = index - _count(self.nodes[0]), self._boundaries
+        if beyond_first < 0:
+            return 0, index
+        at = boundaries[0] + beyond_first
+        position = bisect_right(boundaries, at)
+        return position, at - boundaries[position - 1]
 
     # Pushing and popping
 
@@ -174,11 +192,17 @@ class List:
         """Push elements onto one end, one after the other, and return the new length."""
         if self.encoding is LISTPACK:
             self._convert_to_fit(elements, fill)
-        node = self._open(0 if left else -1)
+        nodes, end = self.nodes, 0 if left else -1
+        unchanged, node = len(nodes) - 1, self._open(end)
         for element in elements:
             if len(node) == NODE_MAX_ELEMENTS:
-                self._insert_node(0 if left else len(self.nodes), node := [])
+                nodes[end] = _packed(node)
+                nodes.insert(0 if left else len(nodes), node := [])
             node.insert(0 if left else NODE_MAX_ELEMENTS, element)
+        if len(elements) > NODE_MAX_ELEMENTS:  # A bulk load leaves nothing unpacked.
+            nodes[end] = _packed(node)
+        if len(nodes) - 1 > unchanged:
+            self._reindex(left, unchanged)
         self.size_bytes += listpack_bytes(elements)
         self.length += len(elements)
         return self.length
@@ -191,6 +215,7 @@ class List:
         element = node.pop(end)
         if not node:
             self._close(end)
+            self._reindex(left, len(self.nodes))
         self._account_for_removal(1, listpack_bytes([element]), fill)
         return element
 
@@ -205,21 +230,27 @@ class List:
         part = slice(rest) if left else slice(len(node) - rest, None)
         self._account_for_removal(count, size_bytes + listpack_bytes(node[part]), fill)
         del node[part]
-        self._close(end)
+        if whole or not node:
+            self._close(end)
+            self._reindex(left, len(self.nodes))
 
     # Access by index and by value
 
     def get(self, index: int) -> bytes:
         """Return the element at a non-negative index."""
         position, offset = self._locate(index)
-        return self._read(position)[offset]
+        node = self.nodes[position]
+        return node[offset] if isinstance(node, list) else _read_block(node, offset, offset + 1)[0]
 
     def slice(self, start: int, stop: int) -> list[bytes]:
         """Return the elements in [start, stop), which must be within bounds."""
         position, offset = self._locate(start) if 0 < start < stop else (0, 0)
         found: list[bytes] = []
         while (wanted := stop - start - len(found)) > 0:
-            found += self._read(position)[offset : offset + wanted]
+            if isinstance(node := self.nodes[position], list):
+                found += node[offset : offset + wanted]
+            else:
+                found += _read_block(node, offset, min(offset + wanted, _count(node)))
             position, offset = position + 1, 0
         return found
 
@@ -234,16 +265,21 @@ class List:
                 for _ in range(elements.count(element)):
                     offset = elements.index(element, offset + 1)
                     yield self.length - 1 - passed - offset if backward else passed + offset
-            passed += ord(node[0]) if type(node) is Block else len(node)
+            passed += _count(node)
 
     def replace(self, index: int, element: bytes, fill: int) -> None:
         """Replace the element at a non-negative index. The encoding may change even if this raises `IndexError`."""
-        self._convert_to_fit([element], fill)
+        if self.encoding is LISTPACK:
+            self._convert_to_fit([element], fill)
         position, offset = self._locate(index)
-        node = self._open(position)
-        self._account_for_removal(0, listpack_bytes([node[offset]]) - listpack_bytes([element]), fill)
-        node[offset] = element
-        self._close(position)
+        node = self.nodes[position]
+        if isinstance(node, Block) and len(node) + len(element) <= BLOCK_MAX_BYTES:
+            self.nodes[position], replaced = _splice_block(node, offset, offset + 1, [element])
+        else:
+            node = self._open(position)
+            replaced, node[offset] = [node[offset]], element
+            self._close(position)
+        self._account_for_removal(0, listpack_bytes(replaced) - listpack_bytes([element]), fill)
 
     def insert(self, pivot: bytes, element: bytes, after: bool, fill: int) -> bool:
         """Insert an element next to `pivot` and return whether that exists. The encoding may change either way."""
@@ -254,11 +290,12 @@ class List:
         position, offset = self._locate(index)
         node = self._open(position)
         node.insert(offset + after, element)
+        unchanged = len(self.nodes) - 1 - position
         if len(node) > NODE_MAX_ELEMENTS:
-            self.nodes[position] = node[: len(node) // 2]
-            self._insert_node(position + 1, node[len(node) // 2 :])
+            self.nodes[position : position + 1] = node[: len(node) // 2], node[len(node) // 2 :]
             self._close(position + 1)
         self._close(position)
+        self._reindex(True, unchanged)
         self.length += 1
         self.size_bytes += listpack_bytes([element])
         return True
@@ -267,6 +304,7 @@ class List:
         """Remove `count` occurrences (from the tail if negative, all if 0) and return how many there were. O(n)."""
         nodes, wanted, removed = self.nodes, abs(count) or self.length, 0
         position, step = (len(nodes) - 1, -1) if count < 0 else (0, 1)
+        unchanged = len(nodes)
         while removed < wanted and 0 <= position < len(nodes):
             if _may_contain(nodes[position], element):
                 elements = _elements(nodes[position])[::step]
@@ -274,15 +312,19 @@ class List:
                     elements.remove(element)
                     removed += 1
                 nodes[position] = elements[::step]
+                unchanged = position if count < 0 else len(nodes) - 1 - position
                 self._close(position)
                 position -= step > 0 and not elements  # the next node has taken its place
             position += step
         if removed:
+            self._reindex(count >= 0, unchanged)
             self._account_for_removal(removed, removed * listpack_bytes([element]), fill)
         return removed
 
     def _check(self) -> None:
         assert (self.length, self.size_bytes) == (len([*self]), HEADER_BYTES + listpack_bytes([*self]))
         assert self.nodes == [[]] or all(0 < len(_elements(node)) <= NODE_MAX_ELEMENTS for node in self.nodes)
-        for node in self.nodes[END_NODES:-END_NODES]:
+        assert len(self._boundaries) == len(self.nodes) - 1
+        for node, (start, stop) in zip(self.nodes[1:-1], pairwise(self._boundaries), strict=True):
+            assert stop - start == len(_elements(node))
             assert isinstance(node, Block) or listpack_bytes(node) > BLOCK_MAX_BYTES

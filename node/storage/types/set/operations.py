@@ -30,7 +30,7 @@ from ..packed import (
     with_entries,
     without_entries,
 )
-from .value import Set, numerical_order
+from .value import Set
 
 Found = Set | Packed
 """The result of a lookup."""
@@ -69,10 +69,7 @@ def contains(value: Found, member: bytes) -> bool:
 
 def members_of(value: Found) -> list[bytes]:
     """Return all members. Those of an intset are in numerical order."""
-    if type(value) is Set:
-        return [*value]
-    members = strings_of(value, 0, length_of(value))
-    return sorted(members, key=numerical_order) if value[0] == INTSET_FORMAT else members
+    return [*value] if type(value) is Set else strings_of(value, 0, length_of(value))
 
 
 def scan(value: Found, cursor: int, count: int) -> tuple[int, list[bytes]]:
@@ -196,11 +193,9 @@ def intersection(db: Database, keys: list[bytes], limit: int = 0) -> list[bytes]
     if limit and type(smallest) is Set:
         common = (member for member in smallest.entries if all(contains(other, member) for other in others))
         return [*islice(common, limit)]
-    members = strings_of(smallest, 0, length_of(smallest)) if type(smallest) is not Set else [*smallest]
+    members = members_of(smallest)
     for other in others:
         members = _filter(members, other, True)
-    if type(smallest) is not Set and smallest[0] == INTSET_FORMAT:
-        members.sort(key=numerical_order)
     return members[:limit] if limit else members
 
 

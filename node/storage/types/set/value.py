@@ -12,7 +12,7 @@ from typing import Any, Protocol, final
 from pyredis_cluster.node.native.binding import overridden_in_c
 from pyredis_cluster.node.protocol.arguments.numbers import integer_or_none
 
-from ...table import DICT_MAX_ENTRIES, Mapping, Table, scan_entries, table_if_large
+from ...table import DICT_MAX_ENTRIES, Mapping, Table, fit_mapping, scan_entries
 
 INTSET = b"intset"
 LISTPACK = b"listpack"
@@ -44,7 +44,7 @@ class Set:
     __slots__ = ("encoding", "entries")
 
     def __init__(self, members: Iterable[bytes] = (), encoding: bytes = INTSET) -> None:
-        self.entries: Mapping[None] = table_if_large(dict.fromkeys(members))
+        self.entries: Mapping[None] = fit_mapping(dict.fromkeys(members), encoding != HASHTABLE)
         self.encoding = _ENCODINGS[encoding]
 
     @classmethod
@@ -60,6 +60,7 @@ class Set:
             result.encoding = LISTPACK
         if not fits:
             result.encoding = HASHTABLE
+            result.entries = fit_mapping(result.entries, False)
         return result
 
     @classmethod
@@ -88,6 +89,9 @@ class Set:
             entries_max = limits.set_max_intset_entries if self.encoding is INTSET else limits.set_max_listpack_entries
             if len(members) > entries_max:
                 self.encoding = HASHTABLE
+        if len(members) > DICT_MAX_ENTRIES and self.encoding is HASHTABLE and not isinstance(entries, Table):
+            self.entries = Table(entries)  # inserting into a `CompactDict` is O(n)
+            return self.update(members, limits)
         added = 0
         for member in members:
             if member not in entries:
@@ -95,8 +99,7 @@ class Set:
                     self._convert_for(member, limits)
                 entries[member] = None
                 added += 1
-        if type(entries) is dict and len(entries) > DICT_MAX_ENTRIES:
-            self.entries = Table(entries)
+        self.entries = fit_mapping(entries, self.encoding is not HASHTABLE)
         return added
 
     def _convert_for(self, member: bytes, limits: SetLimits) -> None:
@@ -109,6 +112,9 @@ class Set:
                     self.encoding = HASHTABLE
                 return
             longest = max(longest, *map(len, self.entries)) if count else longest
+            if type(self.entries) is dict:  # A listpack starts in numerical order, whether or not the set was packed.
+                for existing in self:
+                    self.entries[existing] = self.entries.pop(existing)
         fits = count < limits.set_max_listpack_entries and longest <= limits.set_max_listpack_value
         self.encoding = LISTPACK if fits else HASHTABLE
 

@@ -13,7 +13,7 @@ from typing import final
 
 from pyredis_cluster.node.native.binding import overridden_in_c
 
-from ...table import Mapping, table_if_large
+from ...table import Mapping, fit_mapping, table_if_large
 from .score_index import Bound, ScoreIndex
 
 UNORDERED_MAX_ENTRIES = 1024
@@ -44,7 +44,7 @@ class SortedSet:
         if self.encoding is LISTPACK and scores and 0.0 in scores.values():
             scores = {member: score + 0.0 for member, score in scores.items()}
         scores = scores or {}
-        self.scores: Mapping[float] = table_if_large(scores)
+        self.scores: Mapping[float] = fit_mapping(scores, self.encoding is LISTPACK)
         self._index: ScoreIndex | None = None
         if len(scores) > UNORDERED_MAX_ENTRIES:
             self._index = ScoreIndex(scores.items())
@@ -71,7 +71,7 @@ class SortedSet:
 
     def copy(self) -> SortedSet:
         result = SortedSet(None, self.encoding)
-        result.scores = table_if_large(dict(self.scores.items()))
+        result.scores = fit_mapping(dict(self.scores.items()), self.encoding is LISTPACK)
         result._index = None if self._index is None else self._index.copy()
         return result
 
@@ -156,6 +156,7 @@ class SortedSet:
             before = self.put(member, score)
             added += before is None
             changed += before != score
+        self.scores = fit_mapping(self.scores, self.encoding is LISTPACK)
         return added, changed
 
     # Reading

@@ -70,7 +70,7 @@ def plain(value: Any) -> Any:
     value = unpacked(value)
     if type(value) is Hash and value.expiries:
         expiries = {field: value.expiries.get(field) for field in value.expiries}
-        return "hash", type_of(value).encoding(value), value.fields, expiries
+        return "hash", type_of(value).encoding(value), dict(value.fields.items()), expiries
     if isinstance(value, Hash):
         return "hash", value.encoding, dict(value.fields.items())
     if isinstance(value, List):

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.storage.types.list.value import END_NODES, LISTPACK, QUICKLIST, List
+from pyredis_cluster.node.storage.types.list.value import LISTPACK, QUICKLIST, List
 
 FILL = -2
 
@@ -27,6 +27,7 @@ class Model:
         self.value._check()
         assert [*self.value] == self.expected
         assert len(self.value) == len(self.expected)
+        assert [*map(self.value.get, range(0, len(self.expected), 97))] == self.expected[::97]
 
     def push(self, elements: list[bytes], left: bool) -> None:
         self.expected = elements[::-1] + self.expected if left else self.expected + elements
@@ -155,7 +156,7 @@ def test_list_with_blocks_equals_a_python_list_after_any_operations(seed: int) -
                 for _ in range(200):
                     model.pop(flag)
             case 3:
-                model.replace(index, new)
+                model.replace(index, new * rng.choice((1, 1, 9, 20_000)))
             case 4:
                 model.insert(model.expected[index], new, flag)
             case 5:
@@ -173,9 +174,9 @@ def test_list_used_as_queue_keeps_its_interior_packed() -> None:
     for number in range(10_000):
         value.push([b"%d" % number], True, FILL)
         value.pop(False, FILL)
-    assert sum(isinstance(node, list) for node in value.nodes) <= 2 * END_NODES
+    assert sum(isinstance(node, list) for node in value.nodes) <= 2
     value._check()
 
 
 def test_large_elements_are_not_packed() -> None:
-    assert {*map(type, List.of([b"x" * 1000] * 5000, FILL).nodes)} == {list}
+    assert {*map(type, List.of([b"x" * 1000] * 5120, FILL).nodes)} == {list}
