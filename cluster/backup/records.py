@@ -20,8 +20,8 @@ from pyredis_cluster.node.storage.types.base import Commands
 from pyredis_cluster.node.storage.types.rewrite import rewrite_key
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
+from ..admin.values import format_of, prepare_decoding, to_payload
 from ..errors import OperatorError
-from .values import format_of, prepare_decoding, to_payload
 
 Owner = TypeVar("Owner")
 

@@ -15,11 +15,11 @@ from typing import NamedTuple
 from .._util.terminal import counted
 from ..admin.connections import in_parallel
 from ..admin.topology import Member, Topology, read_member
+from ..admin.values import contents_of, has_expired, name_type
 from ..errors import OperatorError
 from .fetch_rdb import ReplicationConnection
 from .pause import wait_for_replica, writes_paused
 from .records import Snapshot
-from .values import contents_of, has_expired, name_type
 
 PAUSE_MAX_MS = 250
 FORK_TIMEOUT_S = 10.0

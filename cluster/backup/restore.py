@@ -26,12 +26,12 @@ from ..admin.durability import describe_replica_shortage
 from ..admin.evictions import require_no_evictions
 from ..admin.plan import Address
 from ..admin.topology import Member
+from ..admin.values import AnyValue, estimate_bytes, linked_keys_of, to_payload
 from ..errors import NodeRefused, OperatorError
 from .create import ShardFile, list_backups, read_manifest
 from .layout import Layout, Servers, reject_unfinished_import
 from .records import KeyGroup, Snapshot
 from .storage import MANIFEST, Location, is_backup
-from .values import AnyValue, estimate_bytes, linked_keys_of, to_payload
 
 CALL_TIMEOUT_MS = 60_000.0
 

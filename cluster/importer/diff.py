@@ -15,9 +15,9 @@ from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
 from pyredis_cluster.node.storage.types.payload import load_value
 
 from ..admin.connections import AdminConnection
+from ..admin.values import contents_of, has_expired, name_type, prepare_decoding, to_payload
 from ..backup.layout import Layout
 from ..backup.records import DatabaseMap, Snapshot
-from ..backup.values import contents_of, has_expired, name_type, prepare_decoding, to_payload
 from ..errors import NodeRefused
 from ..resharding.slot_keys import each_database
 from .libraries import merge_libraries, read_libraries

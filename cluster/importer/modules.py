@@ -6,9 +6,9 @@ from typing import Any, NoReturn
 
 from pyredis_cluster.node.execution.command import FLAGS, Command, CommandTable, KeySpec
 
+from ..admin.values import is_module_value
 from ..backup.layout import Servers
 from ..backup.restore import KeySurvey, try_restore
-from ..backup.values import is_module_value
 from ..errors import NodeRefused, OperatorError
 from .errors import is_transient
 

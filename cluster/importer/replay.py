@@ -16,7 +16,7 @@ from pyredis_cluster.node.storage.journal.optional import unwrap_optional
 from pyredis_cluster.node.storage.types.payload import has_newer_version, load_value
 
 from ..admin.connections import command_text
-from ..backup.values import prepare_decoding, to_payload
+from ..admin.values import prepare_decoding, to_payload
 from ..errors import OperatorError
 from ..resharding.slot_keys import slot_in
 from .destination import BATCH_MAX_BYTES, Destination, Position, reject_reserved_keys

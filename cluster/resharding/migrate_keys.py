@@ -156,6 +156,8 @@ def _credentials(access: Access) -> list[str]:
 
 def _compare_duplicates(keys: Sequence[bytes], source: AdminConnection, target: AdminConnection) -> dict[bytes, bool]:
     """Return whether the values are equal, for each key that both nodes have."""
+    from ..admin.values import is_same_payload  # The value types are slow to import, and rarely needed.
+
     duplicates = {}
     for key in keys:
         ours = source.pipeline([("ASKING",), ("DUMP", key)])[1]
@@ -164,5 +166,5 @@ def _compare_duplicates(keys: Sequence[bytes], source: AdminConnection, target: 
             continue
         theirs = target.pipeline([("ASKING",), ("DUMP", key)])[1]
         if theirs is not None:
-            duplicates[key] = ours == theirs and not isinstance(ours, ResponseError)
+            duplicates[key] = isinstance(ours, bytes) and isinstance(theirs, bytes) and is_same_payload(ours, theirs)
     return duplicates

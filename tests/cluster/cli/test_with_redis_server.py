@@ -84,6 +84,8 @@ def test_fix_finishes_an_interrupted_migration(cluster: LaunchedCluster) -> None
         taker.connection.call("CLUSTER", "SETSLOT", slot, "IMPORTING", giver.node_id)
         giver.connection.call("CLUSTER", "SETSLOT", slot, "MIGRATING", taker.node_id)
         key = giver.connection.call("CLUSTER", "GETKEYSINSLOT", slot, 1)[0]
+        # Each server dumps a large set in its own order.
+        giver.connection.pipeline([("MULTI",), ("DEL", key), ("SADD", key, *range(600)), ("EXEC",)])
         # COPY leaves the key on both nodes, like a source that dies before deleting it.
         giver.connection.call("MIGRATE", taker.address.host, taker.address.port, key, 0, 1000, "COPY")
     with topology_of(cluster) as topology:

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from pyredis_cluster.admin.values import prepare_decoding, to_payload
 from pyredis_cluster.backup.records import Snapshot
-from pyredis_cluster.backup.values import prepare_decoding, to_payload
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader

@@ -9,6 +9,7 @@ from typing import Any
 from pyredis_cluster.node.modules.builtin import BUILT_IN_MODULES
 from pyredis_cluster.node.native.binding import bind
 from pyredis_cluster.node.storage.codecs import rdb
+from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
 from pyredis_cluster.node.storage.keyspace.database import Value
 from pyredis_cluster.node.storage.keyspace.sizes import value_bytes
 from pyredis_cluster.node.storage.types.array.value import Array
@@ -16,7 +17,8 @@ from pyredis_cluster.node.storage.types.base import Limits, encode_value, type_o
 from pyredis_cluster.node.storage.types.hash.value import Hash
 from pyredis_cluster.node.storage.types.module import Box, OpaqueValue, PassThroughLimits, describe_type_id, read_parts
 from pyredis_cluster.node.storage.types.packed import Packed, has_field_ttls, kind_of, unpacked
-from pyredis_cluster.node.storage.types.payload import dump_value, seal
+from pyredis_cluster.node.storage.types.payload import dump_value, load_value, seal
+from pyredis_cluster.node.storage.types.set.value import Set
 from pyredis_cluster.node.storage.types.sizes import entry_bytes
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
@@ -86,6 +88,18 @@ def contents_of(value: Any, now_ms: int) -> object:
         for name, group in sorted(value.groups.items())
     }
     return digest, value.last_id, value.entries_added, value.max_deleted_id, groups
+
+
+def is_same_payload(one: bytes, other: bytes) -> bool:
+    """Return whether two DUMP payloads are equal, apart from the order of a hash or set, which varies by server."""
+    if one == other:
+        return True
+    try:
+        first, second = (load_value(payload, prepare_decoding()) for payload in (one, other))
+    except RdbFormatError:
+        return False
+    is_unordered = type(first) is type(second) and isinstance(first, Hash | Set)
+    return is_unordered and contents_of(first, 0) == contents_of(second, 0)
 
 
 def has_expired(value: AnyValue, expiry_ms: int | None, now_ms: int) -> bool:
