@@ -88,7 +88,7 @@ class Set:
         if self.encoding is not HASHTABLE and len(members) > 1:
             entries_max = limits.set_max_intset_entries if self.encoding is INTSET else limits.set_max_listpack_entries
             if len(members) > entries_max:
-                self.encoding = HASHTABLE
+                self._convert(HASHTABLE)
         if len(members) > DICT_MAX_ENTRIES and self.encoding is HASHTABLE and not isinstance(entries, Table):
             self.entries = Table(entries)  # inserting into a `CompactDict` is O(n)
             return self.update(members, limits)
@@ -109,14 +109,18 @@ class Set:
         if self.encoding is INTSET:
             if is_integer(member):
                 if count >= limits.set_max_intset_entries:
-                    self.encoding = HASHTABLE
+                    self._convert(HASHTABLE)
                 return
             longest = max(longest, *map(len, self.entries)) if count else longest
-            if type(self.entries) is dict:  # A listpack starts in numerical order, whether or not the set was packed.
-                for existing in self:
-                    self.entries[existing] = self.entries.pop(existing)
         fits = count < limits.set_max_listpack_entries and longest <= limits.set_max_listpack_value
-        self.encoding = LISTPACK if fits else HASHTABLE
+        self._convert(LISTPACK if fits else HASHTABLE)
+
+    def _convert(self, encoding: bytes) -> None:
+        """Change the encoding. The members of an intset stay in numerical order, whether or not it was ever packed."""
+        if self.encoding is INTSET and type(self.entries) is dict:
+            for member in self:
+                self.entries[member] = self.entries.pop(member)
+        self.encoding = encoding
 
     def remove(self, members: list[bytes]) -> int:
         """Remove members and return how many were present."""
