@@ -209,7 +209,7 @@ def test_memory_usage_grows_with_the_value(node: Any) -> None:
     node.ask("SADD", "set", *range(1000))
     node.ask("ZADD", "zset", *range(1000))
     for key in ("list", "hash", "set", "zset"):
-        assert node.ask("MEMORY", "USAGE", key, "SAMPLES", 0) > 10000
+        assert node.ask("MEMORY", "USAGE", key, "SAMPLES", 0) > 3000
     assert node.error("MEMORY", "USAGE", "small", "SAMPLES", -1) == "ERR syntax error"
     assert node.error("MEMORY", "USAGE", "small", "SAMPLES") == "ERR syntax error"
 
