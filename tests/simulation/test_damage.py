@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from copy import deepcopy
+from itertools import count
 
 import pytest
-from pyredis_cluster.errors import NodeRefused
+from pyredis_cluster.chaos.damage import DAMAGES
+from pyredis_cluster.errors import NodeRefused, OperatorError
 
+from tests.simulator.nodes.checks import check_copies
+from tests.simulator.nodes.faults.machines import list_files_in_use
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.simulated import simulated
@@ -14,6 +19,7 @@ from tests.support.simulated import simulated
 pytestmark = pytest.mark.exhaustive
 
 KEY = "b"
+CORRUPTIONS_PER_SEED = 25
 
 
 def crash_shard(world: World) -> list[Node]:
@@ -102,3 +108,53 @@ def test_copy_of_a_directory_starts_only_if_the_original_is_gone(world: World, h
         original.start()
         wait_for(world, lambda: not original.is_running)
     assert (copy if has_moved else original).call("GET", KEY) == b"1"
+
+
+@pytest.mark.parametrize(
+    ("seed", "persistence"),
+    [
+        pytest.param(seed, ["always", "rdb", "always", "everysec"][seed % 4], marks=[pytest.mark.long] * (seed > 1))
+        for seed in range(10_000 // CORRUPTIONS_PER_SEED)
+    ],
+)
+@simulated(topology="cluster", replicas=2, is_sync=True)
+def test_any_damage_to_one_copy_loses_nothing_in_sync_mode(world: World, seed: int, persistence: str) -> None:
+    rng, nodes, numbers, expected = world.create_rng("damage"), world.data_nodes, count(), []
+    nodes[0].call("CATALOG", "SET", "aof-use-rdb-preamble", rng.choice(["yes", "no"]))
+
+    def is_served() -> bool:
+        for node in filter(lambda node: node.is_ready, nodes):
+            with suppress(OperatorError):
+                assert node.call("LRANGE", KEY, 0, -1) == expected
+                return True
+        return False
+
+    for _ in range(CORRUPTIONS_PER_SEED):
+        [primary], victim = world.list_primaries(), rng.choice(nodes)
+        with suppress(NodeRefused):  # A child is saving.
+            victim.call(rng.choice(["SAVE", "PING", "SAVE" if persistence == "rdb" else "BGREWRITEAOF"]))
+        for _ in range(rng.randint(1, 4)):
+            expected.append(b"%d" % next(numbers) + rng.choice([b"", bytes(9), rng.randbytes(40)]))
+            assert primary.call("RPUSH", KEY, expected[-1]) == len(expected)
+        stopped = rng.sample(nodes, len(nodes)) if persistence == "always" and rng.random() < 0.3 else [victim]
+        for node in stopped:
+            node.machine.cut_power()
+        (name, file), victim.may_exit = rng.choice(list_files_in_use(victim)), True
+        original = file.synced
+        while file.synced == original:
+            file.synced = DAMAGES[rng.choice([*DAMAGES])](original, rng)
+        file.data = bytearray(file.synced)
+        world.timeline.note("FAULT", f"{name} of {victim} is {file.synced[-60:]!r}")
+        for node in stopped:
+            node.start()
+            wait_for(world, lambda node=node: node.is_ready or not node.is_running)
+            is_served()
+        if not victim.is_running:  # Only a node that has lost its votes needs the operator.
+            assert name.startswith("nodes.conf")
+            file.data, file.synced = bytearray(original), original
+            victim.start()
+        world.wait_until("unavailable", lambda: None if is_served() else "no node serves")
+        settle(world)
+        check_copies(world)
+        victim.may_exit = False
+    assert is_served()

@@ -246,7 +246,7 @@ def damage_file(run: Injection) -> Steps:
     world, node = run.world, run.hit_one([each for each in run.world.data_nodes if not each.may_exit])
     node.machine.cut_power()
     node.may_exit = True
-    if not (files := _list_files_in_use(node)):
+    if not (files := list_files_in_use(node)):
         node.start()
         return
     name, file = run.rng.choice(files)
@@ -269,7 +269,7 @@ def damage_file(run: Injection) -> Steps:
     node.start()
 
 
-def _list_files_in_use(node: Node) -> list[tuple[str, File]]:
+def list_files_in_use(node: Node) -> list[tuple[str, File]]:
     data = node.machine.disk.find(DATA_DIRECTORY)
     assert isinstance(data, Directory)
     aof = data.entries.get("appendonlydir")
