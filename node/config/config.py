@@ -21,7 +21,7 @@ from ..protocol.quoting import split_args
 from ..version import REDIS_VERSION
 from .kinds import ConfigError, Directive, Flags, quote_argument
 from .table import DEPRECATED, DIRECTIVES, REDIS_MODULE_NAMES, SECRET_LINES, by_name, is_shared
-from .text import argv_to_lines
+from .text import argv_to_lines, strip_line
 
 log = logging.getLogger("pyredis")
 
@@ -168,7 +168,7 @@ class Config:
 
     def _apply_lines(self, lines: Sequence[bytes], depth: int) -> None:
         for number, raw in enumerate(lines, 1):
-            line = raw.strip(b" \t\r\n")
+            line = strip_line(raw)
             if not line or line.startswith(b"#"):
                 continue
             name = as_text(line.split(maxsplit=1)[0]).lower()

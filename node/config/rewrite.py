@@ -14,6 +14,7 @@ from ..host.files import write_atomically
 from ..host.system import HOST
 from ..protocol.quoting import split_args
 from .kinds import Directive, quote_text
+from .text import hide_from_redis, strip_line
 
 if TYPE_CHECKING:
     from .config import Config
@@ -33,7 +34,7 @@ class _ConfigFile:
         self.positions: dict[str, list[int]] = {}
         self.signed = False
         for raw in content.split(b"\n") if content else []:
-            line = raw.strip(b"\r\n\t ")
+            line = strip_line(raw)
             if not line or line.startswith(b"#"):
                 self.signed = self.signed or line == SIGNATURE
             else:
@@ -95,7 +96,7 @@ def rewrite(config: Config, path: PurePath, users: Iterable[bytes] = (), *, ever
     file.put(_USER, [(line.decode("utf-8", "surrogateescape"), True) for line in users], everything)
     options: dict[str, list[tuple[str, bool]]] = {name: [] for name in file.positions if name.startswith(_SENTINEL)}
     for each in config.sentinel_lines:
-        options.setdefault(_SENTINEL + each.option, []).append((str(each), True))
+        options.setdefault(_SENTINEL + each.option, []).append((hide_from_redis(str(each)), True))
     for name, lines in options.items():
         file.put(name, lines, everything)
     write_atomically(path, [file.content()])

@@ -40,7 +40,7 @@ AHEAD: Final = "ahead"
 BEHIND: Final = "BEHIND"
 """The error code for PING. Sentinels take MASTERDOWN, which other commands get, as a sign of life."""
 DEADLINE_MS: Final = 10_000
-"""After this long without a word from them, a node concludes that it has no Sentinels."""
+"""After this long without an order, a node concludes that it has no Sentinels, or only Redis's."""
 
 _GROUP_ID: Final = "0" * 40
 """The shard ID of the epochs that Sentinels grant."""
@@ -103,8 +103,12 @@ class Leadership:
         self._look_for_sentinels()
         return self.has_epoch or self._clock.monotonic_ms < self._monitored_until_ms
 
+    @property
+    def _has_sentinels(self) -> bool:
+        return bool(self._pubsub.channels.count(HELLO_CHANNEL.encode()))
+
     def _look_for_sentinels(self) -> None:
-        if self._pubsub.channels.count(HELLO_CHANNEL.encode()):
+        if self._has_sentinels:
             self._monitored_until_ms = self._clock.monotonic_ms + DEADLINE_MS
 
     @property
@@ -115,7 +119,8 @@ class Leadership:
     def lacks_files(self) -> bool:
         """Whether it has started empty in spite of persistence, so that no deadline ends its wait for the replicas."""
         config, is_replica = self._context.config, self._context.state.is_replica
-        is_empty = self.position == NO_DATA if is_replica else self._is_undecided and self._loaded == NO_DATA
+        is_unconfirmed = self._is_undecided or self.state is LeaderState.BEHIND
+        is_empty = self.position == NO_DATA if is_replica else is_unconfirmed and self._loaded == NO_DATA
         return is_empty and bool(config.appendonly or config.save)
 
     def _become(self, state: LeaderState) -> None:
@@ -145,6 +150,8 @@ class Leadership:
     def on_role_assigned(self) -> None:
         """Handle REPLICAOF, by which a Sentinel or an operator overrides any wait."""
         self._end_epoch()
+        if self.state is LeaderState.WAITING and not (self._context.state.is_replica or self._has_sentinels):
+            self._give_up_epochs()
         self._become(LeaderState.NONE)
 
     def _end_epoch(self) -> None:
@@ -196,15 +203,18 @@ class Leadership:
 
     def cron(self) -> None:
         self._look_for_sentinels()
-        if not self._is_undecided or self._clock.monotonic_ms < self._deadline_ms:
-            return
+        # 1. B replaces A. 2. All stop. 3. A returns long before the others. If it served, B could be made to copy it.
+        if self.state is LeaderState.WAITING and (self.lacks_files or not self._has_sentinels):
+            self._deadline_ms = self._clock.monotonic_ms + DEADLINE_MS
+        elif self._is_undecided and self._clock.monotonic_ms >= self._deadline_ms:
+            self._give_up_epochs()
+            self._become(LeaderState.NONE)
+
+    def _give_up_epochs(self) -> None:
         if self.state is LeaderState.WAITING:
-            if self.lacks_files:
-                return
             log.warning("No pyredis-sentinel has been in touch since the restart. Serving without its confirmation.")
             with suppress(OSError):
                 HOST.unlink(self._marker)
         if self.has_epoch:  # Otherwise the position would never advance again.
             self._journal.epoch.clear()
             self._journal.append_control(self._journal.epoch.entry())
-        self._become(LeaderState.NONE)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from pyredis_cluster.gossip.model.position import NO_DATA, parse_position
+from pyredis_cluster.gossip.model.position import NO_DATA, Position, parse_position
 
 from ...replication.leadership import HELLO_CHANNEL, LEAD, STOPPED, WAIT, LeaderState
 from .context import Context
@@ -30,6 +30,8 @@ class Group:
 
     Attributes:
         config_epoch: The epoch of the failover that chose `primary`. The highest one wins among Sentinels.
+        floor: A copy below this position lacks more than a crash may lose. It is where the primary has shut down, or
+            else the start of the last epoch that a replica has received.
     """
 
     def __init__(
@@ -38,6 +40,7 @@ class Group:
         self.name = name
         self.settings = settings
         self.config_epoch = 0
+        self.floor = NO_DATA
         self.primary = DataServer(context, self, address)
         self.replicas: list[DataServer] = []
         self.peers: dict[str, Peer] = {}
@@ -73,7 +76,7 @@ class Group:
         for instance in self.instances:
             instance.disconnect()
         self.primary, self.replicas, self.peers = DataServer(self._context, self, self.primary.address), [], {}
-        self._context.is_saved = False
+        self._set_floor(NO_DATA)
 
     def switch_primary(self, new: DataServer, config_epoch: int, my_role: str) -> None:
         """Record the result of a failover, of which this Sentinel was the "leader" or an "observer"."""
@@ -95,7 +98,7 @@ class Group:
 
     @property
     def latest_epoch(self) -> int:
-        return max(node.report.epoch for node in self.nodes)
+        return max(self.floor.epoch, *(node.report.epoch for node in self.nodes))
 
     def grant_epoch(self) -> None:
         """Let the primary serve, under an epoch that outranks all known copies."""
@@ -103,6 +106,17 @@ class Group:
         order = f"{LEAD} {max(self.config_epoch, own.config_epoch)} {self.latest_epoch + 1}"
         self.primary.send("PUBLISH", HELLO_CHANNEL, order)
         self.primary.refresh()
+
+    def _set_floor(self, position: Position) -> None:
+        self.floor, self._context.is_saved = position, False
+
+    def _follow_epoch(self, replica: Report) -> None:
+        primary = self.primary.report
+        is_confirmed = primary.is_primary and primary.leader_state in (LeaderState.LEADING, "")
+        start = (primary.position or NO_DATA)._replace(offset=0)
+        has_arrived = replica.is_link_up and replica.replid == primary.replid and (replica.position or start) >= start
+        if is_confirmed and has_arrived and start != self.floor._replace(offset=0) and self.primary.is_fresh:
+            self._set_floor(start)
 
     # Discovery
 
@@ -113,6 +127,8 @@ class Group:
             self.notify(event, node, f"new reported role is {report.role}")
         if report.upstream is not None:
             self._hosts.resolve(report.upstream)  # `DataServer.follows` needs its IP.
+        for replica in self.replicas:
+            self._follow_epoch(replica.report)
         if node is self.primary:
             self.discover_replicas()
             for replica in self.replicas if report.begins_recovery(previous) else ():
@@ -157,9 +173,9 @@ class Group:
         The addresses in a hello are sent passwords. Redis's Sentinels do not sign, but they also greet this one
         directly, after logging in.
         """
-        if node.report.protects_hellos and text.startswith(STOPPED):
+        if node is self.primary and node.report.protects_hellos and text.startswith(STOPPED):
             with suppress(ValueError):
-                node.final_position = parse_position(text.removeprefix(STOPPED))
+                self._set_floor(parse_position(text.removeprefix(STOPPED)))
         is_protected = node.is_fresh and node.report.protects_hellos
         verified = text if is_protected else verify(text, node.report.run_id, self._passwords)
         hello = parse_hello(verified or text)

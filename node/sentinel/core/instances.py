@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.gossip.model.position import NO_DATA
 
 from ...replication.leadership import BEHIND, HELLO_CHANNEL
 from .context import NEVER, Context
@@ -167,7 +166,6 @@ class DataServer(Instance):
     """A primary or a replica. It is also polled with INFO, and has a second link that receives hellos.
 
     Attributes:
-        final_position: What it had when it last shut down as a primary.
         is_fresh: Whether `report` was requested after the last call of `refresh`.
         role_since_ms: When its role or its upstream last changed or was told to, or it began to recover.
         rebooted_ms: When it was seen to have restarted, if it has not answered PONG since.
@@ -176,7 +174,6 @@ class DataServer(Instance):
     def __init__(self, context: Context, owner: Owner, address: Address) -> None:
         super().__init__(context, owner, address)
         self.report = Report()
-        self.final_position = NO_DATA
         self.is_fresh = False
         self.role_since_ms = context.now_ms
         self.rebooted_ms: int | None = None
@@ -273,7 +270,6 @@ class DataServer(Instance):
             self.role_since_ms = self.reported_ms
         if previous.run_id not in ("", report.run_id):
             self.rebooted_ms = None if self.ping_status == "PONG" else self.reported_ms
-            self.final_position = NO_DATA
             self._owner.notify("+reboot", self)
         self._owner.on_report(self, previous)
 

@@ -115,11 +115,6 @@ class Report:
         return self.position.epoch if self.position else 0
 
     @property
-    def histories(self) -> set[str]:
-        """Its current and previous replication IDs, as far as it has them."""
-        return {replid for replid in (self.replid, self.previous_replid) if replid.strip("0")}
-
-    @property
     def inherited_offset(self) -> int:
         """How much of `offset` it has not written itself. A primary got that as a replica, or from its files."""
         return self.fork_offset if self.upstream is None else self.offset

@@ -51,7 +51,9 @@ class Monitor:
             return FAILOVER_INFO_PERIOD_MS
         primary, period_ms = self.group.primary, self._context.timing.info_period_ms
         is_in_sync = all(
-            node.is_down or (node.report.is_link_up and node.follows(primary)) for node in self.group.replicas
+            node.report.is_link_up and node.follows(primary) and self.group.floor.epoch == primary.report.epoch
+            for node in self.group.replicas
+            if not node.is_down
         )
         is_serving = not (primary.is_down or primary.report.is_loading or primary.report.is_recovering)
         return period_ms if is_in_sync and is_serving else min(period_ms, ALERT_INFO_PERIOD_MS)

@@ -91,31 +91,29 @@ def _is_required(group: Group, node: DataServer, *, is_in_time: bool) -> bool:
     report = group.primary.report
     is_known_ahead = report.is_behind and node in map(group.find_node, report.replicas)
     is_awaited = _is_up(node) or is_in_time or report.lacks_files or is_known_ahead
-    return node is group.primary or (is_awaited and node.report.priority != 0)
+    # To wait for a replica that may not lead is to wait for an operator, which a lost tail does not justify.
+    is_worth_it = node.report.priority != 0 or (report.position or group.floor) < group.floor
+    return node is group.primary or (is_awaited and is_worth_it)
 
 
 def _find_intact(group: Group, positions: Positions, now_ms: int) -> list[DataServer]:
     """Return the copies that have as much as a replica that followed the primary to its end, and more than it kept."""
     # 1. All servers crash. 2. An empty or old replica returns first. If it led now, the others would copy it.
     followed = [positions[node] for node in positions if _has_followed(group, node) and _is_recent(group, node, now_ms)]
-    kept, final = positions.get(group.primary), group.primary.final_position  # A planned stop has no tail to lose.
+    kept, floor = positions.get(group.primary), group.floor
     return [
         node
         for node, position in positions.items()
         if followed and position >= min(followed)
-        if (kept is None or position > kept) and (node.report.position or final) >= final
+        if (kept is None or position > kept) and (node.report.position or floor) >= floor
     ]
 
 
 def _has_followed(group: Group, node: DataServer) -> bool:
-    """Return whether a server has been in sync with the primary's history since it started."""
-    report, primary = node.report, group.primary.report
-    # 1. B replaces A. 2. All crash. 3. A returns empty, and C as its replica. C is in sync, but has nothing of B's.
-    is_outdated = report.position and (
-        report.position.config_epoch < group.config_epoch or report.epoch < primary.epoch
-    )
-    if node is group.primary or (is_outdated and report.histories.isdisjoint(primary.histories)):
-        return False
+    """Return whether a server has been in sync with the primary since it started."""
+    report = node.report
+    if node is group.primary or (report.position and report.epoch < group.floor.epoch):
+        return False  # It has followed a server that returned empty, or had been replaced.
     if report.is_primary:  # An unfinished failover may have promoted it.
         return bool(report.fork_offset) and not report.is_recovering and report.leader_state != LeaderState.STARTING
     return report.link_down_ms >= 0

@@ -227,6 +227,9 @@ def test_replica_that_a_planned_stop_has_left_behind_is_not_promoted(world: Worl
     with suppress(NodeUnreachable):
         primary.call("SHUTDOWN", "NOW")
     group.wait_for_event("-failover-abort-no-good-slave")
+    for sentinel in group.sentinels:
+        group.restart(sentinel)
+    group.wait_for_event("-failover-abort-no-good-slave")
     group.set_lagging(replica, False)
     primary.start()
     assert not group.find_lost_writes()
@@ -271,10 +274,25 @@ def test_primary_that_has_lost_its_files_waits_for_its_replica(world: World, los
     assert replicated and replicated <= read_writes(group.wait_until_stable())
 
 
+@exhaustive
+@simulated_group(sentinels=1, quorum=1, replicas=1)
+def test_empty_primary_does_not_erase_a_replica_that_may_not_lead(world: World) -> None:
+    group = Group(world)
+    primary, replica = group.servers
+    replica.call("CONFIG", "SET", "replica-priority", 0)
+    group.wait_until_stable()
+    replicated = read_writes(replica)
+    group.restart(primary)
+    group.sleep(15)
+    replica.call("CONFIG", "SET", "replica-priority", 1)
+    assert replicated <= read_writes(group.wait_until_stable())
+
+
 @with_seeds(0, 6, 100)
 @simulated_group(sentinels=1, quorum=1, persistence="always")
 def test_good_copy_survives_a_blackout_whichever_server_returns_first(world: World, seed: int) -> None:
     group = Group(world)
+    group.wait_until_stable()
     old = {server: deepcopy(server.machine.disk.find("/data")) for server in group.servers}
     configs = {server: config_of(server).copy() for server in group.servers}
     if seed % 2:
@@ -287,9 +305,13 @@ def test_good_copy_survives_a_blackout_whichever_server_returns_first(world: Wor
     for server in group.rng.sample(group.servers, 2):
         is_old = server is not primary and group.rng.random() < 0.5
         server.machine.disk.root.change({"data": old[server] if is_old else Directory()})
+    group.restart(group.sentinels[0])
     for server in group.rng.sample(group.servers, 3):
         server.start()
-        group.sleep(group.rng.choice([0, 1, 15]))
+        group.sleep(group.rng.choice([0, 1, 8]))
+        if primary.is_running and group.rng.random() < 0.3:
+            kill(primary)
+    primary.start()
     assert replicated <= read_writes(group.wait_until_stable())
 
 
@@ -329,13 +351,14 @@ def test_sentinels_that_start_long_after_the_primary_died_promote_its_replica(wo
 
 @exhaustive
 @simulated_group(replicas=1, persistence="always")
-def test_primary_waits_only_once_for_sentinels_that_are_gone(world: World) -> None:
+def test_primary_waits_for_its_sentinels_until_an_operator_gives_them_up(world: World) -> None:
     group = Group(world)
     for sentinel in group.sentinels:
         kill(sentinel)
     group.restart(primary := group.servers[0])
+    group.sleep(15)
     assert not is_writable(primary)
-    wait_for(world, lambda: is_writable(primary))
+    primary.call("REPLICAOF", "NO", "ONE")
     group.restart(primary)
     assert is_writable(primary)
 
