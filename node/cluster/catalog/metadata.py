@@ -7,6 +7,7 @@ as the deletion of its keys, and then has the entries up to that version deleted
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
@@ -75,6 +76,11 @@ class SharedMetadata:
     def is_current(self, catalog: Catalog, database: Database) -> bool:
         version = find_version(catalog, database.index)
         return self._context.state.is_replica or not version or database.metadata.version & ~_FLUSHED == version
+
+    def list_differences(self, catalog: Catalog) -> Iterator[str]:
+        for database in () if self._bus.core.myself.is_witness else self._context.keyspace.databases:
+            if find_version(catalog, database.index) not in (0, database.metadata.version):
+                yield f"the metadata of database {database.index}"
 
     def apply(self, catalog: Catalog) -> tuple[str, Plan] | None:
         """Update the databases. Return the summary and the plan of a change, if the catalog has to follow instead."""

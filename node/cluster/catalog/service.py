@@ -142,9 +142,10 @@ class CatalogService:
     # Putting the catalog into effect
 
     def _on_learned(self) -> None:
-        for change_id, summary in self.catalog.history.items():
+        oldest = self.catalog.stamp.version - len(self.catalog.history) + 1
+        for version, (change_id, summary) in enumerate(self.catalog.history.items(), oldest):
             if change_id not in self._logged_history:
-                self._bus.report("notice", f"Catalog: {summary}.")
+                self._bus.report("notice", f"Catalog: {summary} (version {version}).")
         self._logged_history = self.catalog.history
         if self._reactor.is_working or not self.catalog.stamp.version:
             self._apply()
@@ -206,5 +207,6 @@ class CatalogService:
             yield f"cannot apply {name}: {reason}"
 
     def list_differences(self) -> list[str]:
-        """Return the users and settings that local commands have changed."""
-        return [*self.users.list_differences(self.catalog), *self._settings.list_differences(self.catalog)]
+        """Return the users and settings that local commands have changed, and the metadata that is out of date."""
+        parts = self.users, self._settings, self._metadata
+        return [name for part in parts for name in part.list_differences(self.catalog)]

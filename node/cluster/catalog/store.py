@@ -12,6 +12,7 @@ from ...host.system import HOST
 from .model import Catalog, Change, pack, unpack
 
 SUFFIX: Final = ".catalog"
+DAMAGE_REMEDY: Final = "Replace it with a copy from another member of the cluster."
 
 
 class Saved(NamedTuple):
@@ -53,8 +54,7 @@ class CatalogStore:
         except FileNotFoundError:
             self.saved = Saved()
         except (OSError, ValueError) as error:
-            remedy = "Replace it with a copy from another member of the cluster."
-            raise ConfigFileError(f"Can't read the catalog {self._path.locate()}: {error}. {remedy}") from None
+            raise ConfigFileError(f"Can't read the catalog {self._path.locate()}: {error}. {DAMAGE_REMEDY}") from None
 
     def save(self, saved: Saved) -> None:
         """Replace the contents, or raise OSError."""
