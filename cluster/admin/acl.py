@@ -1,4 +1,4 @@
-"""Parse ACL files, apply them to nodes, and compare the users of different nodes.
+"""Parse ACL files, apply them to a standalone server, and compare the users of different nodes.
 
 Messages never quote a rule, because it may contain a password.
 """
@@ -6,13 +6,19 @@ Messages never quote a rule, because it may contain a password.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from hashlib import sha256
+
+from pyredis_cluster.node.cluster.catalog.model import USERS
 
 from ..errors import NodeRefused, OperatorError
 from .connections import AdminConnection
 
 DEFAULT_USER = "default"
+_TRIAL_USER = "pyredis-cluster-trial"
+"""A temporary user for validating rules."""
 
 UserLines = Mapping[str, bytes]
 """A node's ACL LIST lines, by user name."""
@@ -53,6 +59,19 @@ def read_users(content: bytes) -> dict[str, list[bytes]]:
     return users
 
 
+def find_default_password(values: Mapping[str, str]) -> str | None:
+    """Return the default user's password after a change of the catalog, "" for none, or None if it does not say."""
+    password, masterauth = None, values.get("masterauth", "")
+    for rule in map(os.fsdecode, read_users(os.fsencode(values.get(USERS, ""))).get(DEFAULT_USER, ())):
+        if rule.startswith(">"):
+            password = rule[1:]
+        elif rule.lower() == "nopass":
+            password = ""
+        elif rule == f"#{sha256(os.fsencode(masterauth)).hexdigest()}":
+            password = masterauth
+    return values.get("requirepass", password)
+
+
 def user_lines(reply: Sequence[bytes]) -> dict[str, bytes]:
     """Index an ACL LIST reply by user name."""
     return {line.split(b" ", 2)[1].decode("utf-8", "surrogateescape"): line for line in reply}
@@ -80,6 +99,7 @@ def list_users(connection: AdminConnection) -> dict[str, bytes]:
 
 def apply_users(connection: AdminConnection, wanted: Mapping[str, list[bytes]]) -> None:
     """Give a node the `wanted` users as in `plan_changes`, and save them so that they survive a restart."""
+    _validate_rules(connection, wanted)
     for command in plan_changes(wanted, list_users(connection), connection.access.username):
         connection.call(*command)
     try:
@@ -92,19 +112,16 @@ def apply_users(connection: AdminConnection, wanted: Mapping[str, list[bytes]]) 
                 connection.call("CONFIG", "REWRITE")
 
 
-def copy_users(sources: Sequence[AdminConnection], new_node: AdminConnection) -> bool:
-    """Give a new node the users of the others, and return whether that changed it.
-
-    Raises:
-        OperatorError: If the others disagree, so that any choice could expose the keys of one of them.
-    """
-    users, *others = map(list_users, sources)
-    if any(each != users for each in others):
-        raise OperatorError("the primaries have different ACL users. See `acl check`, and run `acl apply` first.")
-    if list_users(new_node) == users:
-        return False
-    apply_users(new_node, read_users(b"\n".join(users.values())))
-    return True
+def _validate_rules(connection: AdminConnection, wanted: Mapping[str, list[bytes]]) -> None:
+    try:
+        for name, rules in wanted.items():
+            try:
+                connection.call("ACL", "SETUSER", _TRIAL_USER, "reset", *rules, "off")
+            except NodeRefused as error:
+                reason = re.sub(r" '[^+-].*':", ":", error.message)
+                raise OperatorError(f"user {name}: {reason}") from None
+    finally:
+        connection.call("ACL", "DELUSER", _TRIAL_USER)
 
 
 def describe_differences(nodes: Mapping[str, UserLines]) -> list[str]:

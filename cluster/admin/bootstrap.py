@@ -14,11 +14,12 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
 from ..errors import NodeRefused, OperatorError
+from .catalog import read_catalog, set_entries
 from .connections import Access, AdminConnection, in_parallel
-from .durability import MIN_REPLICAS, Durability, durability_settings, enable_aof, set_min_replicas
+from .durability import AOF_SETTINGS, MIN_REPLICAS, Durability, durability_settings, wait_for_aof
 from .plan import Address, ShardLayout, plan_layout
 from .topology import Member, read_member
-from .waiting import READY_TIMEOUT_S, describe_unjoined, describe_unready, wait_until_members
+from .waiting import READY_TIMEOUT_S, describe_unjoined, describe_unready, wait_for_catalog, wait_until_members
 
 Report = Callable[[str], None]
 Members = Mapping[Address, Member]
@@ -30,14 +31,10 @@ class CreateResult:
 
     Attributes:
         shards: The layout, or None if the nodes already formed a cluster with another one.
-        unsaved: The nodes that will lose their `min-sync-replicas` when they restart.
-        unsaved_aof: The nodes that will restart with the AOF off.
     """
 
     shards: list[ShardLayout] | None
     members: Sequence[Member]
-    unsaved: Sequence[Address] = ()
-    unsaved_aof: Sequence[Address] = ()
 
 
 def create_cluster(
@@ -67,24 +64,19 @@ def create_cluster(
         if conflict is not None and not _is_complete(members):
             raise OperatorError(conflict)
         _require_same_sharding([members[shard.primary] for shard in shards])
-        unsaved_aof: list[Address] = []
         if durability == "sync":
             _require_sync_support(members, is_running=conflict is not None)
-            if not (_is_complete(members) and all(member.is_sync for member in members.values())):
-                report("enabling the append-only file")
-                unsaved_aof = [address for address in zones if not enable_aof(connections[address])]
         if conflict is None:
             _apply_layout(members, shards, report)
         report("waiting for the nodes to agree and the replicas to sync")
         ready = wait_until_members(list(connections.values()), describe_unready, READY_TIMEOUT_S)
-        unsaved: list[Address] = []
         if durability == "sync" and conflict is None:
             report("enabling synchronous replication")
-            ready, unsaved = _enable_sync(ready, durability_settings(durability, replicas)[MIN_REPLICAS])
+            ready = _enable_sync(ready, durability_settings(durability, replicas)[MIN_REPLICAS])
     finally:
         for connection in connections.values():
             connection.close()
-    return CreateResult(None if conflict else shards, ready, unsaved, unsaved_aof)
+    return CreateResult(None if conflict else shards, ready)
 
 
 def _require_same_sharding(primaries: Sequence[Member]) -> None:
@@ -109,14 +101,21 @@ def _require_sync_support(members: Members, *, is_running: bool) -> None:
             )
 
 
-def _enable_sync(members: Sequence[Member], minimum: str) -> tuple[list[Member], list[Address]]:
-    """Switch a ready cluster to sync mode. Return its members, and those that could not save `min-sync-replicas`."""
-    connections = [member.connection for member in members]
+def _enable_sync(members: Sequence[Member], minimum: str) -> list[Member]:
+    """Switch a ready cluster to sync mode, and return its members. Settings that the catalog has are kept."""
+    connections, catalog = [member.connection for member in members], read_catalog(members)
+
+    def set_defaults(values: Mapping[str, str]) -> None:
+        if missing := {name: value for name, value in values.items() if name not in catalog}:
+            wait_for_catalog(connections, set_entries(members, missing))
+
+    has_fsync_policy = all(member.info["aof_enabled"] == "1" for member in members if not member.myself.is_witness)
+    set_defaults({"appendonly": "yes"} if has_fsync_policy else AOF_SETTINGS)
+    in_parallel(wait_for_aof, connections)
     connections[0].call("CONFIG", "SET", "cluster-durability", "sync")  # It spreads by gossip.
-    wait_until_members(connections, describe_unready)
-    unset = [member for member in members if not member.min_sync_replicas]
-    unsaved = [member.address for member in unset if not set_min_replicas(member.connection, int(minimum))]
-    return wait_until_members(connections, describe_unready), unsaved
+    configured = max(member.min_sync_replicas for member in wait_until_members(connections, describe_unready))
+    set_defaults({MIN_REPLICAS: str(configured or minimum)})
+    return wait_until_members(connections, describe_unready)
 
 
 def _read_members(connections: Sequence[AdminConnection], answer_timeout_s: float) -> list[Member]:

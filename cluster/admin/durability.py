@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import chain
 from typing import Literal
 
 from .._util.terminal import counted
 from ..errors import OperatorError
 from .connections import AdminConnection
-from .topology import Member, Topology, parse_info
+from .topology import Member, parse_info
 from .waiting import READY_TIMEOUT_S, wait_for
 
 Durability = Literal["async", "sync"]
@@ -19,6 +18,7 @@ MIN_REPLICAS = "min-sync-replicas"
 ALLOW_DATA_LOSS = "cluster-allow-data-loss"
 AOF_SETTINGS = {"appendonly": "yes", "appendfsync": "always"}
 """The default of a sync cluster. With `everysec`, a killed node loses the writes that waited for a running fsync."""
+SYNC_SETTINGS = (MIN_REPLICAS, *AOF_SETTINGS)
 
 
 def durability_settings(durability: Durability, replicas: int) -> dict[str, str]:
@@ -30,20 +30,6 @@ def durability_settings(durability: Durability, replicas: int) -> dict[str, str]
     return {"cluster-durability": "sync", MIN_REPLICAS: "1" if replicas > 1 else "0", **AOF_SETTINGS}
 
 
-def set_min_replicas(connection: AdminConnection, minimum: int) -> bool:
-    """Set `min-sync-replicas` and try to save it in the config file. Return whether it will survive a restart."""
-    if int(connection.call("CONFIG", "GET", MIN_REPLICAS)[1]) == minimum:
-        return True
-    return _set_and_save(connection, {MIN_REPLICAS: str(minimum)})
-
-
-def enable_aof(connection: AdminConnection) -> bool:
-    """Apply `AOF_SETTINGS`, unless the node already has an AOF. Return whether that will survive a restart."""
-    is_saved = connection.call("CONFIG", "GET", "appendonly")[1] == b"yes" or _set_and_save(connection, AOF_SETTINGS)
-    wait_for_aof(connection)
-    return is_saved
-
-
 def wait_for_aof(connection: AdminConnection) -> None:
     """Wait until a node's AOF, if it has one, holds its data: after it was enabled, a full sync or a disk error."""
 
@@ -53,17 +39,6 @@ def wait_for_aof(connection: AdminConnection) -> None:
         return None if is_ready else f"{connection.address} has not written its append-only file. Check its log."
 
     wait_for(describe_problem, READY_TIMEOUT_S)
-
-
-def _set_and_save(connection: AdminConnection, values: Mapping[str, str]) -> bool:
-    connection.call("CONFIG", "SET", *chain.from_iterable(values.items()))
-    return connection.pipeline([("CONFIG", "REWRITE")]) == [b"OK"]
-
-
-def copy_min_replicas(topology: Topology, connection: AdminConnection) -> bool:
-    """Give a new node the `min-sync-replicas` of the cluster. Return whether it will survive a restart."""
-    minimum = max(member.min_sync_replicas for member in topology.members.values())
-    return not topology.is_sync or set_min_replicas(connection, minimum)
 
 
 def describe_replica_shortage(primary: Member) -> str | None:

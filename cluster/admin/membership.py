@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import os
 import time
 from dataclasses import replace as with_changes
 
+from pyredis_cluster.node.cluster.catalog.model import USERS
+
 from .._util.terminal import counted
 from ..errors import NodeUnreachable, OperatorError
+from .acl import DEFAULT_USER, list_users
 from .bootstrap import meet, require_empty
+from .catalog import NODE_LOGIN, read_catalog, read_status, set_entries
 from .connections import AdminConnection
-from .durability import allowing_data_loss, override_needed
+from .durability import SYNC_SETTINGS, allowing_data_loss, override_needed
 from .placement import Location, place_replica
 from .plan import Address
 from .recovery import choose_successor, describe_irreplaceable
+from .settings import apply_settings, find_missing_settings, read_settings
 from .topology import Member, NodeView, Topology, read_member
-from .waiting import describe_unjoined, describe_unready, wait_until_members
+from .waiting import describe_unjoined, describe_unready, wait_for_catalog, wait_until_members
 
 JOIN_TIMEOUT_S = 30.0
 FAILOVER_TIMEOUT_S = 30.0
@@ -39,10 +45,36 @@ def prepare_node(topology: Topology, new_node: AdminConnection, primary: Member 
             _copy_functions(owner.connection, new_node)
 
 
+def complete_catalog(topology: Topology, new_node: AdminConnection) -> list[str]:
+    """Add the users, login and sync settings that a new node would lack to the catalog, and return their names.
+
+    Raises:
+        OperatorError: If the primaries have different users, so that any choice could expose the keys of one of them.
+    """
+    catalog, sources = read_catalog(topology.members.values()), topology.primaries or [*topology.members.values()]
+    differing = find_missing_settings(topology, new_node) if topology.is_sync else {}
+    needed = {name: value for name, value in differing.items() if name in SYNC_SETTINGS and value not in ("no", "0")}
+    if USERS not in catalog:
+        users, *others = (list_users(each.connection) for each in sources)
+        if any(each != users for each in others):
+            raise OperatorError("the primaries have different ACL users. See `acl check`, and run `acl apply` first.")
+        if list_users(new_node) != users:
+            needed[USERS] = os.fsdecode(b"\n".join(users.values()))
+    login, own = (read_settings(each, NODE_LOGIN) for each in (sources[0].connection, new_node))
+    lacks_login = login != own and login["masterauth"]
+    if lacks_login and (USERS in catalog | needed or not own["masterauth"]):
+        needed |= login
+    if needed := {name: value for name, value in needed.items() if name not in catalog}:
+        set_entries(topology.members.values(), needed)
+    if lacks_login and "masterauth" in catalog | needed:  # Without a cluster secret, it needs that to fetch the rest.
+        apply_settings(new_node, login | {"masteruser": login["masteruser"] or DEFAULT_USER})
+    return [*needed]
+
+
 def add_node(topology: Topology, new_node: AdminConnection, primary: Member | None) -> Member:
     """Add a prepared node as a replica of `primary`, or as a primary without slots.
 
-    Waits until all nodes know it and, for a replica, until it is in sync.
+    Waits until all nodes know it and, for a replica, until it is in sync. `new_node` switches to the cluster's login.
 
     Raises:
         OperatorError: If the node does not join in time. It may still do so later.
@@ -50,8 +82,13 @@ def add_node(topology: Topology, new_node: AdminConnection, primary: Member | No
     member, connections = read_member(new_node), [known.connection for known in topology.members.values()]
     for connection in connections:  # Each member bans a removed node for a minute, unless it invites that node itself.
         meet(connection, member)
+    if new_node.access != connections[0].access:
+        new_node.close()
+        new_node.access = connections[0].access
     connections.append(new_node)
     wait_until_members(connections, describe_unjoined, JOIN_TIMEOUT_S)
+    if member.has_catalog:  # It must not get any data while it has its own users.
+        wait_for_catalog([new_node], read_status(connections[0]).version)
     if primary is not None:
         new_node.call("CLUSTER", "REPLICATE", primary.node_id)
     return wait_until_members(connections, describe_unready)[-1]

@@ -1,4 +1,4 @@
-"""Read, change and copy the settings that a cluster's nodes share. Errors never quote a value: it may be a password."""
+"""Read, change and compare the settings of nodes. Errors never quote a value: it may be a password."""
 
 from __future__ import annotations
 
@@ -9,27 +9,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import chain
 
 from pyredis_cluster.node.config.kinds import Flags
-from pyredis_cluster.node.config.table import PATH_LINES, REDIS_MODULE_NAMES, by_name, is_per_node
+from pyredis_cluster.node.config.table import REDIS_MODULE_NAMES, by_name, is_shared
 
 from ..errors import NodeRefused, OperatorError
-from .acl import DEFAULT_USER
 from .connections import AdminConnection, in_parallel
-from .durability import ALLOW_DATA_LOSS, MIN_REPLICAS
 from .topology import Member, Topology
 
 _TABLE = by_name()
-_COPIED_DEFAULTS = {
-    name: directive.text(directive.default)
-    for name, directive in _TABLE.items()
-    if name == directive.name
-    and not directive.flags & (Flags.IMMUTABLE | Flags.SENSITIVE | Flags.PROTECTED)
-    and not (is_per_node(name) or name in PATH_LINES or name.startswith("tls-"))
-    and name not in ("availability-zone", "protected-mode", "cluster-durability", ALLOW_DATA_LOSS, MIN_REPLICAS)
-}
-"""The directives that a new node takes from the cluster, with their defaults.
-
-Its location and access control are its own, and durability has its own rules.
-"""
+_COMPARED = {each.name for each in _TABLE.values() if is_shared(each) and Flags.SENSITIVE not in each.flags}
 _MODULE_DIRECTIVES = "*.*"
 
 
@@ -39,20 +26,15 @@ def canonical_name(name: str) -> str:
     return _TABLE[name].name if name in _TABLE else REDIS_MODULE_NAMES.get(name, name)
 
 
+def is_node_local(name: str) -> bool:
+    """Return whether a directive cannot be in the catalog."""
+    return name in _TABLE and not is_shared(_TABLE[name])
+
+
 def read_settings(connection: AdminConnection, patterns: Iterable[str]) -> dict[str, str]:
     """Return a node's values for names or glob patterns."""
     words = [*map(os.fsdecode, connection.call("CONFIG", "GET", *map(os.fsencode, patterns)))]
     return dict(zip(words[::2], words[1::2], strict=True))
-
-
-def with_replication_password(connection: AdminConnection, values: Mapping[str, str]) -> dict[str, str]:
-    """Add `masterauth` to a change of `requirepass`, if nodes log in to each other as the default user."""
-    if "requirepass" in values and {**read_settings(connection, ["masteruser"]), **values}["masteruser"] in (
-        "",
-        DEFAULT_USER,
-    ):
-        return {"masterauth": values["requirepass"], **values}
-    return dict(values)
 
 
 def apply_settings(connection: AdminConnection, values: Mapping[str, str]) -> None:
@@ -72,17 +54,15 @@ def persist_settings(connection: AdminConnection, values: Mapping[str, str]) -> 
         connection.call("ACL", "SAVE")
 
 
-def find_missing_settings(topology: Topology, new_node: AdminConnection, *, with_defaults: bool) -> dict[str, str]:
-    """Return the values that most nodes have and a new node lacks. Default values count only `with_defaults`."""
+def find_missing_settings(topology: Topology, new_node: AdminConnection) -> dict[str, str]:
+    """Return the values that most nodes have and a new node lacks, apart from secrets and node-local directives."""
     connections = [member.connection for member in topology.members.values() if not member.myself.is_witness]
-    patterns = [*_COPIED_DEFAULTS, _MODULE_DIRECTIVES]
+    patterns = [*sorted(_COMPARED), _MODULE_DIRECTIVES]
     own, *others = in_parallel(lambda connection: read_settings(connection, patterns), [new_node, *connections])
     return {
         name: value
         for (name, value), count in Counter(item for values in others for item in values.items()).items()
-        if 2 * count > len(others)
-        and own.get(name, value) != value
-        and (with_defaults or value != _COPIED_DEFAULTS.get(name))
+        if 2 * count > len(others) and own.get(name, value) != value
     }
 
 

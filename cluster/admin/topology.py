@@ -177,6 +177,10 @@ class Member:
         return "standalone" in self.myself.flags
 
     @property
+    def has_catalog(self) -> bool:
+        return self.is_pyredis and not self.is_standalone
+
+    @property
     def has_persistence(self) -> bool:
         """Whether it writes data files or has one. Redis and Valkey do not report that."""
         return self.info.get("cluster_has_persistence") == "1"

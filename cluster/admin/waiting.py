@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from ..errors import ClusterUnready, OperatorError
+from .catalog import read_status
 from .connections import AdminConnection, in_parallel
 from .topology import Member, read_member
 
@@ -48,6 +49,21 @@ def wait_until_members(
 
     wait_for(read_and_check, timeout_s)
     return members
+
+
+def wait_for_catalog(connections: Sequence[AdminConnection], version: int) -> None:
+    """Wait until nodes have a version of the catalog. Raise OperatorError if one cannot get it or apply it."""
+
+    def describe_lag() -> str | None:
+        for connection, status in zip(connections, in_parallel(read_status, connections), strict=True):
+            if problems := status.list_problems(version):
+                message = f"{connection.address} {', and '.join(problems)}"
+                if status.version >= version:
+                    raise OperatorError(message)
+                return message
+        return None
+
+    wait_for(describe_lag, READY_TIMEOUT_S)
 
 
 def describe_unjoined(members: Sequence[Member]) -> str | None:

@@ -1,4 +1,4 @@
-"""Take a consistent backup: one RDB snapshot per shard, plus a manifest with slot ranges and checksums.
+"""Take a consistent backup: one RDB snapshot per shard, the catalog, and a manifest with slot ranges and checksums.
 
 Writes are paused on all primaries until every snapshot has started, which takes as long as a fork. A shard's snapshot
 comes from a replica if it has one, after the replica has caught up.
@@ -14,11 +14,14 @@ from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.cluster.catalog.model import USERS
 
+from ..admin.catalog import NODE_LOGIN, read_catalog
 from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.plan import Address
+from ..admin.settings import read_settings
 from ..admin.topology import ClusterIdentity, Member, Topology, read_member, read_topology
-from ..errors import OperatorError
+from ..errors import NodeRefused, OperatorError
 from ..resharding.slot_keys import describe_stray_keys, unsharded_databases
 from .fetch_rdb import ReplicationConnection
 from .layout import reject_unfinished_import
@@ -36,7 +39,7 @@ RETRY_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class ShardFile:
-    """The snapshot of one shard. `slots` are inclusive ranges."""
+    """The snapshot of one shard, or the catalog. `slots` are inclusive ranges."""
 
     file: str
     slots: tuple[tuple[int, int], ...]
@@ -55,6 +58,10 @@ class Manifest:
     """The databases whose keys all shared one slot."""
     sequence: int = 0
     """Higher than that of the earlier backups in the same directory, whatever the clock has said."""
+    catalog: ShardFile | None = None
+    """The catalog's users and settings, if it had any."""
+    catalog_error: str = ""
+    """Why the catalog was left out."""
 
     def render(self) -> str:
         """Return the text of manifest.json."""
@@ -76,7 +83,9 @@ def read_manifest(directory: Location) -> Manifest:
             for shard in fields["shards"]
         )
         unsharded = tuple(fields[_UNSHARDED_FIELD])
-        return Manifest(float(fields["created_at"]), shards, unsharded, int(fields.get("sequence", 0)))
+        catalog = ShardFile(**{**fields["catalog"], "slots": ()}) if fields.get("catalog") else None
+        sequence, catalog_error = int(fields.get("sequence", 0)), fields.get("catalog_error", "")
+        return Manifest(float(fields["created_at"]), shards, unsharded, sequence, catalog, catalog_error)
     except FileNotFoundError:
         raise OperatorError(f"{directory} is not a backup: it has no {MANIFEST}") from None
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -125,11 +134,29 @@ def take_backup(
             started = _start_snapshots(seeds, access, identity or ClusterIdentity(), connections, diskless=diskless)
             with AdminConnection(started[0][0].address, access) as connection:
                 unsharded = tuple(sorted(unsharded_databases(connection)))
-            manifest = Manifest(time.time(), _save(started, writer, on_progress), unsharded, sequence)
+            primaries = [primary for primary, _ in started]
+            for primary in primaries:
+                connections.enter_context(primary.connection)
+            catalog = _save_catalog(primaries, writer)
+            manifest = Manifest(time.time(), _save(started, writer, on_progress), unsharded, sequence, *catalog)
             writer.commit(manifest.render().encode())
     except OSError as error:
         raise OperatorError(f"cannot write the backup: {error}") from error
     return manifest
+
+
+def _save_catalog(members: Sequence[Member], writer: Writer) -> tuple[ShardFile | None, str]:
+    try:
+        values = read_catalog(members)
+        if USERS in values:  # Their passwords are hashed, so another cluster's nodes could not derive their login.
+            values = read_settings(members[0].connection, NODE_LOGIN) | values
+    except NodeRefused as error:  # A user may be trusted with the keys, but not with the passwords.
+        return None, str(error)
+    if not values:
+        return None, ""
+    data = json.dumps(values, indent=2).encode()
+    name = writer.write("catalog.json", [data], 0o600)
+    return ShardFile(name, (), "", len(data), hashlib.sha256(data).hexdigest()), ""
 
 
 ShardSnapshot = tuple[Member, ReplicationConnection]
@@ -223,7 +250,7 @@ def _save(started: Sequence[ShardSnapshot], writer: Writer, on_progress: Progres
                 on_progress(sum(each for each, _ in progress), sum(each for _, each in progress))
                 yield data
 
-        name = writer.write_shard(index, download())
+        name = writer.write(f"shard-{index}.rdb", download())
         return ShardFile(name, primary.myself.ranges, primary.node_id, progress[index][0], digest.hexdigest())
 
     return tuple(in_parallel(save, range(len(started))))

@@ -13,6 +13,7 @@ from pathlib import Path
 from pyredis_cluster.gossip.model import nodes_conf
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.position import Position
+from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.cluster.nodes_file import DAMAGE_REMEDY
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.host.files import sync_path, write_atomically
@@ -45,7 +46,7 @@ class Repair:
 
 @dataclass(frozen=True)
 class Finding:
-    """The state of one RDB file, AOF or nodes.conf. `damage` describes the first, or is ""."""
+    """The state of one RDB file, AOF, catalog or nodes.conf. `damage` describes the first, or is ""."""
 
     path: Path
     summary: str
@@ -67,7 +68,8 @@ def inspect_path(path: Path, modules: Sequence[str] = ()) -> Iterator[Finding]:
 def _list_files(directory: Path) -> list[Path]:
     matches = (_AOF_FILE.fullmatch(str(each)) for pattern in ("*", "*/*") for each in directory.glob(pattern))
     manifests = sorted({Path(f"{match[1]}.manifest") for match in matches if match})
-    others = [each for pattern in ("nodes*.conf", "*.rdb", "*.aof") for each in sorted(directory.glob(pattern))]
+    patterns = ("nodes*.conf", f"*{store.SUFFIX}", "*.rdb", "*.aof")
+    others = [each for pattern in patterns for each in sorted(directory.glob(pattern))]
     skipped = ("set-aside-", "before-repair-", "temp-")
     parts = tuple(each.stem for each in manifests if each.parent == directory)
     found = [each for each in others if not each.name.startswith(parts)] + manifests
@@ -75,19 +77,23 @@ def _list_files(directory: Path) -> list[Path]:
 
 
 def _inspect_backup(directory: Path, modules: Sequence[str]) -> Iterator[Finding]:
-    for shard in read_manifest(directory).shards:
+    manifest = read_manifest(directory)
+    for shard in filter(None, (*manifest.shards, manifest.catalog)):
+        path = directory / shard.file
         try:
             check_files(directory, [shard])
         except OperatorError as error:
-            yield Finding(directory / shard.file, "unusable", str(error))
+            yield Finding(path, "unusable", str(error))
         else:
-            yield _inspect_file(directory / shard.file, modules)
+            yield Finding(path, "users and settings") if shard is manifest.catalog else _inspect_file(path, modules)
 
 
 def _inspect_file(path: Path, modules: Sequence[str]) -> Finding:
     try:
         if path.suffix == ".conf":
             return _inspect_nodes_conf(path)
+        if path.suffix == store.SUFFIX:
+            return _inspect_catalog(path)
         with open_node(modules) as node:
             return (_inspect_aof if path.suffix in (".manifest", ".aof") else _inspect_rdb)(node, path)
     except (ConfigFileError, LoadError, OSError) as error:
@@ -101,6 +107,13 @@ def _inspect_nodes_conf(path: Path) -> Finding:
         remedy = DAMAGE_REMEDY
         return Finding(path, "unusable", f"{path} is damaged: {str(error)!r}. {remedy}")
     return Finding(path, f"node {state.my_id} of {len(state.records)}, epoch {state.current_epoch}")
+
+
+def _inspect_catalog(path: Path) -> Finding:
+    try:
+        return Finding(path, f"catalog version {store.read_saved(path).catalog.stamp.version}")
+    except ValueError as error:
+        return Finding(path, "unusable", f"{path} is damaged: {error}. {store.DAMAGE_REMEDY}")
 
 
 def _inspect_rdb(node: DataNode, path: Path) -> Finding:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import json
 import secrets
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
@@ -21,6 +22,7 @@ from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, parse_sheba
 from pyredis_cluster.node.storage.keyspace.metadata import Metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
+from ..admin.catalog import LOGIN_ENTRIES
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage
 from ..admin.evictions import require_no_evictions
@@ -64,6 +66,18 @@ def check_files(directory: Location, shards: Sequence[ShardFile]) -> None:
             raise OperatorError(f"{path} is damaged: its checksum does not match {MANIFEST}")
 
     in_parallel(check, shards)
+
+
+def read_saved_entries(directory: Location, *, users: bool) -> dict[str, str]:
+    """Return a backup's users and passwords, or else its other settings. Raise OperatorError if it has none."""
+    manifest, values = read_manifest(directory), {}
+    if manifest.catalog:
+        check_files(directory, [manifest.catalog])
+        values = json.loads((directory / manifest.catalog.file).read_bytes())
+    if selected := {name: value for name, value in values.items() if (name in LOGIN_ENTRIES) == users}:
+        return selected
+    reason = manifest.catalog_error or "the catalog had none"
+    raise OperatorError(f"{directory} has no {'users' if users else 'settings'}: {reason}. Nothing was written.")
 
 
 def restore(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import secrets
 import shutil
@@ -17,7 +18,7 @@ from ..errors import OperatorError
 from .s3 import S3Error, S3Path
 
 MANIFEST = "manifest.json"
-_SHARD_OBJECT = re.compile(r"shard-\d+-[0-9a-f]+\.rdb")
+_PART_OBJECT = re.compile(r"shard-\d+-[0-9a-f]+\.rdb|catalog-[0-9a-f]+\.json")
 
 Location = Path | S3Path
 
@@ -33,23 +34,19 @@ class DirectoryWriter(Closeable):
         self.close()
         self._unfinished.mkdir(parents=True)
 
-    def write_shard(self, index: int, chunks: Iterable[bytes]) -> str:
-        """Store a shard's snapshot, and return its file name."""
-        name = f"shard-{index}.rdb"
-        self._write(name, chunks)
-        return name
-
-    def commit(self, manifest: bytes) -> None:
-        self._write(MANIFEST, [manifest])
-        sync_path(self._unfinished)
-        self._unfinished.replace(self._directory)
-        sync_path(self._directory.parent)
-
-    def _write(self, name: str, chunks: Iterable[bytes]) -> None:
-        with open(self._unfinished / name, "xb") as file:
+    def write(self, name: str, chunks: Iterable[bytes], mode: int = 0o666) -> str:
+        """Store a file, and return the name that it got."""
+        with open(self._unfinished / name, "xb", opener=lambda path, flags: os.open(path, flags, mode)) as file:
             file.writelines(chunks)
             file.flush()
             sync_file(file.fileno())
+        return name
+
+    def commit(self, manifest: bytes) -> None:
+        self.write(MANIFEST, [manifest])
+        sync_path(self._unfinished)
+        self._unfinished.replace(self._directory)
+        sync_path(self._directory.parent)
 
     def close(self) -> None:
         shutil.rmtree(self._unfinished, ignore_errors=True)
@@ -62,13 +59,14 @@ class S3Writer(Closeable):
     """
 
     def __init__(self, directory: S3Path) -> None:
-        if not all(_SHARD_OBJECT.fullmatch(path.name) for path in directory.iterdir()):
+        if not all(_PART_OBJECT.fullmatch(path.name) for path in directory.iterdir()):
             raise OperatorError(f"{directory} is not empty")
         self._directory = directory
         self._unfinished: list[S3Path] = []
 
-    def write_shard(self, index: int, chunks: Iterable[bytes]) -> str:
-        path = self._directory / f"shard-{index}-{secrets.token_hex(4)}.rdb"
+    def write(self, name: str, chunks: Iterable[bytes], mode: int = 0o666) -> str:
+        """Store an object. Whatever the mode, it is private unless the bucket's policy shares it."""
+        path = self._directory / name.replace(".", f"-{secrets.token_hex(4)}.")
         self._unfinished.append(path)
         path.upload(chunks)
         return path.name

@@ -28,7 +28,7 @@ from ..admin.plan import Address, Move
 from ..admin.topology import Member, parse_info
 from ..admin.waiting import describe_unready, wait_for, wait_until_members
 from ..errors import NodeUnreachable, OperatorError
-from ..local.launcher import CONFIG_NAME, LOG_NAME, NODES_FILE_NAME
+from ..local.launcher import CATALOG_NAME, CONFIG_NAME, LOG_NAME, NODES_FILE_NAME
 from ..local.processes import STOP_TIMEOUT_S
 from ..local.rolling_restart import rolling_restart
 from ..resharding.migrate_keys import finish_slot, move_keys, move_slot, open_slot
@@ -51,6 +51,7 @@ _LOG_RESERVE_BYTES = 64 << 10
 _DISK_ERROR_TIMEOUT_S = 5.0
 _FIRST_SLOT_FIELD = 8
 """The index of the first slot range in a line of nodes.conf."""
+_STATE_FILES = (NODES_FILE_NAME, CATALOG_NAME)
 _SILENCE_S = (1.0, 4.0)
 """Around the default node timeout, so that some silent primaries are replaced and some return in time."""
 
@@ -259,8 +260,8 @@ def _restart_from_copy(run: Injection, *, old_data: bool, old_nodes_file: bool) 
         # Frozen, so that the copy is the disk of one moment. A forked child goes on, but writes only temporary files.
         run.set_frozen(member, frozen=True)
         try:
-            nodes_file = (directory / NODES_FILE_NAME).read_bytes()
-            ignored = shutil.ignore_patterns(LOG_NAME, NODES_FILE_NAME, "temp*")
+            state = _read_state_files(directory)
+            ignored = shutil.ignore_patterns(LOG_NAME, *_STATE_FILES, "temp*")
             shutil.copytree(directory, copy, ignore=ignored, dirs_exist_ok=True)
         finally:
             run.set_frozen(member, frozen=False)
@@ -276,7 +277,7 @@ def _restart_from_copy(run: Injection, *, old_data: bool, old_nodes_file: bool) 
             _erase_data(directory)
             shutil.copytree(copy, directory, dirs_exist_ok=True)
         if old_nodes_file:
-            (directory / NODES_FILE_NAME).write_bytes(nodes_file)
+            _restore_state_files(directory, state)
     yield
     run.start(member)
 
@@ -307,11 +308,23 @@ def _damaged_file(run: Injection) -> Steps:
     run.start(member)
 
 
+def _read_state_files(directory: Path) -> dict[str, bytes]:
+    return {name: (directory / name).read_bytes() for name in _STATE_FILES if (directory / name).exists()}
+
+
+def _restore_state_files(directory: Path, state: dict[str, bytes]) -> None:
+    for name in _STATE_FILES:
+        if name in state:
+            (directory / name).write_bytes(state[name])
+        else:
+            (directory / name).unlink(missing_ok=True)
+
+
 def _erase_data(directory: Path) -> None:
     for path in directory.iterdir():
         if path.is_dir():
             shutil.rmtree(path, ignore_errors=True)
-        elif path.name not in (CONFIG_NAME, LOG_NAME, NODES_FILE_NAME):
+        elif path.name not in (CONFIG_NAME, LOG_NAME, *_STATE_FILES):
             path.unlink(missing_ok=True)
 
 
@@ -693,13 +706,13 @@ def _open_slot_stop(run: Injection) -> Steps:
 def _open_slot_old_conf(run: Injection) -> Steps:
     """Restart either shard of a SETSLOT migration, its primary with a nodes.conf from before it."""
     shard = run.rng.choice(run.shards)
-    path = run.directory(shard.primary) / NODES_FILE_NAME
-    nodes_file = path.read_bytes()
+    directory = run.directory(shard.primary)
+    state = _read_state_files(directory)
     with _slots_opened(run, *_choose_slots(run, 0)):
         run.detail += f", {shard.primary.address} restored"
         run.terminate(*shard.replicas)  # Otherwise one would take over, and the file would not matter.
         run.terminate(shard.primary)
-        path.write_bytes(nodes_file)
+        _restore_state_files(directory, state)
         yield
         run.start(*shard.members)
 

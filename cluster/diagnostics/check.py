@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
+from ..admin.acl import describe_differences, list_users
+from ..admin.catalog import read_catalog, read_status
 from ..admin.connections import in_parallel
 from ..admin.durability import ALLOW_DATA_LOSS, MIN_REPLICAS, describe_write_error
 from ..admin.placement import find_placement_warnings
 from ..admin.recovery import describe_outages
-from ..admin.topology import Member, Topology
+from ..admin.topology import Member, Topology, on_each
 from ..admin.waiting import describe_disagreement
+from ..errors import OperatorError
 from ..resharding.fix_plan import PrimaryState, SlotRepair, plan_fix
 from ..resharding.slot_keys import count_keys
 
@@ -31,7 +35,7 @@ class Findings:
 
 
 def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
-    """Check a cluster. `with_repairs` counts the keys of every slot on every primary. Without it, there is no I/O."""
+    """Check a cluster. `with_repairs` counts each slot's keys and reads the catalog. Without it, there is no I/O."""
     findings = Findings()
     for unreachable_node in topology.unreachable.values():
         view = unreachable_node.view
@@ -102,12 +106,39 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
     findings.problems += describe_outages(topology)
     if topology.is_sync:
         findings.warnings += _find_sync_warnings(members)
-    findings.repairs = plan_repairs(topology) if with_repairs else []
+    if with_repairs:
+        _check_catalog([member for member in members if member.has_catalog], findings)
+        findings.repairs = plan_repairs(topology)
     findings.problems += _describe_repairs(findings.repairs)
     unowned = SLOT_COUNT - len(topology.owners)
     if unowned:
         findings.problems.append(f"{unowned} of {SLOT_COUNT} slots are not covered")
     return findings
+
+
+def _check_catalog(members: Sequence[Member], findings: Findings) -> None:
+    """Compare the nodes' users and settings with the catalog, and with each other."""
+    statuses, users, catalog = {}, {}, {}
+    results = on_each(lambda member: (read_status(member.connection), list_users(member.connection)), members)
+    for member, result in zip(members, results, strict=True):
+        if isinstance(result, OperatorError):
+            findings.warnings.append(f"cannot check users and settings: {result}")
+        else:
+            statuses[member.address], users[str(member.address)] = result
+    latest = max((status.version for status in statuses.values()), default=0)
+    for address, status in statuses.items():
+        findings.problems += (f"{address} {problem}" for problem in status.list_problems(latest))
+        if status.differences:
+            findings.warnings.append(f"{address} differs from the catalog in {', '.join(status.differences)}")
+    findings.problems += (f"the nodes differ in user {each}. Run `acl apply`." for each in describe_differences(users))
+    data_nodes = [member for member in members if member.is_sync and not member.myself.is_witness]
+    if volatile := ", ".join(str(member.address) for member in data_nodes if member.info["aof_enabled"] == "0"):
+        with suppress(OperatorError):
+            catalog = read_catalog(members)
+        (findings.warnings if catalog.get("appendonly") == "no" else findings.problems).append(
+            f"the AOF is off on {volatile}, so a crash of a whole shard loses acknowledged writes despite sync mode. "
+            "Run `config set appendonly yes appendfsync always`."
+        )
 
 
 def _find_module_differences(members: Sequence[Member]) -> Iterator[str]:
@@ -136,7 +167,7 @@ def _find_sync_warnings(members: Sequence[Member]) -> Iterator[str]:
     if len(minimums) > 1:
         yield (
             f"the nodes disagree on {MIN_REPLICAS} ({', '.join(map(str, sorted(minimums)))}), so a failover can "
-            "change it. Set the same value on all nodes, and in their config files."
+            "change it. Use `config set` to give all the same."
         )
     for member in members:
         if member.sync_state == "out_of_sync":

@@ -25,6 +25,8 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.nodes_conf import initial_text
 from pyredis_cluster.gossip.model.slot_set import range_mask
+from pyredis_cluster.node.cluster.catalog import store
+from pyredis_cluster.node.cluster.catalog.model import SETTING, USERS, Catalog, Change, Writes
 from pyredis_cluster.node.config.kinds import quote_argument
 from pyredis_cluster.node.config.table import PATH_LINES
 from pyredis_cluster.node.protocol.quoting import split_args
@@ -55,6 +57,7 @@ SECRET_NAME = "cluster.secret"
 TLS_NAME = "tls"
 CONFIG_NAME = "redis.conf"
 NODES_FILE_NAME = "nodes.conf"
+CATALOG_NAME = NODES_FILE_NAME + store.SUFFIX
 DATABASES = 16
 """The default of a standalone server. All databases except 0 are unsharded."""
 LOG_NAME = "node.log"
@@ -73,6 +76,7 @@ _LOCK_POLL_S = 0.05
 START_TIMEOUT_S = 30.0
 LOAD_TIMEOUT_S = 3600.0
 _START_POLL_S = 0.01
+_LOGIN_RETRY_S = 0.2
 _START_CALL_TIMEOUT_MS = 1_000.0
 SHUTDOWN_TIMEOUT_S = 300.0
 SHUTDOWN_RETRY_S = 1.0
@@ -179,6 +183,8 @@ class LaunchedCluster:
     """Whether the nodes accept only TLS, with the certificates in the TLS_NAME directory."""
     id: str = field(default_factory=secrets.token_hex)
     """Distinguishes this cluster from a later one in the same directory."""
+    changed_password: str | None = field(default=None, repr=False)
+    """The default user's password, or "" for none, if it is no longer the one in `settings`."""
 
     @classmethod
     def load(cls, directory: Path, command: NodeCommand | None = None) -> LaunchedCluster:
@@ -197,6 +203,7 @@ class LaunchedCluster:
                 standalone=description["standalone"],
                 tls=description["tls"],
                 id=description["id"],
+                changed_password=description.get("changed_password"),
             )
         except FileNotFoundError:
             command_line = format_command("create", *directory_arguments(directory))
@@ -227,11 +234,11 @@ class LaunchedCluster:
             yield
 
     def reload(self) -> None:
-        """Read `nodes` and `settings` again, or raise LaunchError if the cluster has been destroyed."""
+        """Read `nodes` and the password again, or raise LaunchError if the cluster has been destroyed."""
         current = self.load(self.directory)
         if current.id != self.id:
             raise LaunchError(f"the cluster in {self.directory} was destroyed and replaced by another one")
-        self.nodes, self.settings = current.nodes, current.settings
+        self.nodes, self.changed_password = current.nodes, current.changed_password
 
     def save(self) -> None:
         """Write cluster.json atomically, or raise LaunchError."""
@@ -240,6 +247,7 @@ class LaunchedCluster:
             "id": self.id,
             "bind": self.bind,
             "settings": self.settings,
+            "changed_password": self.changed_password,
             "standalone": self.standalone,
             "tls": self.tls,
             "nodes": [_node_to_json(node) for node in self.nodes],
@@ -285,7 +293,9 @@ class LaunchedCluster:
 
     @property
     def password(self) -> str | None:
-        """The default user's password from the `requirepass` setting, if any."""
+        """The default user's password, if any."""
+        if self.changed_password is not None:
+            return self.changed_password or None
         return _unquote(dict(self.settings).get("requirepass", "")) or None
 
     @property
@@ -364,11 +374,19 @@ class LaunchedCluster:
         self.nodes.append(node)
         return node
 
-    def save_settings(self, values: Mapping[str, str]) -> None:
-        """Record values, by canonical name, for logging in and for the config of later nodes."""
-        # A node that lacks a module cannot start with its directives. `add-node` copies those from running nodes.
-        self.settings = _with_values(self.settings, {name: value for name, value in values.items() if "." not in name})
-        self.save()
+    def seed_catalog(self, node: LaunchedNode, entries: Mapping[str, str]) -> None:
+        """Let a new node start with the cluster's current users, because those in its config may have been revoked."""
+        writes: Writes = {
+            (USERS,) if name == USERS else (SETTING, name): os.fsencode(entries[name]) for name in entries
+        }
+        if writes:
+            saved = store.Saved(Catalog().apply(Change(1, "", writes)))
+            store.CatalogStore(str(self.node_directory(node.port) / NODES_FILE_NAME)).save(saved)
+
+    def _read_catalog_version(self, node: LaunchedNode) -> int:
+        with suppress(OSError, ValueError):
+            return store.read_saved(self.node_directory(node.port) / CATALOG_NAME).catalog.stamp.version
+        return 0
 
     def remove_node(self, node: LaunchedNode) -> None:
         """Stop a node that has left the cluster, and delete its directory."""
@@ -438,9 +456,9 @@ class LaunchedCluster:
         if "repl-diskless-sync-delay" not in given:
             # Waiting for more replicas to share a transfer would only slow down `create`.
             directives.append(("repl-diskless-sync-delay", "0"))
-        if self.password is not None and "masterauth" not in given:
+        if "requirepass" in given and "masterauth" not in given:
             # Replicas need the same password to connect to their primary.
-            directives.append(("masterauth", quote_argument(self.password)))
+            directives.append(("masterauth", dict(self.settings)["requirepass"]))
         settings = select_settings(self.settings, is_sentinel=node.is_sentinel) if self.standalone else self.settings
         return format_config([*directives, *settings])
 
@@ -518,12 +536,19 @@ class LaunchedCluster:
         short = replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
         while True:
             connection = AdminConnection(Address(self.host, node.port), short)
+            version = self._read_catalog_version(node)
             try:
                 if self._is_serving(node, connection):
                     return
                 answered = time.monotonic()
             except NodeUnreachable:
                 pass
+            except NodeRefused:  # It may have missed a change of the password.
+                if not (ahead := [each for each in self.nodes if self._read_catalog_version(each) > version]):
+                    raise
+                if not any(each.alive for each in ahead):
+                    return
+                time.sleep(_LOGIN_RETRY_S)
             finally:
                 connection.close()
             if not node.alive:

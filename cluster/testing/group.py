@@ -59,6 +59,7 @@ SETTINGS: Settings = {"enable-debug-command": "yes", "save": "''", "shutdown-on-
 RECORDED_MAX = 10_000
 """The number of recent commands that each node keeps for `commands_seen`."""
 _PASSWORD_BYTES = 16
+_FLUSH_TIMEOUT_S = 5.0
 _YEAR_10000_US = 253_402_300_800_000_000
 _group_ids = itertools.count()
 
@@ -69,7 +70,7 @@ _IRREVERSIBLE_COMMANDS = frozenset(
         *("failover", "cluster|addslots", "cluster|addslotsrange", "cluster|delslots", "cluster|delslotsrange"),
         *("cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet", "cluster|migrateslots"),
         *("cluster|migration", "cluster|replicate", "cluster|reset", "cluster|set-config-epoch", "cluster|setslot"),
-        *("module|load", "module|loadex", "module|unload"),
+        *("module|load", "module|loadex", "module|unload", "catalog|set", "catalog|unset"),
         *("sentinel|failover", "sentinel|monitor", "sentinel|remove", "sentinel|reset", "sentinel|set"),
         *("sentinel|config", "sentinel|debug", "sentinel|simulate-failure"),
         "config|resetstat",  # It erases the statistics that reveal the others.
@@ -349,9 +350,21 @@ class NodeGroup:
             for connection in self.connections:
                 connection.begin([("DEBUG", "EMPTY"), ("PING",) if self._is_standalone else ("CLUSTER", "INFO")])
             replies = [connection.finish() for connection in self.connections]
+            if not all(_is_clean(*each) for each in replies):
+                return False
+            if not self._is_standalone:
+                wait_for(self._find_remaining_metadata, _FLUSH_TIMEOUT_S)
         except OperatorError:  # A node has died or is frozen.
             return False
-        return all(_is_clean(*each) for each in replies)
+        return True
+
+    def _find_remaining_metadata(self) -> str | None:
+        """Return a message until a flush has deleted the indexes from the catalog, and from every node."""
+        for connection in self.connections:
+            connection.begin([("CATALOG", "STATUS")])
+        first, *others = (connection.finish()[0] for connection in self.connections)
+        is_done = isinstance(first, list) and not any(first[1:]) and all(each == first for each in others)
+        return None if is_done else "the nodes differ from the catalog"
 
 
 def _is_clean(commands_run: object, state: object) -> bool:

@@ -16,13 +16,14 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TaskID, TextColum
 
 from ..._util.terminal import counted
 from ...backup.create import list_backups, read_manifest, take_backup
-from ...backup.restore import ProgressCallback, newest_backup
+from ...backup.restore import ProgressCallback, newest_backup, read_saved_entries
 from ...backup.restore import restore as restore_backup
 from ...backup.s3 import SCHEME, S3Path
 from ...backup.storage import Location, delete_backup
 from ...errors import OperatorError
 from ...local.target import Target
 from ..options import Operator, with_target
+from .config import change_values
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _TIME_FORMAT = "%Y-%m-%dT%H%M%SZ"
@@ -96,6 +97,8 @@ def _back_up(operator: Operator, target: Target, directory: Location, *, diskles
         )
     size = sum(shard.bytes for shard in manifest.shards)
     operator.console.print(f"{directory}: {counted(len(manifest.shards), 'shard')}, {size:,} bytes", soft_wrap=True)
+    if manifest.catalog_error:
+        operator.console.print(f"It lacks users and settings: {manifest.catalog_error}", style="yellow", markup=False)
 
 
 def delete_old(directory: Location, keep: int) -> None:
@@ -108,13 +111,17 @@ def delete_old(directory: Location, keep: int) -> None:
 @click.command()
 @click.argument("path", metavar="DIRECTORY", type=location_value)
 @click.option("--replace", is_flag=True, help="Overwrite existing keys. Other keys are kept.")
+@click.option("--users", is_flag=True, help="Also replace the users and passwords with the backup's.")
+@click.option("--settings", is_flag=True, help="Also apply the backup's other settings.")
 @with_target
-def restore(operator: Operator, target: Target, path: Location, replace: bool) -> None:
+def restore(operator: Operator, target: Target, path: Location, replace: bool, users: bool, settings: bool) -> None:
     """Restore a backup. The cluster may have a different number of shards.
 
     DIRECTORY may be s3://BUCKET/PREFIX. If it holds several backups, the newest is used.
     """
     chosen = newest_backup(path)
+    values = read_saved_entries(chosen, users=True) if users else {}
+    values |= read_saved_entries(chosen, users=False) if settings else {}
     size = sum(shard.bytes for shard in read_manifest(chosen).shards)
     with loading_bar(operator, size, f"restored from {chosen}") as on_progress:
         warnings = restore_backup(
@@ -122,6 +129,8 @@ def restore(operator: Operator, target: Target, path: Location, replace: bool) -
         )
     for warning in warnings:
         operator.console.print(warning, style="yellow", markup=False)
+    if values:  # Last, because it may change our own password.
+        change_values(operator, target, values)
 
 
 @contextmanager

@@ -1,27 +1,29 @@
-"""The `config get` and `config set` commands."""
+"""The `config get`, `config set` and `config unset` commands."""
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Mapping, Sequence
 
 import click
+from pyredis_cluster.node.cluster.catalog.model import USERS
 from pyredis_cluster.node.config.kinds import quote_argument
 from pyredis_cluster.node.config.table import SECRET_LINES, is_per_node
 
 from ..._util import interrupts
 from ..._util.terminal import counted
-from ...admin.settings import (
-    apply_settings,
-    canonical_name,
-    persist_settings,
-    read_settings,
-    with_replication_password,
-)
+from ...admin.acl import apply_users, find_default_password, read_users
+from ...admin.catalog import change_catalog, read_status, set_entries
+from ...admin.durability import wait_for_aof
+from ...admin.settings import apply_settings, canonical_name, is_node_local, persist_settings, read_settings
 from ...admin.topology import Member, Topology, on_each
-from ...errors import NodeRefused, OperatorError
+from ...errors import NodeRefused, NodeUnreachable, OperatorError
 from ...local.launcher import make_movable
 from ...local.target import Target
 from ..options import Operator, with_target
+
+_MODE = "cluster-durability"
 
 
 @click.group()
@@ -39,8 +41,9 @@ def get_command(operator: Operator, target: Target, patterns: tuple[str, ...]) -
     """
     patterns = tuple(pattern.lower() for pattern in patterns)
     with target.read(allow_standalone=True) as topology:
-        members, missed = _list_members(topology)
+        members = sorted(topology.members.values(), key=lambda member: member.address)
         results = on_each(lambda member: read_settings(member.connection, patterns), members)
+    missed = [*map(str, topology.unreachable.values())]
     missed += [str(result) for result in results if isinstance(result, OperatorError)]
     nodes = {
         str(each.address): result for each, result in zip(members, results, strict=True) if isinstance(result, dict)
@@ -49,7 +52,9 @@ def get_command(operator: Operator, target: Target, patterns: tuple[str, ...]) -
     for name in names:
         _show_setting(name, nodes, is_secret=name in SECRET_LINES and name not in patterns)
     if missed:
-        raise _missed_error(missed, "Their settings may differ.")
+        raise OperatorError(
+            "\n  ".join([f"missed {counted(len(missed), 'node')}, whose settings may differ:", *missed])
+        )
     unknown = [pattern for pattern in patterns if pattern not in names and not set(pattern) & set("*?[")]
     if unknown or not names:
         raise OperatorError(f"no setting matches {', '.join(unknown or patterns)}")
@@ -68,29 +73,73 @@ def _show_setting(name: str, nodes: Mapping[str, Mapping[str, str]], *, is_secre
 @click.argument("words", nargs=-1, required=True, metavar="NAME VALUE [NAME VALUE]...")
 @with_target
 def set_command(operator: Operator, target: Target, words: tuple[str, ...]) -> None:
-    """Change settings on every node, and save them in the nodes' config files.
+    """Change settings on all nodes, including those that are down or join later.
 
-    Nodes that `add-node` adds later get them too. Exits with 1 and names each node that is unreachable, rejects the
-    change or cannot save it.
+    This needs a majority of the nodes. Exits with 1 if a reachable node does not apply the change.
     """
-    values = _parse_pairs(words)
-    if target.local is not None:
-        values = {name: make_movable(name, value, target.directory) for name, value in values.items()}
-    with target.lock(), target.read(allow_standalone=True) as topology, interrupts.deferred():
-        members, missed = _list_members(topology)
-        if missed and "requirepass" in values:
-            raise _missed_error(missed, "Nothing was changed, because all nodes must have the same password.")
-        values = with_replication_password(members[0].connection, values)
-        changed, failures = _apply(members, values)
-        missed += map(str, failures)
-        for error in filter(None, on_each(lambda member: persist_settings(member.connection, values), changed)):
-            missed.append(f"{error} (it has the change only until it restarts)")
-        total = counted(len(members) + len(topology.unreachable), "node")
-        click.echo(f"{', '.join(values)} set on {len(changed)} of {total}")
-        if changed and target.local is not None:
-            target.local.save_settings(values)
-    if missed:
-        raise _missed_error(missed, "Fix the cause and run this command again.")
+    change_values(operator, target, _parse_pairs(words))
+
+
+@config.command("unset")
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@with_target
+def unset_command(operator: Operator, target: Target, names: tuple[str, ...]) -> None:
+    """Undo `config set`, so that each node uses the value in its config file."""
+    names = tuple(map(canonical_name, names))
+    with target.read() as topology:
+        version = change_catalog(topology.members.values(), "UNSET", names)
+        _report_change(operator, topology, version, names, "unset")
+
+
+def change_values(operator: Operator, target: Target, values: Mapping[str, str]) -> None:
+    """Give a cluster or a standalone server settings and users, as CATALOG SET takes them, and print the outcome."""
+    with target.lock(), target.read(allow_standalone=True) as topology:
+        first, version = next(iter(topology.members.values())), 0
+        with interrupts.deferred():
+            if first.is_standalone:
+                _change_standalone(target, first, values)
+            elif [*values] == [_MODE]:
+                apply_settings(first.connection, values)
+                click.echo(f"{_MODE} set on {first.address}, from where it spreads to all nodes")
+                return
+            elif name := next(filter(is_node_local, values), None):
+                raise _node_local_error(name)
+            else:
+                version = set_entries(topology.members.values(), values)
+            if target.local is not None and (password := find_default_password(values)) is not None:
+                target.local.changed_password = password
+                target.local.save()
+        _report_change(operator, topology, version, [*values], "set")
+
+
+def _change_standalone(target: Target, server: Member, values: Mapping[str, str]) -> None:
+    if USERS in values:
+        apply_users(server.connection, read_users(os.fsencode(values[USERS])))
+    if settings := {name: value for name, value in values.items() if name != USERS}:
+        if target.local is not None:
+            settings = {name: make_movable(name, value, target.directory) for name, value in settings.items()}
+        apply_settings(server.connection, settings)
+        try:
+            persist_settings(server.connection, settings)
+        except NodeRefused as error:
+            raise OperatorError(f"{error} (it has the change only until it restarts)") from None
+
+
+def _report_change(operator: Operator, topology: Topology, version: int, names: Sequence[str], verb: str) -> None:
+    def confirm(member: Member) -> None:
+        if version and (problems := read_status(member.connection).list_problems(version)):
+            raise OperatorError(f"{member.address} {', and '.join(problems)}")
+        if "appendonly" in names:
+            wait_for_aof(member.connection)
+
+    results = on_each(confirm, [*topology.members.values()])
+    total = counted(len(results) + len(topology.unreachable), "node")
+    click.echo(f"{', '.join(names)} {verb} on {results.count(None)} of {total}")
+    down = [each for each in results if isinstance(each, NodeUnreachable)]
+    for node in (*topology.unreachable.values(), *down):
+        click.echo(f"{node} (it gets the change when it is back)")
+    if operator.show_failures([each for each in results if each not in down]):
+        sys.exit(1)
 
 
 def _parse_pairs(words: Sequence[str]) -> dict[str, str]:
@@ -101,32 +150,16 @@ def _parse_pairs(words: Sequence[str]) -> dict[str, str]:
         if name in values:
             raise click.UsageError(f"'{name}' is given twice")
         if is_per_node(name):
-            raise click.UsageError(f"each node has its own '{name}'. Use `call --cluster HOST:PORT config set`.")
+            raise _node_local_error(name)
+        if name == USERS:
+            raise click.UsageError("use `acl apply` to change users")
         values[name] = value
+    if _MODE in values and len(values) > 1:
+        raise click.UsageError(f"set '{_MODE}' in a command of its own")
     return values
 
 
-def _apply(members: Sequence[Member], values: Mapping[str, str]) -> tuple[list[Member], list[OperatorError]]:
-    """Return the changed members and the errors of the others. Raise OperatorError if all reject the values alike."""
-    changed, failures = [], []
-    for member in members:  # One at a time, because some directives start a cluster-wide agreement.
-        try:
-            apply_settings(member.connection, values)
-            changed.append(member)
-        except OperatorError as error:
-            failures.append(error)
-    rejections = [error.message for error in failures if isinstance(error, NodeRefused)]
-    if len(rejections) == len(members) and len(set(rejections)) == 1:
-        raise OperatorError(f"nothing was changed: {rejections[0]}")
-    return changed, failures
-
-
-def _list_members(topology: Topology) -> tuple[list[Member], list[str]]:
-    """Return the reachable nodes by address, and a message for each of the others."""
-    return sorted(topology.members.values(), key=lambda member: member.address), [
-        *map(str, topology.unreachable.values())
-    ]
-
-
-def _missed_error(missed: Sequence[str], advice: str) -> OperatorError:
-    return OperatorError("\n  ".join([f"missed {counted(len(missed), 'node')}:", *missed]) + f"\n{advice}")
+def _node_local_error(name: str) -> click.UsageError:
+    return click.UsageError(
+        f"each node has its own '{name}'. Use `call --cluster HOST:PORT config set`, or edit its config file."
+    )

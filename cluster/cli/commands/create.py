@@ -16,10 +16,12 @@ from ..._util import interrupts
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
 from ...admin.bootstrap import CreateResult, create_cluster
+from ...admin.catalog import set_entries
 from ...admin.connections import Access, TlsFiles
-from ...admin.durability import AOF_SETTINGS, DURABILITIES, MIN_REPLICAS, Durability, durability_settings
+from ...admin.durability import DURABILITIES, MIN_REPLICAS, SYNC_SETTINGS, Durability, durability_settings
 from ...admin.plan import Address, ShardLayout, plan_layout
 from ...admin.sentinel import SERVICE_NAME, GroupStatus, read_group, wait_for_group
+from ...admin.settings import read_settings
 from ...admin.survival import read_losses
 from ...diagnostics.render import render_layout
 from ...diagnostics.sentinel import render_group
@@ -209,7 +211,11 @@ def _start_cluster(cluster: LaunchedCluster, access: Access, nodes: int, replica
     shards = plan_layout(cluster.addresses[:nodes], replicas)
     cluster.lay_out(shards)
     cluster.start(cluster.nodes, access)
-    return CreateResult(shards, cluster.wait_until_ready(access))
+    members = cluster.wait_until_ready(access)
+    if members[0].is_sync:
+        with members[0].connection as connection:
+            set_entries(members[:1], read_settings(connection, SYNC_SETTINGS))
+    return CreateResult(shards, members)
 
 
 def _start_group(cluster: LaunchedCluster, access: Access) -> GroupStatus:
@@ -266,18 +272,6 @@ def _report_joined(operator: Operator, created: CreateResult) -> None:
     _warn_of_no_majority(operator, created, "Add a third node with `cluster-witness yes`.")
     _explain_sync_mode(operator, created)
     _explain_losses(operator, created)
-    warn_of_unsaved_setting(operator, created.unsaved)
-    for name, value in AOF_SETTINGS.items():
-        warn_of_unsaved_setting(operator, created.unsaved_aof, f"{name} {value}")
-
-
-def warn_of_unsaved_setting(operator: Operator, addresses: Sequence[Address], directive: str = MIN_REPLICAS) -> None:
-    if addresses:
-        operator.console.print(
-            f"{', '.join(map(str, addresses))} could not save `{directive}` in a config file. "
-            "Add it to the configuration, or it is lost at the next restart.",
-            style="yellow",
-        )
 
 
 def _explain_losses(operator: Operator, created: CreateResult) -> None:
@@ -290,8 +284,7 @@ def _explain_losses(operator: Operator, created: CreateResult) -> None:
     except OperatorError as error:  # The cluster is complete, even if this user may not run CONFIG GET.
         operator.console.print(f"\ncannot tell what the nodes keep on disk: {error}", style="yellow")
         return
-    condition = ", once the settings below are saved," if created.unsaved_aof else ""
-    operator.console.print(f"\nAcknowledged writes that can be lost{condition} when")
+    operator.console.print("\nAcknowledged writes that can be lost when")
     for event, loss in losses.items():
         operator.console.print(f"  {event + ':':<23}{loss}", highlight=False)
 

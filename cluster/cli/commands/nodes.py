@@ -2,29 +2,31 @@
 
 from __future__ import annotations
 
+from contextlib import closing, suppress
+from dataclasses import replace
+
 import click
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
-from ...admin.acl import copy_users, read_login
+from ...admin.acl import read_login
 from ...admin.bootstrap import require_empty
-from ...admin.connections import AdminConnection
-from ...admin.durability import copy_min_replicas
-from ...admin.membership import add_node, choose_primary, fail_over, forget_node, prepare_node
+from ...admin.catalog import LOGIN_ENTRIES, read_catalog
+from ...admin.connections import Access, AdminConnection
+from ...admin.membership import add_node, choose_primary, complete_catalog, fail_over, forget_node, prepare_node
 from ...admin.plan import Address
 from ...admin.recovery import choose_successor
 from ...admin.sentinel import fail_over_group
-from ...admin.settings import apply_settings, find_missing_settings, persist_settings
+from ...admin.settings import find_missing_settings
 from ...admin.topology import Member, Topology, read_member
 from ...errors import NodeRefused, OperatorError
 from ...local.locate import find_named_node
 from ...local.target import Target
-from ..options import Operator, address_value, allow_data_loss_option, with_target
-from .create import warn_of_unsaved_setting
+from ..options import Endpoint, Operator, allow_data_loss_option, endpoint_value, with_target
 
 
 @click.command("add-node")
-@click.argument("new_address", required=False, type=address_value, metavar="[HOST:PORT]")
+@click.argument("new", required=False, type=endpoint_value, metavar="[HOST:PORT|URL]")
 @click.option("--port", type=int, help="Port of the new local node.  [default: the next free one]")
 @click.option("--replica", is_flag=True, help="Add it as a replica of the primary with the fewest replicas.")
 @click.option("--replica-of", metavar="NODE", help="Add it as a replica of this primary.")
@@ -32,20 +34,21 @@ from .create import warn_of_unsaved_setting
 def add_node_command(
     operator: Operator,
     target: Target,
-    new_address: Address | None,
+    new: Endpoint | None,
     port: int | None,
     replica: bool,
     replica_of: str | None,
 ) -> None:
     """Add the empty node at HOST:PORT, or start a new local node.
 
-    It gets the cluster's settings, and by default becomes a primary without slots. A local node also gets its users.
+    It gets the cluster's users and settings, and by default becomes a primary without slots. If it has a password
+    other than the cluster's, give that in a redis:// URL.
     """
-    if new_address is not None and port is not None:
+    if new is not None and port is not None:
         raise click.UsageError("--port is for a new local node and cannot be combined with HOST:PORT")
     with target.lock(), target.read() as topology:
-        if new_address is not None:
-            member = join_node(operator, target, topology, new_address, replica, replica_of)
+        if new is not None:
+            member = join_node(operator, target, topology, new, replica, replica_of)
         else:
             member = start_and_join_node(operator, target, topology, port, replica, replica_of)
         role = "a replica" if not member.is_primary else "an empty primary"
@@ -65,19 +68,21 @@ def start_and_join_node(
 ) -> Member:
     """Start a new local node and add it. The caller holds the directory's lock."""
     local = target.require_local()
-    login = next((read_login(member.connection) for member in topology.primaries), None)
+    entries = {name: value for name, value in read_catalog(topology.members.values()).items() if name in LOGIN_ENTRIES}
+    login = None if entries else next((read_login(member.connection) for member in topology.primaries), None)
     node = local.add_node(port if port is not None else local.next_port(), login=login)
     address = Address(local.host, node.port)
     try:
         local.save()
+        local.seed_catalog(node, entries)
         with operator.console.status("starting the node"):
             local.start([node], target.access)
-        primary = _prepare(operator, target, topology, address, replica, replica_of)
+        primary = _prepare(operator, target.access, topology, address, replica, replica_of)
     except BaseException:
         local.remove_node(node)
         raise
     try:
-        return _invite(operator, target, topology, address, primary)
+        return _invite(operator, target.access, topology, address, primary)
     except BaseException:  # An invitation may be on its way, even if no node shows the new member yet.
         add, remove = (format_command(name, address, *target.where) for name in ("add-node", "del-node"))
         operator.console.print(
@@ -91,55 +96,49 @@ def join_node(
     operator: Operator,
     target: Target,
     topology: Topology,
-    address: Address,
+    new: Endpoint,
     replica: bool,
     replica_of: str | None,
 ) -> Member:
-    """Give a running, empty node the cluster's settings and add it."""
-    primary = _prepare(operator, target, topology, address, replica, replica_of)
-    return _invite(operator, target, topology, address, primary)
+    """Add a running, empty node. It has the login in its URL, or else the cluster's, or none."""
+    access = replace(new.access, tls=target.access.tls)
+    if access.password is None:
+        with suppress(NodeRefused), closing(target.access.connect(new.address)):
+            access = target.access
+    primary = _prepare(operator, access, topology, new.address, replica, replica_of)
+    return _invite(operator, access, topology, new.address, primary)
 
 
-def _invite(operator: Operator, target: Target, topology: Topology, address: Address, primary: Member | None) -> Member:
-    with AdminConnection(address, target.access) as connection, operator.console.status("joining"):
-        return add_node(topology, connection, primary)
+def _invite(operator: Operator, access: Access, topology: Topology, address: Address, primary: Member | None) -> Member:
+    with AdminConnection(address, access) as connection, operator.console.status("joining"):
+        member = add_node(topology, connection, primary)
+        if names := ", ".join(find_missing_settings(topology, connection)):
+            operator.console.print(
+                f"{address} differs from most nodes in {names}. Use `config set` to give all the same.", style="yellow"
+            )
+    return member
 
 
 def _prepare(
-    operator: Operator, target: Target, topology: Topology, address: Address, replica: bool, replica_of: str | None
+    operator: Operator, access: Access, topology: Topology, address: Address, replica: bool, replica_of: str | None
 ) -> Member | None:
-    """Set a node up without telling the cluster, and return the primary that it is to follow, if any."""
+    """Set a node up without inviting it, and return the primary that it is to follow, if any."""
     primary: Member | None = None
     if replica_of is not None:
         primary = topology.find(replica_of)
         if not primary.is_primary:
             raise OperatorError(f"{primary.address} is a replica, not a primary")
-    with AdminConnection(address, target.access) as connection:
+    with AdminConnection(address, access) as connection:
         member = read_member(connection)
         require_empty(member)
         if replica and primary is None:
             primary = choose_primary(topology, member.location)
-        is_local = target.local is not None and target.local.find_node(member.node_id) is not None
-        if values := find_missing_settings(topology, connection, with_defaults=is_local):
-            _copy_settings(operator, connection, values)
-        sources = [each.connection for each in ([primary] if primary else topology.primaries)]
-        if is_local and sources and copy_users(sources, connection):
-            operator.console.print(f"{address} now has the cluster's ACL users")
-        if not copy_min_replicas(
-            topology, connection
-        ):  # Before the join, because an interrupted one may leave a member.
-            warn_of_unsaved_setting(operator, [address])
         prepare_node(topology, connection, primary)
+        if names := ", ".join(complete_catalog(topology, connection)):
+            operator.console.print(
+                f"{address} lacked the cluster's {names}. The catalog now has them, and overrides the nodes' files."
+            )
     return primary
-
-
-def _copy_settings(operator: Operator, connection: AdminConnection, values: dict[str, str]) -> None:
-    apply_settings(connection, values)
-    operator.console.print(f"{connection.address} now has the cluster's {', '.join(values)}")
-    try:
-        persist_settings(connection, values)
-    except NodeRefused as error:
-        operator.console.print(f"{error}. Add these settings to its configuration before it restarts.", style="yellow")
 
 
 @click.command("del-node")

@@ -20,7 +20,7 @@ from ...errors import OperatorError, PlanError
 from ...local.scale_plan import ScalePlan, plan_scale
 from ...local.target import Target
 from ...resharding.reshard import plan_goals
-from ..options import Operator, confirm, with_target
+from ..options import Endpoint, Operator, confirm, with_target
 from .nodes import join_node, start_and_join_node
 from .slots import max_rate_option, run_goals
 
@@ -142,7 +142,7 @@ class _Scaler:
                 return
             address = Address(self._local.host, port)
             if address in self._local.addresses:
-                join_node(self._operator, self._target, topology, address, False, primary_id)
+                join_node(self._operator, self._target, topology, Endpoint(address), False, primary_id)
             else:
                 start_and_join_node(self._operator, self._target, topology, port, False, primary_id)
         self._operator.console.print(f"{address} joined as a {'primary' if is_first else 'replica'}")

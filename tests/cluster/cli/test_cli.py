@@ -222,10 +222,10 @@ def test_acl_apply_changes_every_node_or_none(directory: Path) -> None:
     with topology_of(directory) as topology:
         members = [*topology.members.values()]
         result = run("acl", "apply", "-", *where, answer=lines)
-        assert (result.exit_code, result.output) == (0, f"2 users, the same on {len(members)} nodes\n")
+        assert (result.exit_code, result.output) == (0, f"users set on {len(members)} of {len(members)} nodes\n")
         result = run("acl", "apply", "-", *where, answer="user bob on\nuser carl on +nope\n")
         assert result.exit_code == 1
-        assert "user carl: ERR Error in ACL SETUSER modifier '+nope'" in result.output
+        assert "users:2: Error in applying operation '+nope'" in result.output
         assert members[0].connection.call("ACL", "USERS") == [b"alice", b"default"]
         members[0].connection.call("ACL", "DELUSER", "alice")
         result = run("acl", "check", *where)

@@ -1,22 +1,36 @@
-"""`config get` and `config set` cover the whole cluster."""
+"""The commands that change, check and back up a cluster's catalog."""
 
 from __future__ import annotations
 
+import json
+from hashlib import sha256
+from pathlib import Path
+
 import pytest
+from pyredis_cluster.local.launcher import CATALOG_NAME, DEFAULT_DIRECTORY, LaunchedCluster
 from pyredis_cluster.testing import LocalCluster
 
-from tests.support.processes import Processes, free_port
+from tests.support.processes import Processes, free_port, wait_until
 
-from .test_cli import create, fail, succeed
+from .test_cli import create, fail, run, succeed
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
+
+
+def apply_users(text: str, *options: object) -> str:
+    Path("users").write_text(text)
+    return succeed("acl", "apply", "users", *options)
+
+
+def one_line(text: str) -> str:
+    return " ".join(text.split())
 
 
 def test_settings_reach_new_nodes_and_survive_a_restart() -> None:
     create("--nodes", 2, "--password", "old", "--set", "maxmemory=50mb", "--set", "save=100 1")
     pairs = ("MaxMemory", "100mb", "save", "60 5 30 9", "slowlog-log-slower-than", -1, "requirepass", "it's\nnew")
     assert "set on 2 of 2 nodes" in succeed("config", "set", *pairs)
-    assert "now has" not in succeed("add-node", "--replica", "--port", free_port())
+    assert "differs" not in succeed("add-node", "--replica", "--port", free_port())
     succeed("restart")
     assert succeed("config", "get", "masterau*", *pairs[::2]).splitlines() == [
         "masterauth (redacted)",
@@ -25,36 +39,124 @@ def test_settings_reach_new_nodes_and_survive_a_restart() -> None:
         'save "60 5 30 9"',
         "slowlog-log-slower-than -1",
     ]
+    assert "unset on 3 of 3 nodes" in succeed("config", "unset", "MaxMemory")
+    assert succeed("config", "get", "maxmemory") == "maxmemory 52428800\n"
 
 
-def test_missed_nodes_are_named() -> None:
-    with LocalCluster(2, 1) as cluster:
-        _, rejecting, unsaved, down = cluster.nodes
-        where = ("--cluster", cluster.url)
-        assert "nothing was changed" in fail("config", "set", "hz", 20, "maxmemory", "lots", *where)
+def test_stopped_node_gets_revocations_and_passwords() -> None:
+    create("--nodes", 3, "--replicas", 2, "--password", "old", "--set", "user=app on >pw ~* +@all")
+    *others, late = (node.port for node in LaunchedCluster.load(DEFAULT_DIRECTORY).nodes)
+    succeed("kill", late)
+    assert f"{late} is unreachable" in apply_users("user  default on >hunter1 ~* &* +@all\r\n")
+    assert "set on 2 of 3 nodes" in succeed("config", "set", "requirepass", "hunter2")
+    succeed("start")
+    succeed("failover", late)
+    assert "WRONGPASS" in fail("call", "--cluster", f"redis://app:pw@127.0.0.1:{late}", "set", "a", 1)
+    succeed("check")
+    events = [each for each in json.loads(succeed("events", "--json")) if each["text"].startswith("Catalog: ")]
+    assert [len(each["nodes"]) for each in events] == [3, 3]
+    assert "hunter" not in str(events) + succeed("logs")
+
+    succeed("kill", others[0])
+    succeed("config", "set", "requirepass", "")
+    succeed("stop")
+    succeed("start", others[0])  # It cannot catch up yet.
+    succeed("start")
+
+
+def test_rejections_and_differences_are_reported() -> None:
+    with LocalCluster(1, 2) as cluster:
+        where, odd = ("--cluster", cluster.url), cluster.nodes[1]
+        output = fail("config", "set", "requirepass", "hunter2", "maxmemory", "lots", *where)
+        assert "'maxmemory'" in output and "hunter2" not in output
         assert "no setting matches nonsense" in fail("config", "get", "hz", "nonsense", *where)
-        assert "immutable" in fail("config", "set", "cluster-unsharded-databases", "1-3", *where)
-        rejecting.call("ACL", "SETUSER", "default", "-config|set")
-        unsaved.call("ACL", "SETUSER", "default", "-config|rewrite")
-        down.kill()
-        output = fail("config", "set", "tls-key-file-pass", "hunter2", "hz", 20, *where)
-        assert "set on 2 of 4 nodes" in output
-        assert f"{rejecting.port} refused CONFIG SET" in output
-        assert f"{unsaved.port} refused CONFIG REWRITE" in output
-        assert f"{down.port} is unreachable" in output
-        assert "hunter2" not in output
-        assert "Nothing was changed" in fail("config", "set", "requirepass", "new", *where)
-        assert f"hz 10  # only on 127.0.0.1:{rejecting.port}\n" in fail("config", "get", "hz", *where)
+        for name in ("cluster-unsharded-databases", "tls-key-file-pass", "availability-zone"):
+            assert "`call --cluster" in run("config", "set", name, "1", *where).output
+        succeed("config", "set", "hz", 20, *where)
+        odd.call("CONFIG", "SET", "hz", 30)
+        assert f"hz 30  # only on 127.0.0.1:{odd.port}\n" in succeed("config", "get", "hz", *where)
+        assert f"{odd.port} differs from the catalog in setting hz" in succeed("check", *where)
+        odd.call("ACL", "SETUSER", "stray")
+        succeed("config", "set", "cluster-durability", "sync", *where)
+        output = fail("check", *where)
+        assert "differ in user stray" in output and "the AOF is off" in output
+        (Path(odd.call("CONFIG", "GET", "dir")[1].decode()) / "appendonlydir").touch()
+        for words in (["config", "set", "appendonly", "yes"], ["check"]):
+            assert f"{odd.port} cannot apply appendonly" in fail(*words, *where)
 
 
-@pytest.mark.system
-def test_node_that_is_added_by_address_gets_the_settings(processes: Processes) -> None:
+def test_sync_cluster_without_config_files_survives_a_crash(processes: Processes) -> None:
+    nodes = [processes.node(cluster_enabled="yes", save="") for _ in range(3)]
+    where = ("--cluster", nodes[0].port)
+    succeed("create", *(node.port for node in nodes), "--replicas", 2, "--durability", "sync")
+    for count in (1, 2):
+        assert succeed("call", *where, "incr", "count") == f"{count}\n"
+        for node in nodes:
+            node.kill()
+        for node in nodes:
+            node.start()
+        wait_until(lambda: run("call", *where, "set", "probe", 1).exit_code == 0, "the shard accepts writes")
+    assert succeed("call", *where, "get", "count") == "2\n"
+    assert succeed("config", "get", "appendfsync", "min-sync-replicas", *where).split()[1::2] == ["always", "1"]
+
+
+@pytest.mark.parametrize(("password", "own"), [("old", ""), ("new", ""), ("new", "old"), ("old", "other")])
+def test_node_that_is_added_by_address_gets_the_catalog(processes: Processes, password: str, own: str) -> None:
     first = processes.node(cluster_enabled="yes", availability_zone="a")
     new = processes.node(cluster_enabled="yes", timeout="500")
     succeed("create", first.port)
-    assert "without a config file" in fail("config", "set", "hz", 20, "--cluster", first.port)
-    assert "now has the cluster's hz\n" in succeed("add-node", new.port, "--cluster", first.port)
-    assert succeed("config", "get", "hz", "--cluster", first.port) == "hz 20\n"
+    first.call("CONFIG", "SET", "requirepass", "old", "masterauth", "old")
+    new.call("CONFIG", "SET", "requirepass", own, "masterauth", own)
+    rotation = ["requirepass", password] * (password != "old")
+    succeed("config", "set", "hz", 20, *rotation, "--cluster", first.port, "--password", "old")
+    where = ("--cluster", first.port, "--password", password)
+    address = f"redis://:{own}@127.0.0.1:{new.port}" if own else new.port
+    assert "differs from most nodes in timeout." in succeed("add-node", address, "--replica", *where)
+    assert succeed("config", "get", "hz", "masterauth", *where) == f"hz 20\nmasterauth {password}\n"
+    succeed("acl", "check", *where)
+
+
+def test_node_is_added_by_a_user_that_only_the_catalog_has(processes: Processes) -> None:
+    create("--nodes", 1)
+    users = f"user ops on >pw ~* &* +@all\nuser nodes on #{sha256(b'peer').hexdigest()} ~* &* +@all\n"
+    login = ("--user", "ops", "--password", "pw")
+    apply_users(users)
+    apply_users(users + "user default off", "--masteruser", "nodes", "--masterauth", "peer", *login)
+    succeed("add-node", "--replica", "--port", free_port(), *login)
+    secret = str(DEFAULT_DIRECTORY.absolute() / "cluster.secret")
+    new = processes.node(cluster_enabled="yes", cluster_databases="16", cluster_secret_file=secret)
+    succeed("add-node", new.port, "--replica", *login)
+    assert "3 users, the same on 3 nodes" in succeed("acl", "check", *login)
+
+
+def test_backup_has_the_catalog_and_restore_applies_it_on_request() -> None:
+    create("--nodes", 1, "--password", "old")
+    apply_users("user app on >pw +@all ~* -catalog")
+    succeed("config", "set", "hz", 20)
+    succeed("backup", "saved")
+    assert Path("saved/catalog.json").stat().st_mode & 0o777 == 0o600
+    assert "lacks users and settings" in succeed("backup", "keys", "--user", "app", "--password", "pw")
+    assert "has no users" in fail("restore", "keys", "--users")
+    apply_users("")
+    succeed("config", "set", "hz", 30, "requirepass", "new")
+    for options, hz, has_user in (([], 30, False), (["--settings"], 20, False), (["--users"], 20, True)):
+        succeed("restore", "saved", *options)
+        assert (succeed("config", "get", "hz"), "app" in succeed("call", "acl", "users")) == (f"hz {hz}\n", has_user)
+    succeed("stop")
+    for path in (Path("saved/catalog.json"), *DEFAULT_DIRECTORY.rglob(CATALOG_NAME)):
+        succeed("inspect", path.parent)
+        path.write_bytes(path.read_bytes()[:-1])
+        assert "is damaged" in one_line(fail("inspect", path.parent))
+
+
+def test_standalone_server_gets_all_users_or_none() -> None:
+    create("--standalone")
+    result = run("acl", "apply", "-", answer="user bob on\nuser carl on <hunter2\n")
+    assert "user carl" in result.output and "hunter2" not in result.output
+    assert succeed("call", "acl", "users") == "default\n"
+    apply_users("user default on >pw ~* &* +@all\nuser app on")
+    succeed("restart")
+    assert "2 users" in succeed("acl", "check")
 
 
 @pytest.mark.system
@@ -62,5 +164,6 @@ def test_new_local_node_gets_the_users_that_were_set_at_run_time() -> None:
     create("--nodes", 1)
     succeed("call", "acl", "setuser", "app", "on", ">secret", "+get", "~a*", "(+set ~b*)")
     succeed("call", "acl", "setuser", "default", "resetkeys", "~public*")
-    assert "ACL users" in succeed("add-node", "--port", free_port())
+    assert "lacked the cluster's users" in succeed("add-node", "--port", free_port())
+    succeed("restart")
     assert "2 users, the same on 2 nodes" in succeed("acl", "check")

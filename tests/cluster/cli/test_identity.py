@@ -39,13 +39,14 @@ def test_renamed_project_starts_with_its_data(tmp_path: Path, is_running: bool) 
     with chdir(old):
         create("--nodes", 1, "--tls", "--module", "mine.py", *(f"--set={each}" for each in settings))
         succeed("call", "set", "k", "kept")
-        succeed("config", "set", "tls-ca-cert-file", old / ".pyredis-cluster/tls/ca.crt")
+        succeed("call", "config", "set", "tls-ca-cert-file", old / ".pyredis-cluster/tls/ca.crt")
+        succeed("call", "config", "rewrite")
         if not is_running:
             succeed("stop")
     with chdir(old.rename(tmp_path / "néw [it's] 2")):
         if is_running:
-            succeed("add-node", "--replica", "--port", free_port())
             succeed("config", "set", "requirepass", "secret")
+            succeed("add-node", "--replica", "--port", free_port())
             succeed("stop")
             assert not [*Path().rglob("node.pid")]
         succeed("start")

@@ -154,13 +154,13 @@ def test_running_nodes_are_configured_and_keep_it_after_a_restart(tmp_path: Path
         for _ in range(2):
             text = output("create", *founders, "--replicas", 2, "--durability", "sync")
             assert "min-sync-replicas is 1" in text
-            assert "lose power: about the last 2 s" in text, "the first node keeps its own fsync policy"
+            assert "lose power: none" in text
         output("add-node", later, "--replica", "--cluster", founders[0])
         local.stop(local.nodes[2:])
         local.start(local.nodes[2:], Access())
         assert {(each.is_sync, each.min_sync_replicas) for each in local.wait_until_ready(Access())} == {(True, 1)}
         with read(local.directory) as topology:
-            for address in local.addresses[1:]:
+            for address in local.addresses:
                 assert read_settings(topology.find(str(address)).connection, AOF_SETTINGS) == AOF_SETTINGS
     finally:
         local.destroy()

@@ -414,3 +414,15 @@ def test_node_can_use_a_fixed_port() -> None:
         assert (node.port, client.ping()) == (port, True)
         with pytest.raises(OperatorError), LocalNode(port=port):
             pass
+
+
+def test_reset_empties_the_catalog(redis_cluster: LocalCluster) -> None:
+    ids = [node.call("CLUSTER", "MYID") for node in redis_cluster.nodes]
+    for primary in redis_cluster.nodes[:3]:
+        primary.call("FT.CREATE", "index", "SCHEMA", "title", "TEXT")
+        redis_cluster.reset()
+        assert not any(node.call("FT._LIST") for node in reversed(redis_cluster.nodes))
+    assert [node.call("CLUSTER", "MYID") for node in redis_cluster.nodes] == ids
+    redis_cluster.nodes[0].call("CATALOG", "SET", "requirepass", "new")
+    redis_cluster.reset()
+    assert not any(node.call("CATALOG", "GET") for node in redis_cluster.nodes)

@@ -1,0 +1,66 @@
+"""Read and change a cluster's catalog of users and settings. Errors never quote a value: it may be a password."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from itertools import chain
+from typing import NamedTuple
+
+from pyredis_cluster.node.cluster.catalog.model import USERS
+
+from ..errors import NodeRefused, NodeUnreachable, OperatorError
+from .connections import AdminConnection, in_parallel
+from .topology import Member
+
+NODE_LOGIN = ("masteruser", "masterauth")
+LOGIN_ENTRIES = (USERS, "requirepass", *NODE_LOGIN)
+"""The entries that decide who can log in."""
+CHANGE_TIMEOUT_MS = 35_000.0
+"""Longer than the node's own limit, whose error says more."""
+
+
+class CatalogStatus(NamedTuple):
+    """A reply to CATALOG STATUS. `problems` are phrases whose subject is the node."""
+
+    version: int
+    problems: list[str]
+    differences: list[str]
+
+    def list_problems(self, version: int) -> list[str]:
+        """Say why a version is not in effect on the node."""
+        lag = [f"is behind: it has version {self.version} of the catalog, not {version}"]
+        return lag + self.problems if self.version < version else self.problems
+
+
+def read_status(connection: AdminConnection) -> CatalogStatus:
+    version, *lists = connection.call("CATALOG", "STATUS")
+    return CatalogStatus(version, *([text.decode(errors="replace") for text in each] for each in lists))
+
+
+def read_catalog(members: Iterable[Member]) -> dict[str, str]:
+    """Return the users and settings in the latest of the members' catalogs."""
+    connections = [member.connection for member in members if member.has_catalog]
+    if not (versions := [status.version for status in in_parallel(read_status, connections)]):
+        return {}
+    words = [*map(os.fsdecode, connections[versions.index(max(versions))].call("CATALOG", "GET"))]
+    return dict(zip(words[::2], words[1::2], strict=True))
+
+
+def set_entries(members: Iterable[Member], values: Mapping[str, str]) -> int:
+    """Set all of the values or none, as `change_catalog` does."""
+    return change_catalog(members, "SET", chain.from_iterable(values.items()))
+
+
+def change_catalog(members: Iterable[Member], subcommand: str, words: Iterable[str]) -> int:
+    """Send a change to the member that reaches the most others. Return the new version, or raise OperatorError."""
+    member = min(members, key=lambda each: sum(view.failed or "pfail" in view.flags for view in each.views.values()))
+    if not member.has_catalog:
+        raise OperatorError(f"{member.address} has no catalog. Use `call --all` to change users or settings.")
+    try:
+        args = map(os.fsencode, words)
+        return int(member.connection.call("CATALOG", subcommand, *args, timeout_ms=CHANGE_TIMEOUT_MS))
+    except NodeRefused as error:
+        raise NodeRefused(member.address, "the change", error.message.partition(", with args")[0]) from None
+    except NodeUnreachable as error:
+        raise NodeUnreachable(f"{error}. The change may still take effect.") from None
