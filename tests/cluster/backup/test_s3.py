@@ -180,3 +180,12 @@ def test_errors_name_their_cause(bucket: S3Path, cluster: LocalCluster, monkeypa
     assert "SignatureDoesNotMatch" in command("backup", cluster, bucket / "a", exit_code=1)
     monkeypatch.setitem(sys.modules, "boto3", None)
     assert "pyredis-cluster[s3]" in command("backup", cluster, bucket / "a", exit_code=1)
+
+
+def test_catalog_is_restored_on_request(bucket: S3Path, cluster: LocalCluster) -> None:
+    cluster.nodes[0].call("CATALOG", "SET", "hz", 20)
+    command("backup", cluster, bucket / "catalog/a")
+    cluster.reset()
+    command("restore", cluster, bucket / "catalog/a", "--settings")
+    assert cluster.nodes[1].call("CONFIG", "GET", "hz")[1] == b"20"
+    cluster.reset()

@@ -231,6 +231,8 @@ def test_acl_apply_changes_every_node_or_none(directory: Path) -> None:
         result = run("acl", "check", *where)
         assert result.exit_code == 1
         assert f"missing on {members[0].address}" in result.output.replace("\n", " ")
+        run("acl", "apply", "-", *where, answer=lines)
+        assert run("acl", "check", *where).exit_code == 0
 
 
 def test_open_runs_piped_commands(directory: Path) -> None:
