@@ -44,7 +44,9 @@ def _change(server: DataNode, client: Client, args: list[bytes], action: str, pl
     async def finish() -> None:
         error = await wait()
         reply = client.dispatcher.fail(called, error) if error else integer(service.catalog.stamp.version)
-        client.blocking.complete(client, reply)
+        if client.blocked is not None:
+            client.dispatcher.count_unblocked(client, client.blocked)
+            client.blocking.complete(client, reply)
 
     task = server.reactor.start_task(service, finish)
     client.blocking.defer(client, args, _TIMEOUT_MS, task.cancel, lambda client: _UNFINISHED.encode())
