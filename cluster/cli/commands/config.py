@@ -87,6 +87,7 @@ def unset_command(operator: Operator, target: Target, names: tuple[str, ...]) ->
     """Undo `config set`, so that each node uses the value in its config file."""
     names = tuple(map(canonical_name, names))
     with target.read() as topology:
+        _show_unreachable(topology)
         version = change_catalog(topology.members.values(), "UNSET", names)
         _report_change(operator, topology, version, names, "unset")
 
@@ -94,6 +95,7 @@ def unset_command(operator: Operator, target: Target, names: tuple[str, ...]) ->
 def change_values(operator: Operator, target: Target, values: Mapping[str, str]) -> None:
     """Give a cluster or a standalone server settings and users, as CATALOG SET takes them, and print the outcome."""
     with target.lock(), target.read(allow_standalone=True) as topology:
+        _show_unreachable(topology)
         first, version = next(iter(topology.members.values())), 0
         with interrupts.deferred():
             if first.is_standalone:
@@ -110,6 +112,11 @@ def change_values(operator: Operator, target: Target, values: Mapping[str, str])
                 target.local.changed_password = password
                 target.local.save()
         _report_change(operator, topology, version, [*values], "set")
+
+
+def _show_unreachable(topology: Topology) -> None:
+    for node in topology.unreachable.values():
+        click.echo(node)
 
 
 def _change_standalone(target: Target, server: Member, values: Mapping[str, str]) -> None:
@@ -135,10 +142,10 @@ def _report_change(operator: Operator, topology: Topology, version: int, names: 
     results = on_each(confirm, [*topology.members.values()])
     total = counted(len(results) + len(topology.unreachable), "node")
     click.echo(f"{', '.join(names)} {verb} on {results.count(None)} of {total}")
-    down = [each for each in results if isinstance(each, NodeUnreachable)]
-    for node in (*topology.unreachable.values(), *down):
-        click.echo(f"{node} (it gets the change when it is back)")
-    if operator.show_failures([each for each in results if each not in down]):
+    failed, down = operator.show_failures(results), sum(isinstance(each, NodeUnreachable) for each in results)
+    if version and (down or topology.unreachable):
+        click.echo("Unreachable nodes get the change when they are back.")
+    if failed > down:
         sys.exit(1)
 
 
