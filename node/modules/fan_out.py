@@ -23,7 +23,7 @@ from ..host.system import HOST
 from ..protocol.errors import READONLY, CommandError
 from ..protocol.reply import NO_REPLY
 from ..storage.keyspace import metadata
-from ..storage.keyspace.metadata import Changes
+from ..storage.keyspace.metadata import Changes, Metadata
 from . import shard_functions
 from .context import Context
 from .execution import reply_to_exception
@@ -219,7 +219,7 @@ class Coordinator(Context):
             self._has_effects, self._obstacle = had_effects, error.message
             raise _Restart if error.code == _OUTDATED else error
 
-    def _check_premises(self, latest: metadata.Metadata) -> None:
+    def _check_premises(self, latest: Metadata) -> None:
         """Raise CommandError if an entry that the command has read has changed. The server's own may read any."""
         read, module = self._entries, self._command.module
         assert isinstance(read, _RecordedEntries)

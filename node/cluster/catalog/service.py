@@ -196,7 +196,8 @@ class CatalogService:
 
     @staticmethod
     def _reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        return _CATCHING_UP if command.is_data_command and not client.flags & CLIENT_PRIMARY else None
+        uses_data = command.is_data_command or command.name in ("sync", "psync", "monitor", "debug")
+        return _CATCHING_UP if uses_data and not client.flags & CLIENT_PRIMARY else None
 
     # Reports
 
