@@ -59,7 +59,7 @@ def meet(core: ClusterCore, host: str, port: int, bus_port: int | None, now_ms: 
 
 
 def forget(core: ClusterCore, node_id: str, now_ms: float) -> None:
-    """Remove a member from the whole cluster and ban it for a minute (CLUSTER FORGET).
+    """Remove a member from the whole cluster until it is invited again (CLUSTER FORGET).
 
     Raises:
         AnswerPending: In sync mode, until a majority is known to have this node's state. Try again shortly.
@@ -67,7 +67,7 @@ def forget(core: ClusterCore, node_id: str, now_ms: float) -> None:
     core.advance(now_ms)
     node = core.nodes.get(node_id)
     if node is None:
-        if core.blacklist.is_blacklisted(node_id):
+        if core.removals.is_removed(node_id):
             return
         raise ClusterError(f"Unknown node {node_id}")
     if node is core.myself:

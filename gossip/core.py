@@ -28,10 +28,10 @@ from .failover.replica_migration import ReplicaMigration
 from .failover.roles import Roles
 from .membership.anti_entropy import SyncExchange
 from .membership.apply_update import RumorHandler
-from .membership.blacklist import Blacklist
 from .membership.join import Membership
 from .membership.merging import Merger
 from .membership.rediscovery import Rediscovery
+from .membership.removals import Removals
 from .membership.replay_protection import ReplayProtection, new_boot
 from .membership.unsharded_databases import UnshardedDatabases
 from .model import nodes_conf
@@ -135,14 +135,14 @@ class ClusterCore:
             config, clock, view, outbox, registry, detector, health, self.copies, self.roles, self.election
         )
 
-        self.blacklist = Blacklist(clock, outbox)
+        self.removals = Removals(view, outbox, saved)
         self.merger = Merger(
-            clock, view, outbox, registry, records, detector, self.config_epoch, self.roles, self.blacklist
+            clock, view, outbox, registry, records, detector, self.config_epoch, self.roles, self.removals
         )
-        self.replay_protection = ReplayProtection(config, rng, clock, view, outbox, records, detector, self.blacklist)
+        self.replay_protection = ReplayProtection(config, rng, clock, view, outbox, records, detector, self.removals)
         self.unsharded_databases = UnshardedDatabases(config, replication, view, outbox, saved)
         self.membership = Membership(
-            config, rng, clock, view, outbox, registry, records, health, self.blacklist, self.merger,
+            config, rng, clock, view, outbox, registry, records, health, self.removals, self.merger,
             self.replay_protection, self.unsharded_databases,
         )  # fmt: skip
         self.rediscovery = Rediscovery(config, clock, view, outbox, records, detector, health)
@@ -293,8 +293,8 @@ class ClusterCore:
     def start_exchange(self, keyring: Keyring, *, initiator: bool) -> SyncExchange:
         """Return this node's side of a new exchange of full state."""
         return SyncExchange(
-            self.rng, self.view, self.durability, self.unsharded_databases, self.membership, self.advance, keyring,
-            initiator=initiator,
+            self.rng, self.view, self.durability, self.unsharded_databases, self.removals, self.membership,
+            self.advance, keyring, initiator=initiator,
         )  # fmt: skip
 
     def on_refused(self, address: Address, now_ms: float) -> None:
@@ -450,6 +450,7 @@ class ClusterCore:
             promises={shard_id: epoch for shard_id, (epoch, _) in registry.promises.items()},
             granted_epoch=max(self.voter.granted_epoch, self.handoff.offered_epoch()),
             unsharded_databases=None if is_configured else (unsharded.epoch, unsharded.databases),
+            removals=[*self.removals.entries.values()],
         )
         return nodes_conf.snapshot(self.view, optional_vars)
 

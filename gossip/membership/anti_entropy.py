@@ -14,11 +14,12 @@ import msgpack
 
 from ..model.errors import Dropped
 from ..model.interfaces import Rng
-from ..model.member import COUNTER_MAX, UNPACK_ERRORS, NodeRecord, unpack_record
+from ..model.member import COUNTER_MAX, UNPACK_ERRORS, NodeRecord, Removal, unpack_record
 from ..model.messages import ID_BYTES, TAG_BYTES, Keyring
 from ..model.view import ClusterView
 from ..state.registry import Registry
 from .join import Membership
+from .removals import Removals, unpack_removal
 from .unsharded_databases import UnshardedDatabases, pack_databases
 
 FRAME_MAX_BYTES = 4 * 1024 * 1024
@@ -26,7 +27,7 @@ MEMBERS_MAX = 16_384
 SUMMARY_MAX_BYTES = MEMBERS_MAX * 48
 """The size limit of the first frame, which is buffered before the peer has been authenticated."""
 _PURPOSE = b"sync"
-_FRAME_TYPES = [bytes, int, int, int, int, bytes, list, list]
+_FRAME_TYPES = [bytes, int, int, int, int, bytes, list, list, list]
 
 
 class SyncExchange:
@@ -38,11 +39,13 @@ class SyncExchange:
 
     def __init__(
         self, rng: Rng, view: ClusterView, registry: Registry, unsharded_databases: UnshardedDatabases,
-        membership: Membership, advance: Callable[[float], None], keyring: Keyring, *, initiator: bool,
+        removals: Removals, membership: Membership, advance: Callable[[float], None], keyring: Keyring,
+        *, initiator: bool,
     ) -> None:  # fmt: skip
         self.view = view
         self._registry = registry
         self._unsharded_databases = unsharded_databases
+        self._removals = removals
         self._membership = membership
         self._myself = view.myself
         self._advance = advance
@@ -55,6 +58,7 @@ class SyncExchange:
         self._their_nonce = 0
         self._their_durability: list[Any] = []
         """The peer's `Registry.export`, from its last frame."""
+        self._their_removals: list[Removal] = []
         self.proved = False
         """Whether the peer has sent a frame with a valid tag."""
         self.done = False
@@ -85,7 +89,8 @@ class SyncExchange:
             if types != [bytes, int, bool, int] or len(entry[0]) != ID_BYTES:
                 raise Dropped("malformed")
         lacking, wanted = self._membership.answer_summary(summary)
-        if not wanted and summary and self._registry.differs_from(self._their_durability):
+        lacks_removals = any(map(self._removals.is_new, self._their_removals))
+        if not wanted and summary and (lacks_removals or self._registry.differs_from(self._their_durability)):
             wanted = [summary[0][0]]  # The first frame may be a replay, so ask for a third one, with any record.
         self.done = not wanted
         return self._frame([lacking, wanted])
@@ -107,14 +112,14 @@ class SyncExchange:
             if [type(part) for part in _checked_list(entry)] != [bytes, bool]:
                 raise Dropped("malformed")
             records.append((unpack_record(entry[0]), entry[1]))
-        self._membership.merge_all(epoch, records)
+        self._membership.merge_all(epoch, records, self._their_removals)
         self._registry.merge_export(self._their_durability)
 
     def _frame(self, body: list[Any]) -> bytes:
         unsharded = self._unsharded_databases
         header = [bytes.fromhex(self._myself.id), self.view.current_epoch, self._nonce, self._their_nonce]
         header += [unsharded.epoch, pack_databases(unsharded.databases)]
-        payload: bytes = msgpack.packb([*header, body, self._registry.export()])
+        payload: bytes = msgpack.packb([*header, body, self._registry.export(), self._removals.export()])
         tag = self._keyring.tag(payload, _PURPOSE)
         return (len(payload) + TAG_BYTES).to_bytes(4, "big") + tag + payload
 
@@ -141,7 +146,7 @@ class SyncExchange:
             raise Dropped("malformed") from None
         if type(fields) is not list or [type(part) for part in fields] != _FRAME_TYPES:
             raise Dropped("malformed")
-        sender, epoch, theirs, ours, unsharded_epoch, unsharded, body, durability = fields
+        sender, epoch, theirs, ours, unsharded_epoch, unsharded, body, durability, removals = fields
         if (
             not 0 <= min(epoch, theirs, unsharded_epoch) <= max(epoch, theirs, unsharded_epoch) <= COUNTER_MAX
             or not body
@@ -151,6 +156,7 @@ class SyncExchange:
             raise Dropped("unknown_sender")
         if (self._initiator or self._frames > 1) and ours != self._nonce:
             raise Dropped("replayed")
+        self._their_removals = [unpack_removal(entry) for entry in _checked_list(removals)]
         if ours == self._nonce:  # Not the first frame, which may be a replay.
             self._unsharded_databases.merge(
                 unsharded_epoch, int.from_bytes(unsharded, "little"), self.view.nodes[sender.hex()]

@@ -15,6 +15,7 @@ from ..state.registry import Registry
 from .join import Membership
 from .merging import Merger
 from .rediscovery import Rediscovery
+from .removals import unpack_removal
 from .unsharded_databases import UnshardedDatabases
 
 _RECORD: Final = int(RumorKind.RECORD)
@@ -58,8 +59,8 @@ class RumorHandler:
         if len(rumor[1]) != ID_BYTES:
             raise Dropped("malformed")
         node = self._view.nodes.get(rumor[1].hex())
-        if kind == RumorKind.FORGET:
-            self._membership.on_forget(node, rumor[1].hex(), rumor[2])
+        if kind == RumorKind.REMOVAL:
+            self._membership.on_removal(unpack_removal(rumor[1:5]), rumor[5], sender)
         elif kind == RumorKind.MOVED:
             if node is self._myself:
                 self._rediscovery.on_moved(rumor[2], rumor[3])

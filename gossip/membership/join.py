@@ -17,15 +17,15 @@ from ..model import slot_set
 from ..model.config import ClusterConfig
 from ..model.errors import Dropped
 from ..model.interfaces import Rng
-from ..model.member import LEARNER, Address, ClusterNode, NodeRecord, is_valid_host, unpack_record
+from ..model.member import LEARNER, Address, ClusterNode, NodeRecord, Removal, is_valid_host, unpack_record
 from ..model.messages import MEET_PADDED_BYTES, MEET_RECORD_MAX_BYTES, Kind, Message, RumorKind
 from ..model.view import ClusterView
 from ..state.clock import Clock
 from ..state.outbox import Outbox
 from ..state.records import Records
 from ..state.registry import Registry
-from .blacklist import BLACKLIST_MS, Blacklist
 from .merging import Merger
+from .removals import Removals
 from .replay_protection import ReplayProtection
 from .unsharded_databases import UnshardedDatabases
 
@@ -60,7 +60,7 @@ class Membership:
 
     def __init__(
         self, config: ClusterConfig, rng: Rng, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry,
-        records: Records, health: Health, blacklist: Blacklist, merger: Merger,
+        records: Records, health: Health, removals: Removals, merger: Merger,
         replay_protection: ReplayProtection, unsharded_databases: UnshardedDatabases,
     ) -> None:  # fmt: skip
         self._config = config
@@ -71,7 +71,7 @@ class Membership:
         self._registry = registry
         self._records = records
         self._health = health
-        self._blacklist = blacklist
+        self._removals = removals
         self._merger = merger
         self._replay_protection = replay_protection
         self._unsharded_databases = unsharded_databases
@@ -217,17 +217,18 @@ class Membership:
 
     def _welcome(self, node_id: str, my_ip: str) -> None:
         """Complete a MEET with the given node, which reached this one at `my_ip`."""
-        self._blacklist.lift(node_id)
         self._learn_my_ip(my_ip)
         if len(self._view.nodes) == 1 and not self._myself.record.slots:
             self._withdraw_settings()
             self._records.change_self(flags=self._myself.record.flags | LEARNER)
             self._health.require_confirmation()
+        self._removals.set_removed(node_id, is_removed=False)
         self._replay_protection.on_join()
 
     def _withdraw_settings(self) -> None:
         """Keep the cluster-wide settings that this node made while it was alone from overriding a cluster's."""
         self._records.drop_catalog()
+        self._removals.clear()
         if self._registry.mode_epoch or self._unsharded_databases.epoch:
             self._outbox.rumors.clear()
             self._registry.withdraw_mode()
@@ -241,37 +242,41 @@ class Membership:
     # FORGET
 
     def forget(self, node: ClusterNode) -> None:
-        """Remove `node` from the cluster and ban it for BLACKLIST_MS."""
-        self._ban(node.id, BLACKLIST_MS)
-        self._merger.remove_node(node)
-        self._blacklist.broadcast_ban(node.id, origin=True)
-        self._outbox.persist()
+        """Remove `node` from the cluster until it is invited again."""
+        self._removals.set_removed(node.id, is_removed=True)
+        self._drop_removed()
 
-    def on_forget(self, node: ClusterNode | None, node_id: str, left_ms: int) -> None:
-        """Apply a FORGET rumor whose ban ends in `left_ms`."""
-        if node is self._myself or self._blacklist.is_blacklisted(node_id):
+    def on_removal(self, entry: Removal, digest_before: int, sender: ClusterNode) -> None:
+        """Apply a REMOVAL rumor, or sync with its sender if their earlier entries differ."""
+        if not self._removals.is_new(entry):
             return
-        if node is not None and node is self._view.my_primary():
-            return
-        if self._blacklist.is_lifted(node_id):
-            return
-        self._ban(node_id, min(left_ms, BLACKLIST_MS))
-        self._blacklist.broadcast_ban(node_id, origin=False)
-        if node is not None:
-            self._merger.remove_node(node)
-            self._outbox.persist_lazily()
+        if digest_before == self._removals.digest:
+            self._removals.publish(entry, origin=False)
+            self._drop_removed()
+        else:
+            self.schedule_sync(sender)
 
     def reset(self) -> None:
-        """Drop all handshakes and bans, which belong to the cluster that this node is leaving."""
+        """Drop all handshakes and removals, which belong to the cluster that this node is leaving."""
         self._handshakes.clear()
-        self._blacklist.clear()
+        self._removals.clear()
 
-    def _ban(self, node_id: str, ban_ms: float) -> None:
-        node = self._view.nodes.get(node_id)
-        for address, handshake in list(self._handshakes.items()):
-            if handshake.answered_by == node_id or (node is not None and address == node.address):
-                del self._handshakes[address]  # Otherwise the node would be invited again.
-        self._blacklist.add(node_id, ban_ms)
+    def _drop_removed(self) -> None:
+        """Drop the members that have been removed.
+
+        A replica needs its primary's record to take over or to find the successor. Its digest then differs from the
+        others', so a later sync completes the removal.
+        """
+        for node in [node for node in self._view.nodes.values() if self._removals.is_removed(node.id)]:
+            if node is self._myself or node is self._view.my_primary():
+                continue
+            for address, handshake in list(self._handshakes.items()):
+                if handshake.answered_by == node.id or address == node.address:
+                    del self._handshakes[address]  # Otherwise the node would be invited again.
+            self._replay_protection.forget(node.id)
+            self._merger.remove_node(node)
+            self._outbox.persist()
+            self._outbox.log("notice", f"Node {node.label} is no longer a member.")
 
     # Anti-entropy
 
@@ -308,10 +313,7 @@ class Membership:
         wanted = []
         for node_id, (version, failed, digest) in known.items():
             node = self._view.nodes.get(node_id)
-            if node is None:
-                if not self._blacklist.check_blacklist(node_id):
-                    wanted.append(bytes.fromhex(node_id))
-            elif digest != node.digest and (version, failed) >= (node.record.version, node.failed):
+            if node is None or (digest != node.digest and (version, failed) >= (node.record.version, node.failed)):
                 wanted.append(bytes.fromhex(node_id))
         lacking = []
         for node in self._view.nodes.values():
@@ -325,12 +327,14 @@ class Membership:
         nodes = (self._view.nodes.get(raw.hex()) for raw in wanted)
         return [(node.record.packed, node.failed) for node in nodes if node is not None]
 
-    def merge_all(self, epoch: int, records: list[tuple[NodeRecord, bool]]) -> None:
-        """Merge the epoch and the records received in a sync."""
+    def merge_all(self, epoch: int, records: list[tuple[NodeRecord, bool]], removals: list[Removal]) -> None:
+        """Merge the epoch, the records and the removals received in a sync."""
         if epoch > self._view.current_epoch:
             self._view.current_epoch = epoch
             self._outbox.persist_lazily()
+        self._removals.merge(removals, is_confirmed=self._health.confirmed)
         for record, failed in records:
             self._merger.merge(record, failed=failed)
+        self._drop_removed()
         if self._myself.is_learner:
             self._health.probe_for_confirmation()

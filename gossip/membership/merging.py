@@ -13,7 +13,7 @@ from ..state.clock import Clock
 from ..state.outbox import Outbox
 from ..state.records import Records
 from ..state.registry import Registry
-from .blacklist import Blacklist
+from .removals import Removals
 
 
 class Merger:
@@ -21,7 +21,7 @@ class Merger:
 
     def __init__(
         self, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry, records: Records, detector: Detector,
-        config_epoch: ConfigEpoch, roles: Roles, blacklist: Blacklist,
+        config_epoch: ConfigEpoch, roles: Roles, removals: Removals,
     ) -> None:  # fmt: skip
         self._clock = clock
         self._view = view
@@ -31,7 +31,7 @@ class Merger:
         self._detector = detector
         self._config_epoch = config_epoch
         self._roles = roles
-        self._blacklist = blacklist
+        self._removals = removals
         self._myself = view.myself
         self._slot_map = view.slot_map
 
@@ -45,7 +45,7 @@ class Merger:
             return
         node = self._view.nodes.get(record.id)
         if node is None:
-            if self._blacklist.check_blacklist(record.id):
+            if self._removals.is_removed(record.id):
                 return
             node = self._records.add_node(record)
             # After a restart, datagrams from an unsaved member might be dropped.

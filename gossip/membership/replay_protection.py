@@ -20,7 +20,7 @@ from ..model.view import ClusterView
 from ..state.clock import Clock
 from ..state.outbox import Outbox
 from ..state.records import Records
-from .blacklist import Blacklist
+from .removals import Removals
 
 WINDOW: Final = 62
 """How far datagrams may be reordered before they are dropped. The window's bitmap fits into a machine word."""
@@ -31,10 +31,7 @@ CHALLENGE_TTL_MS = 2000
 CHALLENGE_REPEAT_MS = 20
 CHALLENGES_MAX = 4096
 INTRODUCTION_MS = 60_000
-"""How long a new node introduces itself to members that do not know it.
-
-It equals the blacklist's duration, so that a forgotten node cannot rejoin by itself.
-"""
+"""How long a new node introduces itself to members that do not know it."""
 
 
 @dataclass(slots=True)
@@ -58,7 +55,7 @@ class ReplayProtection:
 
     def __init__(
         self, config: ClusterConfig, rng: Rng, clock: Clock, view: ClusterView, outbox: Outbox, records: Records,
-        detector: Detector, blacklist: Blacklist,
+        detector: Detector, removals: Removals,
     ) -> None:  # fmt: skip
         self._config = config
         self._rng = rng
@@ -67,7 +64,7 @@ class ReplayProtection:
         self._outbox = outbox
         self._records = records
         self._detector = detector
-        self._blacklist = blacklist
+        self._removals = removals
         self._challenges: dict[str, Challenge] = {}
         self._joined_at_ms: float | None = None
 
@@ -104,6 +101,10 @@ class ReplayProtection:
         self._challenges.clear()
         self._joined_at_ms = None
 
+    def forget(self, node_id: str) -> None:
+        """Drop the open challenge of a removed node, whose answer could complete an earlier MEET."""
+        self._challenges.pop(node_id, None)
+
     def on_join(self) -> None:
         """Start the period in which this node introduces itself to other members."""
         self._joined_at_ms = self._clock.now_ms
@@ -123,7 +124,7 @@ class ReplayProtection:
             has_open_challenge = pending is not None and self._clock.now_ms < pending.expires_at_ms
             # A node without peers accepts new members only through MEET.
             only_by_meet = len(self._view.nodes) == 1 or not self._config.tags_prove_membership
-            if self._blacklist.is_blacklisted(message.sender) or (only_by_meet and not has_open_challenge):
+            if self._removals.is_removed(message.sender) or (only_by_meet and not has_open_challenge):
                 raise Dropped("unknown_sender")
             if only_by_meet:
                 return False

@@ -66,6 +66,21 @@ _FIELD_TYPES = (
 )  # fmt: skip
 
 
+class Removal(NamedTuple):
+    """The removal of a node, or the end of it. Of two entries about one node, the greater wins.
+
+    Attributes:
+        version: Odd if the node is removed. It is above the version of every entry that the author had.
+        author_id: The member that made this entry.
+        author_version: The version of the entry about the author at that time, or 0.
+    """
+
+    version: int
+    node_id: str
+    author_id: str
+    author_version: int
+
+
 class CatalogStamp(NamedTuple):
     """Names a version of a cluster's catalog. `origin` and `change_id` are the IDs of its first and last changes."""
 

@@ -2,9 +2,9 @@
 
 State that Redis's format has no field for goes into the `vars` line, where Redis skips unknown variables: `versions`,
 `witnesses`, `learners`, `zones`, `promotions` and `finalPositions` (see `NodeRecord`), `offers` (see
-`slot_handoff`), `durability`, `inSyncSets` and `promises` (see `state.registry`), `cededEpoch`
-(`Voter.granted_epoch`) and `wholeDatabases` (the epoch and bitmap of the unsharded databases). The last one,
-`checksum`, is the CRC-32 of everything before it.
+`slot_handoff`), `durability`, `inSyncSets` and `promises` (see `state.registry`), `removals` (see `Removal`),
+`cededEpoch` (`Voter.granted_epoch`) and `wholeDatabases` (the epoch and bitmap of the unsharded databases).
+The last one, `checksum`, is the CRC-32 of everything before it.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from .member import (
     WITNESS,
     ClusterNode,
     NodeRecord,
+    Removal,
     SavedLine,
 )
 from .position import parse_position
@@ -117,6 +118,7 @@ def render_optional_vars(
     promises: dict[str, int],
     granted_epoch: int,
     unsharded_databases: tuple[int, int] | None,
+    removals: list[Removal],
 ) -> str:
     """Render the end of the `vars` line. The arguments are fields of `SavedState`."""
     text = ""
@@ -132,6 +134,8 @@ def render_optional_vars(
         text += f" cededEpoch {granted_epoch}"
     if unsharded_databases is not None:
         text += f" wholeDatabases {unsharded_databases[0]}:{unsharded_databases[1]:x}"
+    if removals:
+        text += " removals " + ",".join(":".join(map(str, entry)) for entry in removals)
     return text
 
 
@@ -207,6 +211,7 @@ class SavedState:
     promises: dict[str, int] = field(default_factory=dict)
     unsharded_databases: tuple[int, int] | None = None
     """The epoch and the bitmap, or None if the file has none."""
+    removals: list[Removal] = field(default_factory=list)
 
 
 def load(text: str) -> SavedState:
@@ -268,6 +273,8 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif name.lower() == "wholedatabases":
             epoch, _, databases = value.partition(":")
             state.unsharded_databases = int(epoch), int(databases, 16)
+        elif name.lower() == "removals":
+            state.removals = [_read_removal(entry) for entry in value.split(",")]
         elif name.lower() in _FLAGS_IN_VARS:
             for node_id in map(_node_id, value.split(",")):
                 state.flags[node_id] = state.flags.get(node_id, 0) | _FLAGS_IN_VARS[name.lower()]
@@ -283,6 +290,11 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif words[-2] != _CHECKSUM.strip() and _CHECKSUM_REMAINS.search(f"{name} {value}"):
             raise ValueError("the checksum itself is damaged")
     return versions
+
+
+def _read_removal(text: str) -> Removal:
+    version, node_id, author_id, author_version = text.split(":")
+    return Removal(int(version), _node_id(node_id), _node_id(author_id), int(author_version))
 
 
 def _read_node(words: list[str], state: SavedState) -> None:

@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.core import ClusterCore
-from pyredis_cluster.gossip.membership.join import BLACKLIST_MS
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.effects import (
     BecomePrimary,
@@ -15,6 +14,7 @@ from pyredis_cluster.gossip.model.effects import (
     DiscardUncommitted,
     DropData,
     Persist,
+    Send,
     SlotsLost,
 )
 from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
@@ -237,7 +237,7 @@ def test_a_node_learns_its_address_from_the_invitation() -> None:
     assert bench.core.myself.record.ip == "10.9.9.9"
 
 
-def test_meet_lifts_the_ban_of_a_forgotten_node() -> None:
+def test_meet_ends_the_removal_of_only_that_node() -> None:
     bench = three()
     admin.forget(bench.core, C, NOW)
     admin.forget(bench.core, B, NOW)
@@ -246,29 +246,17 @@ def test_meet_lifts_the_ban_of_a_forgotten_node() -> None:
     assert C not in bench.core.nodes
 
 
-def test_late_forget_rumor_keeps_the_original_ban_deadline() -> None:
-    bench = three()
-    bench.receive(2, Kind.GOSSIP, rumors=((int(RumorKind.FORGET), bytes.fromhex(C), 10_000),))
-    assert C not in bench.core.nodes
-    bench.core.advance(NOW + 4_000)
-    bench.core.merge(record(3, primary_id=B))
-    assert (RumorKind.FORGET, bytes.fromhex(C), 6_000) in bench.core.outbox.rumors.piggyback()
-    bench.core.advance(NOW + 10_001)
-    bench.core.merge(record(3, primary_id=B))
-    assert C in bench.core.nodes
-
-
-def test_forget_is_broadcast_and_lasts_a_minute() -> None:
-    bench = three()
+def test_forget_is_saved_and_broadcast_and_does_not_expire() -> None:
+    bench, peer = three(), Bench(record(2), record(1), record(3))
     admin.forget(bench.core, C, NOW)
-    (news, *_) = bench.sent(Kind.GOSSIP)
-    assert (RumorKind.FORGET, bytes.fromhex(C), BLACKLIST_MS) in news.message.rumors
-    bench.core.merge(record(3, primary_id=B))
-    assert C not in bench.core.nodes
-    admin.forget(bench.core, C, NOW)
-    bench.core.advance(NOW + 60_001)
-    bench.core.merge(record(3, primary_id=B))
-    assert C in bench.core.nodes
+    effects = bench.effects()
+    peer.receive(1, Kind.GOSSIP, rumors=of_type(effects, Send, Kind.GOSSIP)[0].message.rumors)
+    assert of_type(effects, Persist)[0].durable and of_type(peer.effects(), Persist)[0].durable
+    for core in (bench.core, peer.core):
+        core.advance(NOW + 1e9)
+        core.merge(record(3, primary_id=B))
+        assert C not in core.nodes
+        admin.forget(core, C, core.now_ms)
 
 
 def test_replicate_turns_a_primary_into_a_replica() -> None:

@@ -16,7 +16,7 @@ from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.detection.detector import Detector
 from pyredis_cluster.gossip.failover.election import Election
-from pyredis_cluster.gossip.membership.blacklist import Blacklist
+from pyredis_cluster.gossip.membership.join import Membership
 from pyredis_cluster.gossip.membership.replay_protection import ReplayProtection
 from pyredis_cluster.gossip.model import slot_map as slotmap
 from pyredis_cluster.gossip.model.config import ClusterConfig
@@ -397,8 +397,8 @@ def fail_over_without_a_pause(patch: Patch) -> None:
     patch.setattr(Outbox, "emit", lambda self, effect: None if isinstance(effect, PauseWrites) else emit(self, effect))
 
 
-def forget_without_a_blacklist(patch: Patch) -> None:
-    patch.setattr(Blacklist, "is_blacklisted", lambda self, node_id: False)
+def forget_without_an_entry(patch: Patch) -> None:
+    patch.setattr(Membership, "forget", lambda self, node: self._merger.remove_node(node))
 
 
 def ignore_epochs_in_claims(patch: Patch) -> None:
@@ -427,7 +427,7 @@ CASES = [
     Case(accept_replays, replayed_reports, "as FAIL on . fresh reports"),
     Case(forget_the_offset_rank, kill_primary, "a better one was in reach"),
     Case(fail_over_without_a_pause, manual_failover, "manual failover"),
-    Case(forget_without_a_blacklist, forget_one, "forgotten"),
+    Case(forget_without_an_entry, forget_one, "forgotten"),
     Case(ignore_epochs_in_claims, return_late, "took its slots back|not recovered"),
     Case(serve_unreleased_slots, claim_unheard, "without what 1 acknowledged"),
     Case(take_back_without_asking, claim_missed, "without what 1 acknowledged"),

@@ -52,7 +52,6 @@ def test_first_postponed_command_needs_no_descriptor(world: World) -> None:
 
 
 @pytest.mark.exhaustive
-@pytest.mark.xfail(strict=True, reason="Nodes take the second removal for a late rumor of the first.")
 @simulated(topology="cluster", shards=2, replicas=2, is_sync=True)
 def test_node_can_be_removed_twice_within_a_minute(world: World) -> None:
     primary, *_, node = world.data_nodes

@@ -20,7 +20,7 @@ from tests.support.cores import Bench, record
 RING = Keyring([b"secret"])
 ID = b"\x22" * 20
 SUMMARY, ANSWER, RECORDS = FRAMES = range(3)
-SENDER, EPOCH, NONCE, ECHOED_NONCE, UNSHARDED_EPOCH, UNSHARDED, BODY, DURABILITY = range(8)
+SENDER, EPOCH, NONCE, ECHOED_NONCE, UNSHARDED_EPOCH, UNSHARDED, BODY, DURABILITY, REMOVALS = range(9)
 
 
 def exchange(one: Bench, other: Bench, chunk: int = 1 << 20) -> None:
@@ -158,6 +158,7 @@ def test_signed_garbage_frame_is_dropped(payload: bytes, frame: int) -> None:
 
 BAD_RECORDS = [{}, [1], [[record(5).packed]], [[record(5).packed, 0]], [[record(5).packed, False], [b"x", False]]]
 BAD_SUMMARIES = [{}, [1], [[ID, 1, 0, 1]], [[ID[1:], 1, False, 1]], [[ID, 1, False, 1]] * (MEMBERS_MAX + 1)]
+BAD_REMOVALS = [1, [1], [[ID, 1]], [[ID[1:], 1, ID, 0]], [[ID, 1, ID, -1]], [[ID, COUNTER_MAX + 1, ID, 0]]]
 BAD_DURABILITY = [1, [0, 0, []], [-1, False, []], [COUNTER_MAX + 1, False, []], [0, False, [1]], [0, False, [b"x"]]]
 
 
@@ -174,6 +175,7 @@ BAD_DURABILITY = [1, [0, 0, []], [-1, False, []], [COUNTER_MAX + 1, False, []], 
         ([ANSWER], BODY, [[records, []] for records in BAD_RECORDS], "malformed"),
         ([RECORDS], BODY, [[records] for records in BAD_RECORDS], "malformed"),
         ([ANSWER, RECORDS], DURABILITY, BAD_DURABILITY, "malformed"),
+        (FRAMES, REMOVALS, BAD_REMOVALS, "malformed"),
     ],
 )
 def test_frame_with_one_invalid_field_is_dropped(

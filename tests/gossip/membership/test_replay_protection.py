@@ -168,7 +168,7 @@ def test_without_a_secret_only_meet_admits() -> None:
         member.core.receive(ping.message, address(3), member.now_ms)
 
 
-@pytest.mark.parametrize("when", ["while it is banned", "long after it joined"])
+@pytest.mark.parametrize("when", ["just after it joined", "long after it joined"])
 def test_forgotten_node_cannot_rejoin_by_itself(when: str) -> None:
     newcomer, member = stranger()
     newcomer.core.replay_protection.on_join()

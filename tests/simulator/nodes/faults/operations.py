@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 
 from pyredis_cluster.admin.connections import AdminConnection
@@ -116,15 +116,30 @@ def move_replica(run: Injection) -> None:
 
 @fault(2, is_planned=True, runs_alone=True, applies=_can_spare_a_replica)
 def rejoin(run: Injection) -> Steps:
-    """Run `del-node` and `add-node` on a replica."""
+    """Run `del-node` and `add-node` on a replica. The catalog changes meanwhile, and another replica may be down."""
     world = run.world
-    # A second removal within the minute of the first ban does not spread. See tests/simulation/test_races.py.
-    bans = [each.core.blacklist for each in world.data_nodes]
-    replicas = [node for node in world.list_replicas() if not any(ban.is_lifted(node.core.myself.id) for ban in bans)]
-    node, primary = run.hit_one(replicas), run.choose(world.list_primaries())
+    node, primary = run.hit_one(world.list_replicas()), run.choose(world.list_primaries())
+    node_id, remaining = node.core.myself.id, [each for each in world.data_nodes if each is not node]
+    others = [each for each in world.list_replicas() if each is not node]
     run.losses.on_regrouping()
-    with read_topology([primary.address], world.access) as topology:
-        forget_node(topology, node.core.myself.id)
+    with ExitStack() as stack:
+        if others and run.rng.random() < 0.7:
+            absent = run.hit_one(others, "is down")
+            run.losses.on_fault([absent], is_planned=False)
+            absent.machine.cut_power()
+            stack.callback(absent.start)
+            run.sleep_up_to(0.3)
+        for _ in range(run.rng.randrange(3)):
+            change = partial(run.load.catalog.change, run.choose(remaining), run.rng)
+            stack.callback(world.operator.spawn("catalog", change).join)
+        with read_topology([primary.address], world.access) as topology:
+            forget_node(topology, node_id)
+
+    def find_unaware() -> str | None:
+        unaware = (each for each in remaining if node_id in each.core.nodes)
+        return world.find_stopped() or next((f"{each} still knows {node}" for each in unaware), None)
+
+    world.wait_until("unavailable", find_unaware)
     for _ in range(run.rng.choice([0, 9])):  # As a cluster of its own, it overtakes the catalog's version.
         node.call("CATALOG", "SET", SETTINGS[0], 1_000_000)
     yield
