@@ -80,7 +80,7 @@ def add_node(topology: Topology, new_node: AdminConnection, primary: Member | No
         OperatorError: If the node does not join in time. It may still do so later.
     """
     member, connections = read_member(new_node), [known.connection for known in topology.members.values()]
-    for connection in connections:  # Each member bans a removed node for a minute, unless it invites that node itself.
+    for connection in connections:
         meet(connection, member)
     if new_node.access != connections[0].access:
         new_node.close()
@@ -117,7 +117,8 @@ def choose_primary(topology: Topology, location: Location) -> Member:
 def forget_node(topology: Topology, node_id: str, *, allow_data_loss: bool = False) -> Address | None:
     """Remove a node from the cluster and return its address.
 
-    Its replicas move to other primaries. The node is reset if it is reachable.
+    Its replicas move to other primaries. The node is reset if it is reachable. Members that are down learn of the
+    removal when they return.
 
     Raises:
         OperatorError: Before any change, if it owns slots, is a primary with keys, or is the target of a migration.
@@ -144,8 +145,11 @@ def forget_node(topology: Topology, node_id: str, *, allow_data_loss: bool = Fal
     for orphan in topology.replicas_of(node_id):
         remaining = with_changes(topology, members={other.node_id: other for other in others})
         orphan.connection.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.location).node_id)
-    with allowing_data_loss(others if allow_data_loss else ()):
-        for other in others:
+    recipients = [other for other in others if node_id in other.views]
+    if all(other.is_pyredis for other in recipients):  # Redis before 7.2 does not gossip a removal.
+        recipients = sorted(recipients, key=lambda other: not other.state_ok)[:1]
+    with allowing_data_loss(recipients if allow_data_loss else ()):
+        for other in recipients:
             other.connection.call("CLUSTER", "FORGET", node_id)
     if member is not None:
         with allowing_data_loss([member]):  # Its own safety check would use a stale view. Ours has passed.

@@ -87,8 +87,8 @@ def meet(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 def forget(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FORGET node-id -> OK
 
-    Removes a node from the nodes table. A running primary without slots is not removed while it has keys, except inside
-    MULTI.
+    Removes a node from the cluster, until CLUSTER MEET adds it again. A running primary without slots is not removed
+    while it has keys, except inside MULTI.
 
     Complexity: O(1)
     """
@@ -101,7 +101,11 @@ def forget(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         if not is_checked:
             admin.require_no_imported_keys(cluster.core, node_id, cluster.bus.now_ms())
             is_checked = True
+        node = cluster.core.nodes.get(node_id)
         admin.forget(cluster.core, node_id, cluster.bus.now_ms())
+        if node is not None:
+            caller = f"User {as_text(client.user.name)} at {as_text(client.peer)}"
+            cluster.bus.report("notice", f"{caller} removed node {node.label}.")
 
     return cluster.run_when_answered(client, args, attempt)
 
