@@ -55,6 +55,15 @@ class _Handshake:
     answered_at_ms: float = 0.0
 
 
+@dataclass(slots=True)
+class _Invitation:
+    """A MEET that this node has answered, from a cluster with these assigned slots."""
+
+    inviter_id: str
+    slots: int
+    deadline_ms: float
+
+
 class Membership:
     """Adds and removes members, and compares state with peers."""
 
@@ -79,6 +88,7 @@ class Membership:
         self._slot_map = view.slot_map
         self._handshakes: dict[Address, _Handshake] = {}
         self._rejected_nonce: int | None = None
+        self._invitation: _Invitation | None = None
         self._mismatches = 0
         self._next_sync_at_ms = clock.now_ms
 
@@ -146,7 +156,20 @@ class Membership:
         nonce, dialled, packed, padding = message.body
         if len(packed) + len(padding) < MEET_PADDED_BYTES:
             raise Dropped("truncated")
-        if sender is None and (conflict := self._find_conflict(padding)) and not self._config.allow_data_loss:
+        if sender is None and not self._config.allow_data_loss:
+            self._admit_inviter(message, source)
+        known = sender is not None and sender.boot == message.boot
+        challenge = 0 if known else self._replay_protection.challenge(message.sender, met_at=dialled).nonce
+        self._outbox.send(source, Kind.MEET_PONG, (nonce, source[0], self._records.introduction(), challenge))
+
+    def _admit_inviter(self, message: Message, source: Address) -> None:
+        """Raise Dropped unless this node can join the cluster of an unknown inviter now."""
+        nonce, _, _, padding = message.body
+        expected_id, assigned, unsharded_digest = _INVITER_VIEW.unpack_from(padding.ljust(_INVITER_VIEW.size, b"\0"))
+        if expected_id.hex() == self._myself.id:
+            return
+        slots, earlier, now_ms = slot_set.decode(assigned), self._invitation, self._clock.now_ms
+        if conflict := self._find_conflict(slots, unsharded_digest):
             if nonce != self._rejected_nonce:
                 self._rejected_nonce = nonce
                 self._outbox.log(
@@ -156,16 +179,16 @@ class Membership:
                     "cluster-allow-data-loss yes on this node.",
                 )
             raise Dropped("unknown_sender")
-        known = sender is not None and sender.boot == message.boot
-        challenge = 0 if known else self._replay_protection.challenge(message.sender, met_at=dialled).nonce
-        self._outbox.send(source, Kind.MEET_PONG, (nonce, source[0], self._records.introduction(), challenge))
+        # 1. This node answers A. 2. Before it has A's slots, it answers B of another cluster. 3. Both add it, and learn
+        # of each other. So B has to repeat its MEET, until this node knows either B or the conflict.
+        if earlier and now_ms < earlier.deadline_ms and earlier.inviter_id != message.sender and earlier.slots & slots:
+            raise Dropped("unknown_sender")
+        if slots:
+            self._invitation = _Invitation(message.sender, slots, now_ms + MEET_TIMEOUT_MS)
 
-    def _find_conflict(self, padding: bytes) -> str:
-        """Return why this cluster cannot merge with that of an unknown inviter, or ""."""
-        expected_id, assigned, unsharded_digest = _INVITER_VIEW.unpack_from(padding.ljust(_INVITER_VIEW.size, b"\0"))
-        if expected_id.hex() == self._myself.id:
-            return ""
-        theirs, ours = slot_set.decode(assigned), slot_set.ALL_SLOTS & ~self._slot_map.unassigned
+    def _find_conflict(self, theirs: int, unsharded_digest: int) -> str:
+        """Return why this cluster cannot merge with one that has assigned the slots `theirs`, or ""."""
+        ours = slot_set.ALL_SLOTS & ~self._slot_map.unassigned
         if theirs & ours:
             return "has assigned slots that are assigned here too"
         if theirs and ours and len({unsharded_digest, self._unsharded_databases.digest} - {0}) == 2:
@@ -259,6 +282,7 @@ class Membership:
     def reset(self) -> None:
         """Drop all handshakes and removals, which belong to the cluster that this node is leaving."""
         self._handshakes.clear()
+        self._invitation = None
         self._removals.clear()
 
     def _drop_removed(self) -> None:

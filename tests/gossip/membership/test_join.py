@@ -67,6 +67,21 @@ def test_stranger_at_the_address_of_a_member_rejects_the_meet() -> None:
     assert not is_answered(inviter, cluster_of(2, ALL_SLOTS))
 
 
+@pytest.mark.parametrize("ending", ["timeout", "reset"])
+def test_empty_node_answers_one_cluster_at_a_time(ending: str) -> None:
+    invitee, rival = cluster_of(2, 0), invitation(cluster_of(3, ALL_SLOTS))
+    for _ in range(2):
+        assert is_answered(cluster_of(1, ALL_SLOTS), invitee)
+        with pytest.raises(Dropped):
+            invitee.receive(3, Kind.MEET, *rival)
+    if ending == "timeout":
+        invitee.pass_time(MEET_TIMEOUT_MS)
+    else:
+        admin.reset(invitee.core, hard=False, has_keys=False, now_ms=invitee.now_ms)
+    invitee.receive(3, Kind.MEET, *rival)
+    assert invitee.sent(Kind.MEET_PONG)
+
+
 def test_allow_data_loss_permits_the_merge() -> None:
     invitee = cluster_of(2, ALL_SLOTS, config=ClusterConfig(allow_data_loss=True))
     assert is_answered(cluster_of(1, ALL_SLOTS), invitee)
