@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from dataclasses import replace as with_changes
+from itertools import chain
 
 from pyredis_cluster.node.cluster.catalog.model import USERS
 
@@ -12,7 +13,7 @@ from .._util.terminal import counted
 from ..errors import NodeUnreachable, OperatorError
 from .acl import DEFAULT_USER, list_users
 from .bootstrap import meet, require_empty
-from .catalog import NODE_LOGIN, read_catalog, read_status, set_entries
+from .catalog import NODE_LOGIN, change_catalog, read_catalog, read_status
 from .connections import AdminConnection
 from .durability import SYNC_SETTINGS, allowing_data_loss, override_needed
 from .placement import Location, place_replica
@@ -65,7 +66,7 @@ def complete_catalog(topology: Topology, new_node: AdminConnection) -> list[str]
     if lacks_login and (USERS in catalog | needed or not own["masterauth"]):
         needed |= login
     if needed := {name: value for name, value in needed.items() if name not in catalog}:
-        set_entries(topology.members.values(), needed)
+        change_catalog(topology.members.values(), "SET", [*chain.from_iterable(needed.items()), "NX"])
     if lacks_login and "masterauth" in catalog | needed:  # Without a cluster secret, it needs that to fetch the rest.
         apply_settings(new_node, login | {"masteruser": login["masteruser"] or DEFAULT_USER})
     return [*needed]

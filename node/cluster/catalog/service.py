@@ -80,10 +80,11 @@ class CatalogService:
             raise CommandError("A change of the cluster's catalog is not supported in a transaction or a script")
         if len(self._pending) >= PENDING_MAX:
             raise CommandError("Too many changes of the catalog are in progress", "TRYAGAIN")
-        user, permissions_id = caller.user, caller.user.permissions_id
+        user = caller.user
+        rights = user.permissions_id, user.credentials_digest()
 
         def plan_if_allowed(catalog: Catalog) -> Writes:
-            if user.permissions_id is not permissions_id:  # This node may have been behind when the command began.
+            if rights != (user.permissions_id, user.credentials_digest()):  # This node may have been behind.
                 raise CommandError("The user's permissions have changed. Nothing was changed", "NOPERM")
             return plan(catalog)
 
@@ -154,7 +155,7 @@ class CatalogService:
             self._reactor.batch(self._apply)
 
     def _apply(self) -> None:
-        self.users.apply(self.catalog)
+        self.users.apply(self.catalog, was_away=self._bus.core.health.is_catching_up)
         self._apply_settings()
         if self.catalog.stamp.version:
             self.on_time_slice()

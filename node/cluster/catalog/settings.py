@@ -82,20 +82,26 @@ class SharedUsers:
         self._config = config
         self._users = users
         self._applied: dict[Key, Entry | None] = {}
-        self.apply(catalog)
+        self.apply(catalog, was_away=False)
 
-    def apply(self, catalog: Catalog) -> None:
+    def apply(self, catalog: Catalog, *, was_away: bool) -> None:
         if self._config.cluster_ignore_catalog_users:
             self.errors = {"users": "cluster-ignore-catalog-users is set"}
             return
         entries: dict[Key, Entry | None] = {key: catalog.entries.get(key) for key in [(SETTING, _PASSWORD), (USERS,)]}
         password, users = (entry if entry != self._applied.get(key) else None for key, entry in entries.items())
         self._applied = entries
+        if not (password or users):
+            return
+        # 1. A password is replaced while this node is cut off. 2. A client logs in here with the old one, and stays.
+        before = {user: user.credentials_digest() for user in self._users if was_away}
         if password:
             self._config.requirepass = as_text(password.value)
             self._users.set_default_password()
         if users:
             self._replace_users(users.value)
+        outdated = {user for user, digest in before.items() if user.credentials_digest() != digest}
+        self._users.log_out(outdated | {user for user in self._users if not user.enabled})
 
     def retry(self) -> None:
         """Try the disabled users again, because a module has been loaded."""
@@ -112,7 +118,6 @@ class SharedUsers:
                 found |= self._users.parse(b"user %b off" % name, "catalog")
                 self.errors[f"user {as_text(name)}"] = error.message
         self._users.replace_all(found)
-        self._users.disconnect_disabled()
 
     def list_differences(self, catalog: Catalog) -> Iterator[str]:
         if entry := catalog.entries.get((USERS,)):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from ...cluster.catalog.agreement import Plan
 from ...cluster.catalog.model import SETTING, USERS, Catalog, Writes
 from ...cluster.catalog.service import CatalogService
@@ -55,13 +53,13 @@ def _change(server: DataNode, client: Client, args: list[bytes], action: str, pl
 
 @node_command("catalog|set", arity=-4, flags=_CHANGE, since="9.0.0", group="cluster")
 def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CATALOG SET name value [name value ...] -> integer
+    """CATALOG SET name value [name value ...] [NX] -> integer
 
     Atomically changes settings on all nodes, and returns the catalog's version. The name `users` takes an ACL file.
     Complexity: O(N) where N is the size of the catalog
     """
     service, values = _find_service(server), dict(zip(map(bytes.lower, args[2::2]), args[3::2], strict=False))
-    if 2 * len(values) != len(args[2:]):
+    if (options := [*map(bytes.upper, args[2 + 2 * len(values) :])]) not in ([], [b"NX"]):
         raise SyntaxError_
     if (text := values.pop(USERS.encode(), None)) is not None:
         _require_local_command(server, client, b"ACL", b"SETUSER")
@@ -70,7 +68,13 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     settings = client.config.parse_shared({as_text(name): as_text(value) for name, value in values.items()})
     if "maxclients" in settings and int(settings["maxclients"]) <= 2 * len(server.cluster.core.nodes):
         raise CommandError("The nodes' own connections would use up maxclients")
-    plan = partial(service.users.plan, caller=client.user.name, text=text, settings=settings)
+
+    def plan(catalog: Catalog) -> Writes:
+        writes = service.users.plan(catalog, client.user.name, text, settings)
+        if options and any(key in catalog.entries for key, value in writes.items() if value is not None):
+            raise CommandError("The catalog already has one of these entries. Nothing was changed")
+        return writes
+
     actions = [f"set {name}" + f" to '{value}'" * (name not in SECRET_LINES) for name, value in settings.items()]
     if text is not None:
         actions.append(service.users.describe_change(text))

@@ -8,7 +8,7 @@ from __future__ import annotations
 import ipaddress
 import logging
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from pathlib import PurePath
 
 from ...config.config import Config, ConfigFileError
@@ -175,13 +175,12 @@ class Users:
                 set_authenticated(client, False)
                 _disconnect(client, "user deleted")
 
-    def disconnect_disabled(self) -> None:
-        """Disconnect the clients of the users that are `off`, which ACL SETUSER leaves logged in."""
-        disabled = {user for user in self._by_name.values() if not user.enabled}
+    def log_out(self, users: Container[object]) -> None:
+        """Disconnect the clients that are logged in as these users."""
         for client in [*self._clients.values()]:
-            if client.authenticated and client.user in disabled:
+            if client.authenticated and client.user in users:
                 set_authenticated(client, False)
-                _disconnect(client, "user disabled")
+                _disconnect(client, "login revoked")
 
     def _close_forbidden_feeds(self, user: User) -> None:
         """Disconnect the user's clients that receive what is now forbidden (Redis: ACLKillPubsubClientsIfNeeded)."""

@@ -69,6 +69,19 @@ def test_password_rotates_while_a_node_is_down(world: World, change: tuple[str, 
 
 
 @cluster
+def test_login_with_a_replaced_password_ends_when_its_node_returns(world: World) -> None:
+    first, *_, away = world.data_nodes
+    with partitioned(world, [away]):
+        first.call("CATALOG", "SET", "requirepass", "new", timeout_ms=5000)
+        (session := log_in(world, away, "default", "old")).call("PING")
+    with pytest.raises(OperatorError):
+        session.call("CATALOG", "SET", "requirepass", "stolen", timeout_ms=10_000)
+    settle(world)
+    with pytest.raises(NodeRefused, match="already has"):
+        log_in(world, away, "default", "new").call("CATALOG", "SET", "requirepass", "other", "NX")
+
+
+@cluster
 def test_settings_survive_a_power_cut_without_a_config_rewrite(world: World) -> None:
     first = world.data_nodes[0]
     first.call("CATALOG", "SET", "appendonly", "yes", "appendfsync", "always", "maxmemory", "1gb")
