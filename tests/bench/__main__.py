@@ -16,6 +16,7 @@ from pyredis_cluster.local.launcher import NodeCommand
 from pyredis_cluster.node.host.platform import IS_LINUX
 
 from . import bulk, indexes, report
+from .catalog import measure_catalog
 from .durability import measure_pauses, measure_throughput
 from .failover import FAULTS, measure_failover
 from .large_cluster import measure_large_cluster
@@ -38,7 +39,7 @@ from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLO
 
 SECTIONS = (
     *("workloads", "production", "latency", "commands", "modules", "redis-benchmark"),
-    *("memory", "failover", "large-cluster", "sentinel", "durability", "bulk", "timeseries", "search"),
+    *("memory", "failover", "large-cluster", "sentinel", "durability", "bulk", "timeseries", "search", "catalog"),
 )
 SLOW_ROUNDS_MAX = 3
 """The limit for the sweep of all commands, and for failovers, which take Redis and Valkey about 20 seconds."""
@@ -142,6 +143,8 @@ def _run_sections(
     if "large-cluster" in sections:
         commands = {report.OURS: NodeCommand(), report.REDIS: NodeCommand(tuple(programs[report.REDIS]), False)}
         yield report.render_large_cluster({name: dict(measure_large_cluster(each)) for name, each in commands.items()})
+    if "catalog" in sections:
+        yield report.render_catalog(dict(measure_catalog()))
     if "sentinel" in sections:
         redis = programs[report.REDIS]
         yield report.render_sentinel(

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from . import durability, indexes, large_cluster, sentinel, timeseries
+from . import catalog, durability, indexes, large_cluster, sentinel, timeseries
 from .chart import render_chart
 from .failover import POLL_S, PRIMARIES
 from .resources import (
@@ -206,6 +206,15 @@ linked to its primary.
 Killed nodes stay down for {large_cluster.DOWN_S:.0f} seconds, which is less than Redis's node timeout.
 
 {_table(["", OURS, REDIS, "Ratio"], rows)}
+"""
+
+
+def render_catalog(results: Mapping[str, float]) -> str:
+    return f"""## Catalog
+
+Six nodes have {catalog.USERS:,} users and {catalog.INDEXES} indexes. A change lasts until all have applied it.
+
+{_table(["Measure", "Result"], [[label, f"{value:,.0f}"] for label, value in results.items()])}
 """
 
 

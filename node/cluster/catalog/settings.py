@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from ...config.config import Config
 from ...config.kinds import Flags
@@ -20,6 +20,13 @@ _PASSWORD: Final = "requirepass"
 """Unlike the other settings it changes a user, so it is applied with those."""
 _OPERATOR_COMMANDS: Final = (b"catalog|set", b"acl|setuser", b"cluster|nodes", b"cluster|info", b"info")
 _NODE_COMMANDS: Final = (b"psync", b"replconf", b"ping")
+
+
+class AclFile(NamedTuple):
+    """`lines` has its users by name as in ACL LIST, with hashes for the passwords of `text`."""
+
+    lines: dict[bytes, bytes]
+    text: bytes
 
 
 def _encode(text: str) -> bytes:
@@ -142,33 +149,38 @@ class SharedUsers:
                 found.append(b"")
         return [*dict.fromkeys(found)]
 
-    def plan(self, catalog: Catalog, caller: bytes, text: bytes | None, settings: Mapping[str, str]) -> Writes:
+    def parse_file(self, text: bytes) -> AclFile:
+        """Raise CommandError if an ACL file is invalid."""
+        return AclFile({name: user.line for name, user in self._users.parse(text, "users").items()}, text)
+
+    def plan(self, catalog: Catalog, caller: bytes, file: AclFile | None, settings: Mapping[str, str]) -> Writes:
         """Return the writes for an ACL file and for settings, or raise CommandError if they lock someone out.
 
         If the nodes' own password changes, and the new one is given in plain text, `masterauth` follows it.
         """
         values = {name: _encode(value) for name, value in settings.items()}
         writes: Writes = {}
-        if text is not None or values.keys() & {_PASSWORD, "masteruser", "masterauth", "protected-mode"}:
+        if file or values.keys() & {_PASSWORD, "masteruser", "masterauth", "protected-mode"}:
             stored = catalog.entries.get((USERS,))
-            users = self._users.parse(stored.value, "catalog") if stored else {each.name: each for each in self._users}
-            if text is not None:
-                users = {DEFAULT_USER: users[DEFAULT_USER]} | self._users.parse(text, "users")
+            lines = _index_lines(stored.value) if stored else {user.name: user.line for user in self._users}
+            if file:
+                lines = {DEFAULT_USER: lines[DEFAULT_USER]} | file.lines
+            users = self._users.parse(b"\n".join(lines.values()), "catalog")
             if _PASSWORD in values:
                 users[DEFAULT_USER] = users[DEFAULT_USER].with_password(values[_PASSWORD])
             self._check_caller(caller, users, values)
-            values |= self._find_node_login(users, values, _index_lines(text or b""))
-            if text is not None or (stored and _PASSWORD in values):
+            values |= self._find_node_login(users, values, _index_lines(file.text if file else b""))
+            if file or (stored and _PASSWORD in values):
                 writes[USERS,] = b"\n".join(user.line for user in users.values())
-            if text is not None and DEFAULT_USER in _index_lines(text):
+            if file and DEFAULT_USER in file.lines:
                 writes[SETTING, _PASSWORD] = None
         return writes | {(SETTING, name): value for name, value in values.items()}
 
-    def describe_change(self, text: bytes) -> str:
-        """Name the users that an ACL file changes on this node, or raise CommandError if it is invalid."""
-        before, after = {user.name: user.line for user in self._users}, self._users.parse(text, "users")
-        deleted = [b"deleted user " + name for name in before if name not in after and name != DEFAULT_USER]
-        changed = [b"set user " + name for name, user in after.items() if before.get(name) != user.line]
+    def describe_change(self, file: AclFile) -> str:
+        """Name the users that an ACL file changes on this node."""
+        before = {user.name: user.line for user in self._users}
+        deleted = [b"deleted user " + name for name in before if name not in file.lines and name != DEFAULT_USER]
+        changed = [b"set user " + name for name, line in file.lines.items() if before.get(name) != line]
         return as_text(b", ".join(deleted + changed)) or "set the same users"
 
     def _check_caller(self, caller: bytes, users: Mapping[bytes, User], values: Mapping[str, bytes]) -> None:

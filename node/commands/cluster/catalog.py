@@ -65,19 +65,20 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         _require_local_command(server, client, b"ACL", b"SETUSER")
     if values:
         _require_local_command(server, client, b"CONFIG", b"SET")
+    file = None if text is None else service.users.parse_file(text)
     settings = client.config.parse_shared({as_text(name): as_text(value) for name, value in values.items()})
     if "maxclients" in settings and int(settings["maxclients"]) <= 2 * len(server.cluster.core.nodes):
         raise CommandError("The nodes' own connections would use up maxclients")
 
     def plan(catalog: Catalog) -> Writes:
-        writes = service.users.plan(catalog, client.user.name, text, settings)
+        writes = service.users.plan(catalog, client.user.name, file, settings)
         if options and any(key in catalog.entries for key, value in writes.items() if value is not None):
             raise CommandError("The catalog already has one of these entries. Nothing was changed")
         return writes
 
     actions = [f"set {name}" + f" to '{value}'" * (name not in SECRET_LINES) for name, value in settings.items()]
-    if text is not None:
-        actions.append(service.users.describe_change(text))
+    if file:
+        actions.append(service.users.describe_change(file))
     return _change(server, client, args, ", ".join(actions), plan)
 
 

@@ -24,6 +24,7 @@ class User:
     """An ACL user. A new user is disabled and has no permissions."""
 
     __slots__ = (
+        "_line",
         "_table",
         "enabled",
         "is_unrestricted",
@@ -39,6 +40,7 @@ class User:
     def __init__(self, name: bytes, table: CommandTable, *, all_channels: bool = False) -> None:
         self.name = name
         self._table = table
+        self._line = b""
         self.enabled = False
         self.nopass = False
         self.sanitizes = True
@@ -122,7 +124,8 @@ class User:
     @property
     def line(self) -> bytes:
         """Its line in ACL LIST and in an ACL file."""
-        return b"user %b %b" % (self.name, self.describe())
+        self._line = self._line or b"user %b %b" % (self.name, self.describe())
+        return self._line
 
     # -- Permission checks
 
@@ -197,7 +200,7 @@ class User:
     def update(self) -> None:
         """Put changed rules into effect."""
         self.is_unrestricted = next((each for each in self.selectors if each.allowed), self.selectors[0]).allows_all
-        self.permits = {}
+        self.permits, self._line = {}, b""
 
 
 def _parse_hash(rule: bytes) -> bytes:

@@ -57,6 +57,21 @@ def _has_sentinels(settings: Settings) -> bool:
 
 
 BUGS = {
+    # The catalog
+    "catalog-needs-no-majority": Bug(
+        "cluster.catalog.agreement:Agreement._collect_votes",
+        "len(core.nodes) // 2 + 1",
+        "1",
+        _has_shards,
+        "change-catalog",
+    ),
+    "catalog-is-not-saved": Bug(
+        "cluster.catalog.store:CatalogStore.save",
+        "write_atomically(",
+        "0 and print(",
+        _has_shards,
+        "change-catalog blackout",
+    ),
     # Sentinel
     "sentinel-votes-twice": Bug(
         "sentinel.core.election:Election.consider",
