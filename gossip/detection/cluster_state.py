@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ..model.config import ClusterConfig
-from ..model.effects import CatalogsChanged, StateChanged
+from ..model.effects import StateChanged
 from ..model.member import LEARNER, NEVER
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -112,11 +112,9 @@ class Health:
 
     def _compare_catalogs(self) -> None:
         # The majority that confirms this node includes a member that has saved every acknowledged change.
-        is_behind = any(not node.failed for node in self._view.find_later_catalogs(self._myself.record.catalog))
-        self._was_away = is_behind or not self.confirmed
-        if is_behind != self.is_catching_up:
-            self.is_catching_up = is_behind
-            self._outbox.emit(CatalogsChanged())
+        later = self._view.find_later_catalogs(self._myself.record.catalog)
+        self.is_catching_up = any(not node.failed for node in later)
+        self._was_away = self.is_catching_up or not self.confirmed
 
     def _coverage_failure(self) -> str:
         if self._config.require_full_coverage:

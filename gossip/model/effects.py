@@ -159,7 +159,7 @@ class DropData:
 
 @dataclass(frozen=True, slots=True)
 class CatalogsChanged:
-    """Compare the catalog with those that the members announce, and apply `Health.is_catching_up`."""
+    """Compare the catalog with those that the members announce."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -189,6 +189,7 @@ class Bus(LocalReplication):
         self._adopt_unsharded_databases()
         self.durability = Durability(self)
         self._fence = Fence(self.reactor, self.context, self.clients, self.core, self._serve_once)
+        self.after_effects: list[Callable[[], None]] = [self._fence.update]
         self._heartbeat = BusyHeartbeat(lambda: encode(self.core.outbox.busy_notice(), self.keyring))
         self._heartbeat_digest = 0
         self._heartbeat_update_ms = 0.0
@@ -375,7 +376,8 @@ class Bus(LocalReplication):
                     break
             self._is_applying = False
             self._move_timer()
-            self._fence.update()
+            for callback in self.after_effects:
+                callback()
             self.durability.output.schedule_release()
 
     @contextmanager

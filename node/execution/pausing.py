@@ -15,6 +15,7 @@ class PausePurpose(enum.Enum):
     """The reason for a pause. The values appear in INFO as `paused_reason`."""
 
     CLIENT = "client_pause"
+    CATALOG = "catalog_catching_up"
     SHUTDOWN = "shutdown_in_progress"
     FAILOVER = "failover_in_progress"
     SLOT_MIGRATION = "slot_migration_in_progress"

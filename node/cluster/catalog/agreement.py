@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha256
+from itertools import takewhile
 from typing import Any, Final
 
 import trio
@@ -107,8 +108,17 @@ class Agreement:
         fetched, own = Catalog.decode(reply), self.catalog.stamp
         is_wanted = source in self._core.view.find_later_catalogs(own) and not is_up_to_date(own, fetched.stamp)
         if is_wanted and fetched.stamp.origin == source.record.catalog.origin:
+            if own.origin == fetched.stamp.origin and fetched.stamp.version < own.version + HISTORY_MAX:
+                self._report_lost_changes(fetched)
             return self.learn(fetched)
         return f"has fetched an outdated catalog from {source.label}"
+
+    def _report_lost_changes(self, later: Catalog) -> None:
+        history = self.catalog.history
+        for change_id in takewhile(lambda each: each not in later.history, reversed([*history])):
+            self._bus.report(
+                "warning", f"A majority has lost this change of the catalog. Repeat it: {history[change_id]}."
+            )
 
     async def _finish_abandoned(self, announced: trio.Event) -> None:
         """Complete a change whose proposer has given up, so that it does not surprise the author of the next one."""

@@ -12,15 +12,14 @@ import trio
 from pyredis_cluster.gossip.model import effects
 
 from ...execution.acl.users import Users
-from ...execution.admission import Admission
-from ...execution.client import CLIENT_PRIMARY, Client
-from ...execution.command import CHECK_ANY, Command
+from ...execution.client import Client
 from ...protocol.errors import CommandError, as_text
 from ...storage.keyspace import metadata
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.metadata import Changes
 from ..bus import Bus
 from .agreement import Agreement, Plan
+from .catching_up import CatchingUp
 from .metadata import SharedMetadata, read_metadata, to_writes
 from .model import Catalog, Writes
 from .settings import SharedSettings, SharedUsers
@@ -32,7 +31,6 @@ PENDING_MAX: Final = 1024
 SUMMARY_MAX: Final = 256
 SPREAD_TIMEOUT_S: Final = 2
 """How long a change that a majority has waits for the other members that have not failed."""
-_CATCHING_UP: Final = CommandError("This node is catching up with the cluster's catalog", "CLUSTERDOWN")
 
 
 @dataclass(eq=False)
@@ -58,7 +56,8 @@ class CatalogService:
         self._logged_history = self.catalog.history
         self._logged_errors: dict[str, str] = {}
         bus.streams.on_catalog_request.append(self._agreement.serve)
-        bus.handle(effects.CatalogsChanged, lambda effect: self._on_catalogs_changed())
+        bus.handle(effects.CatalogsChanged, lambda effect: self._agreement.wake())
+        bus.after_effects.append(CatchingUp(bus, users).update)
         bus.handle(effects.DropCatalog, lambda effect: self._drop())
         bus.router.on_refresh.append(self._apply_metadata_soon)
 
@@ -187,18 +186,6 @@ class CatalogService:
         for database in context.keyspace.databases:
             if database.metadata.version:
                 metadata.replace(database, metadata.Metadata(), context.journal)
-
-    def _on_catalogs_changed(self) -> None:
-        self._agreement.wake()
-        if self._bus.core.health.is_catching_up:
-            self._bus.context.admission.add(Admission.CATALOG, CHECK_ANY, self._reject)
-        else:
-            self._bus.context.admission.remove(Admission.CATALOG)
-
-    @staticmethod
-    def _reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        uses_data = command.is_data_command or command.name in ("sync", "psync", "monitor", "debug")
-        return _CATCHING_UP if uses_data and not client.flags & CLIENT_PRIMARY else None
 
     # Reports
 

@@ -18,6 +18,10 @@ from .model import SETTING, USERS, Catalog, Entry, Key, Writes
 
 _PASSWORD: Final = "requirepass"
 """Unlike the other settings it changes a user, so it is applied with those."""
+_CLIENT_LIMITS: Final = ("maxclients", "maxmemory-clients", "client-output-buffer-limit", "protected-mode")
+"""The settings that can keep an operator out."""
+CLIENT_MEMORY_MIN_BYTES: Final = 1 << 20
+NODE_TIMEOUT_MIN_MS: Final = 100
 _OPERATOR_COMMANDS: Final = (b"catalog|set", b"acl|setuser", b"cluster|nodes", b"cluster|info", b"info")
 _NODE_COMMANDS: Final = (b"psync", b"replconf", b"ping")
 
@@ -37,6 +41,18 @@ def list_settings(catalog: Catalog) -> dict[str, str]:
     return {name: as_text(entry.value) for (name,), entry in catalog.select(SETTING).items()}
 
 
+def check_limits(settings: Mapping[str, str], members: int) -> None:
+    """Raise CommandError for a limit under which the tools or the nodes could not make another change."""
+    trial = Config(**{name.replace("-", "_"): settings[name] for name in settings.keys() & _CLIENT_LIMITS})
+    hard_bytes, soft_bytes, _ = trial.client_output_buffer_limit["normal"]
+    if any(0 < size < CLIENT_MEMORY_MIN_BYTES for size in (trial.maxmemory_clients, hard_bytes, soft_bytes)):
+        raise CommandError("A limit below 1 MB for normal clients would lock out the tools")
+    if trial.maxclients <= 2 * members:
+        raise CommandError("The nodes' own connections would use up maxclients")
+    if int(settings.get("cluster-node-timeout", NODE_TIMEOUT_MIN_MS)) < NODE_TIMEOUT_MIN_MS:
+        raise CommandError(f"With a cluster-node-timeout below {NODE_TIMEOUT_MIN_MS}, the nodes may never agree again")
+
+
 class SharedSettings:
     """Applies the settings. Create it before the components that read them, so that those start with the right ones.
 
@@ -49,11 +65,12 @@ class SharedSettings:
         self._own_values = {name: getattr(config, each.attribute) for name, each in config.table.items()}
         """The values from the config file, which return when the catalog drops a setting. Logins stay, as users do."""
         self._config = config
+        self._skipped = {_PASSWORD, *(_CLIENT_LIMITS if config.cluster_ignore_catalog_users else ())}
         self._applied: dict[str, Entry | None] = {}
         self.apply(catalog, is_loading=False)
 
     def apply(self, catalog: Catalog, *, is_loading: bool) -> None:
-        entries = {name: entry for (name,), entry in catalog.select(SETTING).items() if name != _PASSWORD}
+        entries = {name: entry for (name,), entry in catalog.select(SETTING).items() if name not in self._skipped}
         self.errors = {}
         # In the order of writing, except that `maxmemory` must not evict under a policy that is about to change.
         for name in sorted(self._applied | entries, key=lambda name: name == "maxmemory"):
@@ -124,16 +141,16 @@ class SharedUsers:
             except CommandError as error:  # Its old rules may have been revoked.
                 found |= self._users.parse(b"user %b off" % name, "catalog")
                 self.errors[f"user {as_text(name)}"] = error.message
+        _apply_password(found, self._applied)
         self._users.replace_all(found)
 
     def list_differences(self, catalog: Catalog) -> Iterator[str]:
-        if entry := catalog.entries.get((USERS,)):
-            lines = {*entry.value.split(b"\n")} ^ {*self._users.lines()}
-            yield from sorted({f"user {as_text(line.split(b' ')[1])}" for line in lines} - {*self.errors})
-        elif entry := catalog.entries.get((SETTING, _PASSWORD)):
-            default = self._users.default
-            if default.with_password(entry.value).describe() != default.describe():
-                yield f"setting {_PASSWORD}"
+        entry, own = catalog.entries.get((USERS,)), {user.name: user.line for user in self._users}
+        lines = _index_lines(entry.value) if entry else own.copy()
+        with suppress(CommandError):  # That is among the errors.
+            _apply_password(default := self._users.parse(lines[DEFAULT_USER], "catalog"), catalog.entries)
+            lines[DEFAULT_USER] = default[DEFAULT_USER].line
+        yield from sorted({f"user {as_text(name)}" for name, _ in lines.items() ^ own.items()} - {*self.errors})
 
     def list_node_passwords(self, host: str) -> list[bytes]:
         """Return the passwords with which a client on `host` could act as any user. b"" if it would need none."""
@@ -166,11 +183,13 @@ class SharedUsers:
             if file:
                 lines = {DEFAULT_USER: lines[DEFAULT_USER]} | file.lines
             users = self._users.parse(b"\n".join(lines.values()), "catalog")
+            if not (file and DEFAULT_USER in file.lines):
+                _apply_password(users, catalog.entries)
             if _PASSWORD in values:
                 users[DEFAULT_USER] = users[DEFAULT_USER].with_password(values[_PASSWORD])
             self._check_caller(caller, users, values)
             values |= self._find_node_login(users, values, _index_lines(file.text if file else b""))
-            if file or (stored and _PASSWORD in values):
+            if file:
                 writes[USERS,] = b"\n".join(user.line for user in users.values())
             if file and DEFAULT_USER in file.lines:
                 writes[SETTING, _PASSWORD] = None
@@ -213,6 +232,11 @@ class SharedUsers:
             f"The nodes could no longer log in to each other as '{as_text(name)}'. "
             "Keep that user's access, or set masteruser and masterauth in the same change"
         )
+
+
+def _apply_password(users: dict[bytes, User], entries: Mapping[Key, Entry | None]) -> None:
+    if entry := entries.get((SETTING, _PASSWORD)):
+        users[DEFAULT_USER] = users[DEFAULT_USER].with_password(entry.value)
 
 
 def _index_lines(text: bytes) -> dict[bytes, bytes]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ...cluster.catalog.agreement import Plan
 from ...cluster.catalog.model import SETTING, USERS, Catalog, Writes
 from ...cluster.catalog.service import CatalogService
+from ...cluster.catalog.settings import check_limits
 from ...config.table import SECRET_LINES
 from ...execution.client import Client
 from ...execution.command import command
@@ -67,8 +68,7 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         _require_local_command(server, client, b"CONFIG", b"SET")
     file = None if text is None else service.users.parse_file(text)
     settings = client.config.parse_shared({as_text(name): as_text(value) for name, value in values.items()})
-    if "maxclients" in settings and int(settings["maxclients"]) <= 2 * len(server.cluster.core.nodes):
-        raise CommandError("The nodes' own connections would use up maxclients")
+    check_limits(settings, len(server.cluster.core.nodes))
 
     def plan(catalog: Catalog) -> Writes:
         writes = service.users.plan(catalog, client.user.name, file, settings)

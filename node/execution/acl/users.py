@@ -244,6 +244,9 @@ class Users:
         except OSError as error:
             raise CommandError(f"Error loading ACLs, opening file '{path}': {error.strerror}") from None
         found = self.parse(content, path)
+        is_protected = self._config.cluster_enabled and self.default.needs_password and not self._config.requirepass
+        if is_protected and DEFAULT_USER not in found:  # Its password may come from the catalog.
+            raise CommandError(f"The aclfile {path} does not define the default user, so it would lose its password")
         cause = "gives the default user 'nopass'" if DEFAULT_USER in found else "does not define the default user"
         default = found.setdefault(DEFAULT_USER, self._create_unrestricted(DEFAULT_USER))
         if self._config.requirepass and not default.needs_password:

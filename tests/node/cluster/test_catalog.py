@@ -36,7 +36,7 @@ def log_in(world: World, node: Node, user: str, password: str) -> AdminConnectio
 
 @pytest.mark.parametrize("users", ["", "user app off >app ~* +@all"])
 @cluster
-def test_revoked_user_gets_no_data_from_a_node_that_was_down(world: World, users: str) -> None:
+def test_revoked_user_cannot_log_in_to_a_node_that_was_down(world: World, users: str) -> None:
     first, *_, away = world.data_nodes
     first.call("CATALOG", "SET", "users", "user app on >app ~* +@all")
     (session := log_in(world, first, "app", "app")).call("PING")
@@ -47,8 +47,7 @@ def test_revoked_user_gets_no_data_from_a_node_that_was_down(world: World, users
     away.start()
     for _ in range(50):
         with pytest.raises(OperatorError), log_in(world, away, "app", "app") as session:
-            session.call("READONLY")
-            session.call("GET", "a")
+            session.call("PING")
     settle(world)
 
 
@@ -81,6 +80,27 @@ def test_login_with_a_replaced_password_ends_when_its_node_returns(world: World)
         log_in(world, away, "default", "new").call("CATALOG", "SET", "requirepass", "other", "NX")
 
 
+@simulated(topology="cluster", shards=3, replicas=0, password="old")
+def test_node_that_restarts_without_a_majority_gives_applications_no_data(world: World) -> None:
+    first = world.data_nodes[0]
+    first.call("CATALOG", "SET", "users", "user app on >app ~* +@all -@admin")
+    kill(*world.data_nodes)
+    first.start()
+    wait_for(world, lambda: first.is_ready)
+    for command in (["KEYS", "*"], ["FLUSHALL"]):
+        with pytest.raises(NodeRefused, match="CLUSTERDOWN"):
+            log_in(world, first, "app", "app").call(*command)
+
+
+@cluster
+def test_new_password_leaves_the_other_users_alone(world: World) -> None:
+    session = log_in(world, world.data_nodes[0], "default", "old")
+    session.call("CATALOG", "SET", "users", "user app on")
+    session.call("ACL", "DELUSER", "app")
+    session.call("CATALOG", "SET", "requirepass", "new")
+    assert session.call("CATALOG", "STATUS") == [2, [], [b"user app"]]
+
+
 @cluster
 def test_settings_survive_a_power_cut_without_a_config_rewrite(world: World) -> None:
     first = world.data_nodes[0]
@@ -104,6 +124,8 @@ def test_bad_changes_are_rejected(world: World) -> None:
         ("hz", 20, "nothing", 1): "Unknown",
         ("dir", "/"): "cannot be in the catalog",
         ("port", 1): "cannot be in the catalog",
+        ("client-output-buffer-limit", "normal 1 1 0"): "lock out",
+        ("maxmemory-clients", 10): "lock out",
         ("maxclients", 1): "maxclients",
         ("users", "user app +nothing"): "users:1",
         ("users", "user default off"): "your own user",

@@ -1,0 +1,54 @@
+"""Keep users who have been revoked meanwhile away from a node that has restarted, or knows that it is behind."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ...execution.acl.users import Users
+from ...execution.admission import Admission
+from ...execution.client import CLIENT_PRIMARY, Client
+from ...execution.command import CHECK_ANY, Command
+from ...execution.pausing import PausePurpose
+from ...protocol.errors import CommandError
+from ..bus import Bus
+
+PAUSE_MS: Final = 1000
+"""How long a restarted node holds back all commands, including AUTH. It usually hears from a majority much sooner."""
+_CATCHING_UP: Final = CommandError("This node has not caught up with the cluster's catalog", "CLUSTERDOWN")
+
+
+class CatchingUp:
+    """The admission check. Call `update` after each input to the core."""
+
+    def __init__(self, bus: Bus, users: Users) -> None:
+        self._bus = bus
+        self._health = bus.core.health
+        self._admission = bus.context.admission
+        has_access_control = users.default.needs_password or not users.default.is_unrestricted or len([*users]) > 1
+        self._is_starting = has_access_control and not self._health.confirmed
+        if self._is_starting:
+            bus.blocking.pause(PausePurpose.CATALOG, int(bus.now_ms()) + PAUSE_MS, writes_only=False)
+
+    def update(self) -> None:
+        health, blocking = self._health, self._bus.blocking
+        self._is_starting &= health.is_catching_up or not health.confirmed
+        if self._is_starting or health.is_catching_up:
+            self._admission.add(Admission.CATALOG, CHECK_ANY, self._reject)
+        else:
+            self._admission.remove(Admission.CATALOG)
+        if blocking.pauses.active and (health.is_isolated or not self._is_starting) and self._is_paused:
+            self._bus.reactor.continue_later(self)
+
+    def on_time_slice(self) -> None:
+        self._bus.blocking.unpause(PausePurpose.CATALOG)
+
+    @property
+    def _is_paused(self) -> bool:
+        return self._bus.blocking.pauses.has(PausePurpose.CATALOG)
+
+    def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        uses_data = command.is_data_command or command.name in ("sync", "psync", "monitor")
+        # Without a majority, an operator may have to flush and reset this node.
+        is_operator = self._health.is_isolated and client.user.allows_any_command(b"cluster|reset")
+        is_exempt = is_operator or self._is_paused or client.flags & CLIENT_PRIMARY  # A paused command returns here.
+        return _CATCHING_UP if uses_data and not is_exempt else None
