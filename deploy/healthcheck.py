@@ -21,7 +21,7 @@ from pyredis_cluster.errors import OperatorError
 
 TIMEOUT_MS = 3_000.0
 POLL_INTERVAL_S = 0.1
-STATE_ERRORS = ("BEHIND", "BUSY", "LOADING", "MASTERDOWN", "MISCONF")
+STATE_ERRORS = ("BEHIND", "BUSY", "LOADING", "MASTERDOWN", "MISCONF", "NOAUTH", "NOPERM", "WRONGPASS", "ERR AUTH")
 """A node that answers with one of these is alive. Restarting it could lose data."""
 
 

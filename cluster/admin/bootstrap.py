@@ -24,6 +24,10 @@ from .waiting import READY_TIMEOUT_S, describe_unjoined, describe_unready, wait_
 Report = Callable[[str], None]
 Members = Mapping[Address, Member]
 
+_SWITCH_TO_SYNC = (
+    "To switch it, run `config set appendonly yes appendfsync always` and `config set cluster-durability sync`."
+)
+
 
 @dataclass(frozen=True, slots=True)
 class CreateResult:
@@ -72,7 +76,10 @@ def create_cluster(
         ready = wait_until_members(list(connections.values()), describe_unready, READY_TIMEOUT_S)
         if durability == "sync" and conflict is None:
             report("enabling synchronous replication")
-            ready = _enable_sync(ready, durability_settings(durability, replicas)[MIN_REPLICAS])
+            try:
+                ready = _enable_sync(ready, durability_settings(durability, replicas)[MIN_REPLICAS])
+            except OperatorError as error:
+                raise OperatorError(f"{error}\nThe cluster serves, but may not be durable. {_SWITCH_TO_SYNC}") from None
     finally:
         for connection in connections.values():
             connection.close()
@@ -96,8 +103,7 @@ def _require_sync_support(members: Members, *, is_running: bool) -> None:
             raise OperatorError(f"{member.address} does not support --durability sync. Nothing was changed.")
         if is_running and not member.is_sync:
             raise OperatorError(
-                "the nodes already form an asynchronous cluster. Nothing was changed. "
-                "Run `CONFIG SET cluster-durability sync` on any node to switch it."
+                "the nodes already form an asynchronous cluster. Nothing was changed. " + _SWITCH_TO_SYNC
             )
 
 

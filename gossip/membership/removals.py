@@ -59,14 +59,14 @@ class Removals:
     def set_removed(self, node_id: str, *, is_removed: bool) -> None:
         """Remove a node, or end its removal, on this node's authority."""
         if is_removed != self.is_removed(node_id):
-            version, my_id = self._latest_version() + 1, self._view.myself.id
+            version, my_id = self.latest_version() + 1, self._view.myself.id
             if version % 2 != int(is_removed):
                 version += 1
             self.publish(Removal(version, node_id, my_id, self._version_of(my_id)), origin=True)
 
     def publish(self, entry: Removal, *, origin: bool) -> None:
         """Save and spread an entry that was made in the current state, or raise Dropped if it is implausible."""
-        check_step(self._latest_version(), entry.version)
+        check_step(self.latest_version(), entry.version)
         fields = _pack(entry)
         self._outbox.broadcast((int(RumorKind.REMOVAL), *fields, self.digest), fields[0], origin=origin)
         self._store([entry])
@@ -103,7 +103,7 @@ class Removals:
     def _version_of(self, node_id: str) -> int:
         return self.entries[node_id].version if node_id in self.entries else 0
 
-    def _latest_version(self) -> int:
+    def latest_version(self) -> int:
         return max((entry.version for entry in self.entries.values()), default=0)
 
     def _store(self, new: list[Removal]) -> None:

@@ -62,7 +62,7 @@ DEFAULT_PRIORITY = 100
 
 _FIELD_TYPES = (
     bytes, int, str, int, int, str, str, bytes, bytes, int, bytes, int, int, int, int, str, int, int, int, int,
-    int, int, int,
+    int, int, int, int,
 )  # fmt: skip
 
 
@@ -82,9 +82,14 @@ class Removal(NamedTuple):
 
 
 class CatalogStamp(NamedTuple):
-    """Names a version of a cluster's catalog. `origin` and `change_id` are the IDs of its first and last changes."""
+    """Names a version of a cluster's catalog. `origin` and `change_id` are the IDs of its first and last changes.
+
+    `removals` is the latest version of a `Removal` that its changes knew of. It comes before `version`, because:
+    1. A majority is given up and removed. 2. It returns, and makes more changes than the others. 3. It is invited.
+    """
 
     origin: int = 0
+    removals: int = 0
     version: int = 0
     change_id: int = 0
 

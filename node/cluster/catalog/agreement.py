@@ -127,7 +127,7 @@ class Agreement:
             return
         async with self._proposing:
             if self._store.saved.accepted:
-                await self._run_ballot(lambda: Change(self._draw_id(), "An unfinished change was dropped", {}))
+                await self._run_ballot(lambda: Change(self._draw_id(), "An unfinished change was dropped", {}, 0))
 
     def learn(self, catalog: Catalog) -> str:
         """Apply, save and announce a version. Return the problem if it cannot be saved."""
@@ -166,7 +166,7 @@ class Agreement:
 
         def propose() -> Change:
             nonlocal is_offered
-            change = Change(change_id, summary, plan(self.catalog))
+            change = Change(change_id, summary, plan(self.catalog), self._core.removals.latest_version())
             if len(pack(self.catalog.apply(change))) > SIZE_MAX_BYTES:
                 raise CommandError(f"The catalog is limited to {SIZE_MAX_BYTES} bytes")
             is_offered = True

@@ -19,6 +19,7 @@ from ..bus import Bus
 from .agreement import Plan
 from .model import METADATA, Catalog, Writes
 
+_NO_METADATA: Final = Metadata()
 _FLUSHED: Final = 1
 _HISTORY_MASK: Final = (1 << HISTORY_BITS) - 1
 
@@ -66,6 +67,15 @@ class SharedMetadata:
         self.errors: dict[str, str] = {}
         self._bus = bus
         self._context = bus.context
+        self._cache: tuple[Catalog, dict[int, Metadata]] = Catalog(), {}
+
+    def _read(self, catalog: Catalog, index: int) -> Metadata:
+        if self._cache[0] is not catalog:
+            self._cache = (
+                catalog,
+                {key[0]: read_metadata(catalog, key[0]) for key in catalog.select(METADATA) if not key[1:]},
+            )
+        return self._cache[1].get(index, _NO_METADATA)
 
     def flush(self, catalog: Catalog, database: Database) -> None:
         has_entries = database.metadata.entries or catalog.select(METADATA, database.index)
@@ -85,7 +95,7 @@ class SharedMetadata:
     def apply(self, catalog: Catalog) -> tuple[str, Plan] | None:
         """Update the databases. Return the summary and the plan of a change, if the catalog has to follow instead."""
         core, databases, needed = self._bus.core, self._context.keyspace.databases, None
-        stale = [each for each in databases if each.metadata.version != find_version(catalog, each.index)]
+        stale = [each for each in databases if each.metadata != self._read(catalog, each.index)]
         self.errors = {}
         for database in stale if stale and self._can_write(catalog) else ():
             flush = partial(_plan_flush, database.index, database.metadata.version)
@@ -96,7 +106,7 @@ class SharedMetadata:
                 needed = f"The metadata of database {database.index} was taken from a data file", adopt
             elif len(core.nodes) > 1 or not adopt(catalog):
                 try:
-                    metadata.replace(database, read_metadata(catalog, database.index), self._context.journal)
+                    metadata.replace(database, self._read(catalog, database.index), self._context.journal)
                 except CommandError as error:
                     self.errors[f"the metadata of database {database.index}"] = error.message
         return needed

@@ -30,11 +30,12 @@ class Entry(NamedTuple):
 
 
 class Change(NamedTuple):
-    """`id` is random. `summary` says who changes what, without secrets."""
+    """`id` is random. `summary` says who changes what, without secrets. `removals` is that of `CatalogStamp`."""
 
     id: int
     summary: str
     writes: Writes
+    removals: int
 
 
 class Catalog(NamedTuple):
@@ -50,7 +51,8 @@ class Catalog(NamedTuple):
         return cls(CatalogStamp(*stamp), {key: Entry(*each) for key, each in entries.items()}, history)
 
     def apply(self, change: Change) -> Catalog:
-        stamp = CatalogStamp(self.stamp.origin or change.id, self.stamp.version + 1, change.id)
+        origin, removals, version, _ = self.stamp
+        stamp = CatalogStamp(origin or change.id, max(removals, change.removals), version + 1, change.id)
         kept = {key: entry for key, entry in self.entries.items() if key not in change.writes}
         written = {key: Entry(value, stamp.version) for key, value in change.writes.items() if value is not None}
         history = [*self.history.items(), (change.id, change.summary)]

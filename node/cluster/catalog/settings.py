@@ -23,7 +23,14 @@ _CLIENT_LIMITS: Final = ("maxclients", "maxmemory-clients", "client-output-buffe
 CLIENT_MEMORY_MIN_BYTES: Final = 1 << 20
 NODE_TIMEOUT_MIN_MS: Final = 100
 _OPERATOR_COMMANDS: Final = (b"catalog|set", b"acl|setuser", b"cluster|nodes", b"cluster|info", b"info")
-_NODE_COMMANDS: Final = (b"psync", b"replconf", b"ping")
+_NODE_COMMANDS: Final = (
+    b"psync",
+    b"replconf",
+    b"ping",
+    b"cluster|syncslots",
+    b"cluster|syncchannels",
+    b"cluster|fanout",
+)
 
 
 class AclFile(NamedTuple):
@@ -206,7 +213,8 @@ class SharedUsers:
         before, after = self._users.get(caller), users.get(caller)
         if self._config.cluster_ignore_catalog_users:
             return
-        if not (before and after and _keeps_access(before, after, _OPERATOR_COMMANDS)):
+        can_log_in = after and (after.nopass or after.passwords or self._config.tls_auth_clients_user != "off")
+        if not (before and after and can_log_in and _keeps_access(before, after, _OPERATOR_COMMANDS)):
             raise CommandError(f"The change would lock out your own user, '{as_text(caller)}'")
         is_protected = values.get("protected-mode", _encode(self._config.text("protected-mode"))) == b"yes"
         was_local = {*self._config.bind} <= {"127.0.0.1", "::1", "-::1"} or not self._users.allows_host("0.0.0.0")
@@ -223,10 +231,15 @@ class SharedUsers:
         given = [word[1:] for word in lines.get(name, b"").split() if word.startswith(b">")]
         given.append(values.get(_PASSWORD, _encode(self._config.requirepass)))
         options = [values["masterauth"]] if "masterauth" in values else [old_password, *given]
+        # Without a secret, the catalog's own connections need a password.
+        config = self._config
+        has_secret = config.cluster_secret or config.cluster_secret_file
+        has_certificates = config.tls_auth_clients_user != "off" and config.tls_cluster and config.tls_replication
         for password in [*options, b""] if after and _keeps_access(before, after, _NODE_COMMANDS) else ():
             # With a password, nodes send AUTH, which fails for a default user that needs none.
             needs_none = name == DEFAULT_USER and users[name].nopass
-            if users[name].accepts(password) and needs_none != bool(password):
+            is_certified = has_secret and has_certificates and name != DEFAULT_USER and not options[0]
+            if (users[name].accepts(password) and not needs_none) if password else (needs_none or is_certified):
                 return {} if password == old_password and "masterauth" not in values else {"masterauth": password}
         raise CommandError(
             f"The nodes could no longer log in to each other as '{as_text(name)}'. "
@@ -244,6 +257,4 @@ def _index_lines(text: bytes) -> dict[bytes, bytes]:
 
 
 def _keeps_access(before: User, after: User, commands: tuple[bytes, ...]) -> bool:
-    can_log_in = after.nopass or after.passwords or not (before.nopass or before.passwords)  # by a certificate
-    needed = filter(before.allows_any_command, commands)
-    return after.enabled and bool(can_log_in) and all(map(after.allows_any_command, needed))
+    return after.enabled and all(map(after.allows_any_command, filter(before.allows_any_command, commands)))

@@ -219,3 +219,24 @@ def test_indexes_survive_an_old_snapshot_of_the_first_shard(world: World) -> Non
         kill(first)
     start(world, first)
     assert [node.call("FT._LIST") for node in world.data_nodes] == [[b"books"]] * 3
+
+
+@simulated(topology="cluster", replicas=2)
+def test_removed_majority_does_not_overwrite_the_catalog(world: World) -> None:
+    first, *removed = world.data_nodes
+    first.call("CATALOG", "SET", "users", "user revoked on")
+    kill(*removed)
+    for node in removed:
+        first.call("CLUSTER", "FORGET", node.core.myself.id)
+    first.call("CATALOG", "SET", "users", "")
+    first.call(*INDEX)
+    for node in removed:
+        node.start()
+    world.scheduler.sleep(2)
+    for hz in range(11, 15):
+        removed[0].call("CATALOG", "SET", "hz", hz)
+    for node in removed:
+        first.call("CLUSTER", "MEET", node.address.host, node.address.port)
+    settle(world)
+    assert [node.call("ACL", "USERS") for node in world.data_nodes] == [[b"default"]] * 3
+    assert "has lost this change" in str(removed[0].call("CLUSTER", "EVENTS"))
