@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 import logging
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import PurePath
 from typing import Final
@@ -22,7 +22,7 @@ from ..execution.client import Client
 from ..execution.command import CHECK_ANY, Command
 from ..execution.context import NodeContext
 from ..execution.pubsub.channels import PubSub
-from ..host.files import sync_path
+from ..host.files import write_atomically
 from ..host.system import HOST
 from ..protocol.errors import CommandError
 
@@ -36,12 +36,15 @@ LEAD: Final = "lead"
 STOPPED: Final = "stopped "
 """Followed by its final position, what a primary that shuts down tells the Sentinels on that channel."""
 AHEAD: Final = "ahead"
-"""The state in INFO of the replica that has more."""
+"""The state in INFO of a replica that has more."""
 BEHIND: Final = "BEHIND"
 """The error code for PING. Sentinels take MASTERDOWN, which other commands get, as a sign of life."""
 DEADLINE_MS: Final = 10_000
 """After this long without an order, a node concludes that it has no Sentinels, or only Redis's."""
 
+REPLICAS_MAX: Final = 1024
+
+_ADDRESS: Final = re.compile(r"^([\w.:%-]+) (\d{1,5})$", re.ASCII | re.MULTILINE)
 _GROUP_ID: Final = "0" * 40
 """The shard ID of the epochs that Sentinels grant."""
 _GRANT: Final = re.compile(LEAD.encode() + rb" (\d{1,19}) (\d{1,19})")
@@ -72,12 +75,13 @@ class Leadership:
     """The state of a standalone server. In a cluster it stays NONE.
 
     Attributes:
-        ahead: While BEHIND, the host, port and offset of that replica. INFO lists it, so that every Sentinel knows it.
+        replicas: Those that have followed it, or have asked since its restart, each with whether it has later data.
+            While it waits, INFO lists them, so that even a new Sentinel compares all copies.
     """
 
     def __init__(self, context: NodeContext, pubsub: PubSub, open_backlog: Callable[[], None]) -> None:
         self.state = LeaderState.NONE
-        self.ahead = "", 0, 0
+        self.replicas: dict[tuple[str, int], bool] = {}
         self._context = context
         self._clock = context.clock
         self._journal = context.journal
@@ -86,7 +90,7 @@ class Leadership:
         self._monitored_until_ms = self._deadline_ms = 0
         self._loaded: Position | None = None
         self._marker = PurePath(f"monitored-by-sentinel-{context.config.port or context.config.tls_port}")
-        """An empty file. Unlike the epoch, it survives without persistence, and is not copied with a snapshot."""
+        """Lists `replicas`. Unlike the epoch, it survives without persistence, and is not copied with a snapshot."""
 
     @property
     def has_epoch(self) -> bool:
@@ -116,11 +120,14 @@ class Leadership:
         return self.state in (LeaderState.STARTING, LeaderState.WAITING)
 
     @property
+    def _is_unconfirmed(self) -> bool:
+        return self._is_undecided or self.state is LeaderState.BEHIND
+
+    @property
     def lacks_files(self) -> bool:
         """Whether it has started empty in spite of persistence, so that no deadline ends its wait for the replicas."""
         config, is_replica = self._context.config, self._context.state.is_replica
-        is_unconfirmed = self._is_undecided or self.state is LeaderState.BEHIND
-        is_empty = self.position == NO_DATA if is_replica else is_unconfirmed and self._loaded == NO_DATA
+        is_empty = self.position == NO_DATA if is_replica else self._is_unconfirmed and self._loaded == NO_DATA
         return is_empty and bool(config.appendonly or config.save)
 
     def _become(self, state: LeaderState) -> None:
@@ -145,6 +152,9 @@ class Leadership:
         self._loaded = None if loaded_offset is None else self.position._replace(offset=loaded_offset)
         if self.has_epoch:
             self._loaded = self.position
+        with suppress(OSError):
+            found = _ADDRESS.findall(HOST.read_file(self._marker).decode(errors="replace"))
+            self.replicas = {(host, int(port)): False for host, port in found}
         self._become(LeaderState.WAITING if HOST.exists(self._marker) else LeaderState.STARTING)
 
     def on_role_assigned(self) -> None:
@@ -163,8 +173,10 @@ class Leadership:
 
     def admit_replica(self, address: tuple[str, int], position: Position | None) -> None:
         """Check a replica that asks for a sync, and raise CommandError if it must keep its data for now."""
-        if self._is_undecided and position and (position > self._loaded if self._loaded else position.epoch):
-            self.ahead = (*address, position.offset)
+        is_ahead = position is not None and (position > self._loaded if self._loaded else position.epoch > 0)
+        if position and self._is_unconfirmed and (address in self.replicas or len(self.replicas) < REPLICAS_MAX):
+            self.replicas[address] = is_ahead
+        if self._is_undecided and is_ahead:
             log.warning("%s Replica %s:%d is at %s, not %s.", _BEHIND_TEXT, *address, position, self._loaded)
             self._become(LeaderState.BEHIND)
         if self.state is LeaderState.BEHIND:
@@ -184,13 +196,18 @@ class Leadership:
             self._lead(int(grant[1]), int(grant[2]))
         return grant is not None
 
-    def _lead(self, config_epoch: int, epoch: int) -> None:
+    def _save_marker(self) -> None:
         try:
-            if not HOST.exists(self._marker):
-                HOST.touch(self._marker)
-                sync_path(self._marker.parent)
+            write_atomically(
+                self._marker, (f"{host} {port}\n".encode(errors="replace") for host, port in self.replicas)
+            )
         except OSError as error:
-            log.warning("Cannot create %s: %s. A restart will not wait for Sentinel.", self._marker, error.strerror)
+            log.warning("Cannot write %s: %s. A restart may not wait for Sentinel.", self._marker, error.strerror)
+
+    def _lead(self, config_epoch: int, epoch: int) -> None:
+        self.replicas = {}  # The file keeps the old ones until a replica has this epoch.
+        if not HOST.exists(self._marker):
+            self._save_marker()
         self._open_backlog()
         self._journal.epoch.start(_GROUP_ID, config_epoch, epoch, may_drop_tail=False)
         self._journal.append_control(self._journal.epoch.entry())
@@ -201,7 +218,10 @@ class Leadership:
         if self.has_epoch:
             self._pubsub.publish(HELLO_CHANNEL.encode(), f"{STOPPED}{self.position}".encode())
 
-    def cron(self) -> None:
+    def cron(self, followers: Iterable[tuple[str, int]]) -> None:
+        if self.state is LeaderState.LEADING and (new := [each for each in followers if each not in self.replicas]):
+            self.replicas = dict.fromkeys([*self.replicas, *new][-REPLICAS_MAX:], False)
+            self._save_marker()
         self._look_for_sentinels()
         # 1. B replaces A. 2. All stop. 3. A returns long before the others. If it served, B could be made to copy it.
         if self.state is LeaderState.WAITING and (self.lacks_files or not self._has_sentinels):

@@ -443,7 +443,7 @@ class Replication:
     def cron(self) -> None:
         """Run the periodic work of both roles."""
         if not self.blocking.pauses.is_offset_final:
-            self.leadership.cron()
+            self.leadership.cron(link.address for link in self.primary.links.values() if link.in_sync)
         if self.link is not None:
             self.link.cron()
         self.failover.check()

@@ -127,7 +127,7 @@ class Agreement:
             return
         async with self._proposing:
             if self._store.saved.accepted:
-                await self._run_ballot(lambda: Change(self._draw_id(), "An unfinished change was dropped", {}, 0))
+                await self._run_ballot(lambda: Change(self._draw_id(), "An unfinished change was dropped", {}))
 
     def learn(self, catalog: Catalog) -> str:
         """Apply, save and announce a version. Return the problem if it cannot be saved."""

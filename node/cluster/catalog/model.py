@@ -35,7 +35,7 @@ class Change(NamedTuple):
     id: int
     summary: str
     writes: Writes
-    removals: int
+    removals: int = 0
 
 
 class Catalog(NamedTuple):

@@ -16,6 +16,7 @@ from .messages import Address, Hello, Report, parse_hello
 from .settings import GroupSettings
 from .signatures import sign, verify
 
+FLOOR: Final = "floor"
 MEMBERS_MAX: Final = 1024
 """How many replicas, and how many peers, are discovered for one primary."""
 _NOTICES: Final = (
@@ -109,6 +110,15 @@ class Group:
 
     def _set_floor(self, position: Position) -> None:
         self.floor, self._context.is_saved = position, False
+
+    def share_floor(self, peer: Peer) -> None:
+        """Tell a peer that may have missed it. Redis's Sentinels ignore this."""
+        if self.floor.epoch and peer.can_send:
+            peer.send("PUBLISH", HELLO_CHANNEL, f"{FLOOR} {self.name} {self.floor}")
+
+    def raise_floor(self, position: Position) -> None:
+        if position > self.floor:
+            self._set_floor(position)
 
     def _follow_epoch(self, replica: Report) -> None:
         primary = self.primary.report
@@ -226,6 +236,10 @@ class Group:
         instance.send("PUBLISH", HELLO_CHANNEL, hello)
         if isinstance(instance, DataServer) and instance.report.run_id and not instance.report.protects_hellos:
             instance.send("PUBLISH", HELLO_CHANNEL, sign(str(hello), instance.report.run_id, self._passwords))
+        if isinstance(instance, Peer) and (
+            self.floor.offset or self.primary.is_down or self.primary.report.is_recovering
+        ):
+            self.share_floor(instance)
         instance.greeted_ms = context.now_ms
 
     # Events

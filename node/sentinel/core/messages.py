@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from pyredis_cluster.gossip.model.member import DEFAULT_PRIORITY
 from pyredis_cluster.gossip.model.position import Position, parse_position
 
-from ...replication.leadership import LeaderState
+from ...replication.leadership import AHEAD, LeaderState
 from .settings import PORT_MAX
 
 EPOCH_MAX: Final = 1 << 62
@@ -19,7 +19,7 @@ _HELLO: Final = re.compile(r"([^,\s]+),(\d{1,5}),(\w{40}),(\d{1,19}),([^,]+),([^
 _INFO_FIELD: Final = re.compile(
     r"\n((?:run_id|role|master_|slave|second_|replica_|hello_|leader_|data_|loading)\w*):([^\r]*)"
 )
-_INFO_REPLICA: Final = re.compile(r"ip=([^,\s]+),port=(\d+)")
+_INFO_REPLICA: Final = re.compile(r"ip=([^,\s]+),port=(\d+)(?:,state=(\w+))?")
 
 
 class Address(NamedTuple):
@@ -67,6 +67,7 @@ class Report:
     """A server's INFO. The defaults stand for a server that has not reported.
 
     Attributes:
+        ahead: The replicas that have told this restarted primary that they have more.
         upstream: The server that it replicates.
         fork_offset: Where its history left that of `previous_replid`.
         link_down_ms: Negative if it has not been in sync since it started.
@@ -78,6 +79,7 @@ class Report:
     run_id: str = ""
     role: str = ""
     replicas: tuple[Address, ...] = ()
+    ahead: tuple[Address, ...] = ()
     upstream: Address | None = None
     is_link_up: bool = False
     link_down_ms: int = 0
@@ -128,12 +130,13 @@ def parse_report(reply: object) -> Report | None:
     try:
         is_replica = info["role"] == "slave"
         offset = int(info["slave_repl_offset" if is_replica else "master_repl_offset"])
-        replicas = filter(None, map(_INFO_REPLICA.match, info.values()))
+        replicas = {Address(each[1], int(each[2])): each[3] for each in map(_INFO_REPLICA.match, info.values()) if each}
         return Report(
             text=reply,
             run_id=info.get("run_id", ""),
             role=info["role"],
-            replicas=tuple(Address(each[1], int(each[2])) for each in replicas),
+            replicas=tuple(replicas),
+            ahead=tuple(address for address, state in replicas.items() if state == AHEAD),
             upstream=Address(info["master_host"], int(info["master_port"])) if is_replica else None,
             is_link_up=info.get("master_link_status") == "up",
             link_down_ms=int(info.get("master_link_down_since_seconds", 0)) * 1000,

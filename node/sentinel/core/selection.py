@@ -51,7 +51,7 @@ def choose_replacement(group: Group, now_ms: int, *, is_forced: bool = False) ->
     """
     primary, positions = group.primary, _collect_positions(group)
     is_in_time = now_ms - primary.role_since_ms < REPORTS_TIMEOUT_MS
-    may_miss_replicas = not all(map(group.find_node, primary.report.replicas)) or (is_in_time and not group.replicas)
+    may_miss_replicas = not all(map(group.find_node, primary.report.ahead)) or (is_in_time and not group.replicas)
     if primary in positions and primary.report.is_recovering and may_miss_replicas:
         return None
     intact = _find_intact(group, positions, now_ms)
@@ -89,10 +89,11 @@ def _is_candidate(primary: DataServer) -> bool:
 def _is_required(group: Group, node: DataServer, *, is_in_time: bool) -> bool:
     """Return whether a copy that is not intact has to be compared with that of `node`."""
     report = group.primary.report
-    is_known_ahead = report.is_behind and node in map(group.find_node, report.replicas)
-    is_awaited = _is_up(node) or is_in_time or report.lacks_files or is_known_ahead
+    is_short = not _reaches_floor(group, group.primary)
+    has_lost_files = report.lacks_files or (is_short and report.epoch > 0)  # A cache returns without an epoch.
+    is_awaited = _is_up(node) or is_in_time or has_lost_files or node in map(group.find_node, report.ahead)
     # To wait for a replica that may not lead is to wait for an operator, which a lost tail does not justify.
-    is_worth_it = node.report.priority != 0 or (report.position or group.floor) < group.floor
+    is_worth_it = node.report.priority != 0 or is_short
     return node is group.primary or (is_awaited and is_worth_it)
 
 
@@ -100,13 +101,17 @@ def _find_intact(group: Group, positions: Positions, now_ms: int) -> list[DataSe
     """Return the copies that have as much as a replica that followed the primary to its end, and more than it kept."""
     # 1. All servers crash. 2. An empty or old replica returns first. If it led now, the others would copy it.
     followed = [positions[node] for node in positions if _has_followed(group, node) and _is_recent(group, node, now_ms)]
-    kept, floor = positions.get(group.primary), group.floor
+    kept = positions.get(group.primary)
     return [
         node
         for node, position in positions.items()
         if followed and position >= min(followed)
-        if (kept is None or position > kept) and (node.report.position or floor) >= floor
+        if (kept is None or position > kept) and _reaches_floor(group, node)
     ]
+
+
+def _reaches_floor(group: Group, node: DataServer) -> bool:
+    return (node.report.position or group.floor._replace(offset=node.report.offset)) >= group.floor
 
 
 def _has_followed(group: Group, node: DataServer) -> bool:

@@ -7,12 +7,15 @@ Whenever `context.is_saved` is false, it tries to save sentinel.conf before it c
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Final
+
+from pyredis_cluster.gossip.model.position import parse_position
 
 from ...protocol.errors import CommandError
 from .context import Context
 from .effects import Effect, Event
-from .group import Group
+from .group import FLOOR, Group
 from .instances import Vote
 from .messages import Address, parse_hello
 from .monitor import Monitor
@@ -63,8 +66,12 @@ class Sentinel:
         return effects
 
     def on_hello(self, text: str) -> None:
-        """Handle a trusted hello, unless it is malformed, this Sentinel's own or about another primary."""
-        if self.context.my_id not in text and (hello := parse_hello(text)) and hello.name in self.monitors:
+        """Handle a trusted hello or floor, unless it is malformed, this Sentinel's own or about another primary."""
+        if text.startswith(f"{FLOOR} "):
+            with suppress(KeyError, ValueError):
+                _, name, position = text.split()
+                self.monitors[name].group.raise_floor(parse_position(position))
+        elif self.context.my_id not in text and (hello := parse_hello(text)) and hello.name in self.monitors:
             self.monitors[hello.name].on_hello(hello)
 
     def on_resolved(self, host: str, ip: str) -> None:
@@ -75,6 +82,8 @@ class Sentinel:
     def on_question(self, primary: Address, request: Vote) -> None:
         """Handle IS-MASTER-DOWN-BY-ADDR, which may cast a vote. Save the state, and then reply with `answer`."""
         if request.leader != "*" and (monitor := self._find_monitor(primary)):
+            if candidate := monitor.group.peers.get(request.leader):
+                monitor.group.share_floor(candidate)
             monitor.election.consider(request)
 
     def answer(self, primary: Address, request: Vote) -> tuple[bool, Vote]:

@@ -29,9 +29,9 @@ def replication_fields(server: DataNode) -> Fields:
             f"ip={host},port={port},state={link.state.info_name},offset={link.ack_offset},lag={lag}"
         )
         shown += 1
-    if replication.leadership.state is LeaderState.BEHIND:
-        host, port, offset = replication.leadership.ahead
-        fields[f"slave{shown}"] = f"ip={host},port={port},state={AHEAD},offset={offset},lag=0"
+    if replication.leadership.state in (LeaderState.WAITING, LeaderState.BEHIND):
+        for index, ((host, port), is_ahead) in enumerate(replication.leadership.replicas.items(), shown):
+            fields[f"slave{index}"] = f"ip={host},port={port},state={AHEAD if is_ahead else 'awaited'},offset=0,lag=0"
     if not config.cluster_enabled:
         fields |= {"leader_state": replication.leadership.state, "data_position": str(replication.leadership.position)}
         if replication.leadership.lacks_files:

@@ -52,6 +52,7 @@ def test_stopped_node_gets_revocations_and_passwords() -> None:
     succeed("start")
     succeed("failover", late)
     assert "WRONGPASS" in fail("call", "--cluster", f"redis://app:pw@127.0.0.1:{late}", "set", "a", 1)
+    succeed("start")  # It waits until the replicas follow the new primary.
     succeed("check")
     events = [each for each in json.loads(succeed("events", "--json")) if each["text"].startswith("Catalog: ")]
     assert [len(each["nodes"]) for each in events] == [3, 3]

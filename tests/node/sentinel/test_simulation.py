@@ -224,12 +224,15 @@ def test_replica_that_a_planned_stop_has_left_behind_is_not_promoted(world: Worl
     primary.is_supervised = False
     group.set_lagging(replica, True)
     group.sleep(1)
+    kill(uninformed := group.sentinels[0])
     with suppress(NodeUnreachable):
         primary.call("SHUTDOWN", "NOW")
+    uninformed.start()
     group.wait_for_event("-failover-abort-no-good-slave")
     for sentinel in group.sentinels:
         group.restart(sentinel)
     group.wait_for_event("-failover-abort-no-good-slave")
+    assert uninformed.monitor.group.floor.offset
     group.set_lagging(replica, False)
     primary.start()
     assert not group.find_lost_writes()
@@ -268,7 +271,10 @@ def test_primary_that_has_lost_its_files_waits_for_its_replica(world: World, los
     primary.machine.disk.mkdir(lost)
     primary.start()
     sentinel.start()
-    group.sleep(30)
+    group.sleep(15)
+    if lost != "/data":  # The primary still knows its replica.
+        sentinel.call("SENTINEL", "RESET", SERVICE_NAME)
+    group.sleep(15)
     assert not is_writable(primary)
     replica.start()
     assert replicated and replicated <= read_writes(group.wait_until_stable())

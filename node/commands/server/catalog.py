@@ -21,8 +21,8 @@ _TIMEOUT_MS = 30_000
 _UNFINISHED = CommandError("The change has not finished. It may still take effect")
 
 
-def _find_service(server: DataNode) -> CatalogService:
-    if server.catalog is None:
+def _find_service(server: DataNode, client: Client) -> CatalogService:
+    if server.catalog is None or client.backend is not None:  # A gateway acts as a standalone server.
         raise CommandError("This instance has cluster support disabled")
     return server.catalog
 
@@ -36,7 +36,7 @@ def _require_local_command(server: DataNode, client: Client, *args: bytes) -> No
 
 
 def _change(server: DataNode, client: Client, args: list[bytes], action: str, plan: Plan) -> bytes:
-    service, called = _find_service(server), client.command
+    service, called = _find_service(server, client), client.command
     wait = service.change(client, action, plan)
     assert called is not None
 
@@ -52,14 +52,14 @@ def _change(server: DataNode, client: Client, args: list[bytes], action: str, pl
     return NO_REPLY
 
 
-@node_command("catalog|set", arity=-4, flags=_CHANGE, since="9.0.0", group="cluster")
+@node_command("catalog|set", arity=-4, flags=_CHANGE, since="9.0.0", group="server")
 def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CATALOG SET name value [name value ...] [NX] -> integer
 
     Atomically changes settings on all nodes, and returns the catalog's version. The name `users` takes an ACL file.
     Complexity: O(N) where N is the size of the catalog
     """
-    service, values = _find_service(server), dict(zip(map(bytes.lower, args[2::2]), args[3::2], strict=False))
+    service, values = _find_service(server, client), dict(zip(map(bytes.lower, args[2::2]), args[3::2], strict=False))
     if (options := [*map(bytes.upper, args[2 + 2 * len(values) :])]) not in ([], [b"NX"]):
         raise SyntaxError_
     if (text := values.pop(USERS.encode(), None)) is not None:
@@ -82,7 +82,7 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     return _change(server, client, args, ", ".join(actions), plan)
 
 
-@node_command("catalog|unset", arity=-3, flags=_CHANGE, since="9.0.0", group="cluster")
+@node_command("catalog|unset", arity=-3, flags=_CHANGE, since="9.0.0", group="server")
 def catalog_unset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CATALOG UNSET name [name ...] -> integer
 
@@ -104,34 +104,34 @@ def catalog_unset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     return _change(server, client, args, f"unset {', '.join(names)}", plan)
 
 
-@node_command("catalog|get", arity=2, flags=_READ, since="9.0.0", group="cluster")
+@node_command("catalog|get", arity=2, flags=_READ, since="9.0.0", group="server")
 def catalog_get(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CATALOG GET -> map
 
     Returns the settings and users in this node's copy of the catalog, as CATALOG SET takes them.
     Complexity: O(N) where N is the size of the catalog
     """
-    entries = _find_service(server).catalog.entries
+    entries = _find_service(server, client).catalog.entries
     _require_local_command(server, client, b"ACL", b"LIST")
     _require_local_command(server, client, b"CONFIG", b"GET")
     pairs = [(key[-1].encode(), entry.value) for key, entry in entries.items() if key[0] in (SETTING, USERS)]
     return client.resp.bulk_map([part for pair in pairs for part in pair])
 
 
-@node_command("catalog|status", arity=2, flags=_READ, since="9.0.0", group="cluster")
+@node_command("catalog|status", arity=2, flags=_READ, since="9.0.0", group="server")
 def catalog_status(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CATALOG STATUS -> array
 
     Returns this node's version of the catalog, why it is not in effect, and what local commands have overridden.
     Complexity: O(N) where N is the size of the catalog
     """
-    service = _find_service(server)
+    service = _find_service(server, client)
     lists = service.list_problems(), service.list_differences()
     texts = (array([bulk(text.encode("utf-8", "surrogateescape")) for text in each]) for each in lists)
     return array([integer(server.cluster.core.myself.record.catalog.version), *texts])
 
 
-@command("catalog|help", arity=2, flags="loading stale", since="9.0.0", group="cluster")
+@command("catalog|help", arity=2, flags="loading stale", since="9.0.0", group="server")
 def catalog_help(client: Client, args: list[bytes]) -> bytes:
     """CATALOG HELP -> array
 
