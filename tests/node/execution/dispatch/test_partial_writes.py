@@ -103,7 +103,7 @@ def test_lack_of_memory_never_deletes_a_value(
     monkeypatch.setattr(Document, method, Mock(side_effect=MemoryError))
     with failing_call(0):
         assert "internal error" in node.error("JSON.ARRAPPEND", "k", "$", "2")
-    assert node.ask("JSON.GET", "k") == b"[1]"
+    assert node.ask("JSON.GET", "k", "$[*]") == b"[1]"
     assert exit_process.called == has_copies
 
 
