@@ -51,7 +51,8 @@ def _plan_flush(index: int, version: int, catalog: Catalog) -> Writes:
     return to_writes(index, {}) | dict.fromkeys(keys) if keys else {}
 
 
-def _plan_adoption(database: Database, catalog: Catalog) -> Writes:
+def plan_adoption(database: Database, catalog: Catalog) -> Writes:
+    """Return the writes for metadata from a data file, unless the catalog has ever had any for that database."""
     entries = database.metadata.entries
     return to_writes(database.index, entries) if entries and not find_version(catalog, database.index) else {}
 
@@ -71,10 +72,8 @@ class SharedMetadata:
 
     def _read(self, catalog: Catalog, index: int) -> Metadata:
         if self._cache[0] is not catalog:
-            self._cache = (
-                catalog,
-                {key[0]: read_metadata(catalog, key[0]) for key in catalog.select(METADATA) if not key[1:]},
-            )
+            indexes = {key[0] for key in catalog.select(METADATA)}
+            self._cache = catalog, {each: read_metadata(catalog, each) for each in indexes}
         return self._cache[1].get(index, _NO_METADATA)
 
     def flush(self, catalog: Catalog, database: Database) -> None:
@@ -99,7 +98,7 @@ class SharedMetadata:
         self.errors = {}
         for database in stale if stale and self._can_write(catalog) else ():
             flush = partial(_plan_flush, database.index, database.metadata.version)
-            adopt = partial(_plan_adoption, database)
+            adopt = partial(plan_adoption, database)
             if flush(catalog):
                 needed = f"A flush deleted the metadata of database {database.index}", flush
             elif adopt(catalog) and core.myself.owned:

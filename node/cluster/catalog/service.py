@@ -20,7 +20,7 @@ from ...storage.keyspace.metadata import Changes
 from ..bus import Bus
 from .agreement import Agreement, Plan
 from .catching_up import CatchingUp
-from .metadata import SharedMetadata, read_metadata, to_writes
+from .metadata import SharedMetadata, plan_adoption, read_metadata, to_writes
 from .model import Catalog, Writes
 from .settings import SharedSettings, SharedUsers
 from .store import CatalogStore
@@ -121,9 +121,10 @@ class CatalogService:
         database, index = caller.db, caller.db.index
 
         def plan(catalog: Catalog) -> Writes:
-            check(latest := read_metadata(catalog, index))
+            adopted = plan_adoption(database, catalog)
+            check(latest := database.metadata if adopted else read_metadata(catalog, index))
             metadata.check(database, latest.apply(changes, 0))
-            return to_writes(index, changes)
+            return adopted | to_writes(index, changes)
 
         actions = (
             f"{'deleted' if value is None else 'set'} {module} {as_text(name)}"
@@ -147,17 +148,14 @@ class CatalogService:
             if change_id not in self._logged_history:
                 self._bus.report("notice", f"Catalog: {summary} (version {version}).")
         self._logged_history = self.catalog.history
-        if self._reactor.is_working or not self.catalog.stamp.version:
-            self._apply()
-        else:
+        if self.catalog.stamp.version:
             self._reactor.update_clock()
             self._reactor.batch(self._apply)
 
     def _apply(self) -> None:
         self.users.apply(self.catalog, was_away=self._bus.core.health.is_catching_up)
         self._apply_settings()
-        if self.catalog.stamp.version:
-            self.on_time_slice()
+        self.on_time_slice()
 
     def _apply_settings(self) -> None:
         self._settings.apply(self.catalog, is_loading=self._bus.loading() or self._bus.replication.async_loading)
@@ -183,6 +181,8 @@ class CatalogService:
     def _drop(self) -> None:
         context = self._bus.context
         self._agreement.learn(Catalog())
+        self.users.apply(self.catalog, was_away=False)
+        self._apply_settings()
         for database in context.keyspace.databases:
             if database.metadata.version:
                 metadata.replace(database, metadata.Metadata(), context.journal)

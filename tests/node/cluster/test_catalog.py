@@ -240,3 +240,19 @@ def test_removed_majority_does_not_overwrite_the_catalog(world: World) -> None:
     settle(world)
     assert [node.call("ACL", "USERS") for node in world.data_nodes] == [[b"default"]] * 3
     assert "has lost this change" in str(removed[0].call("CLUSTER", "EVENTS"))
+
+
+@pytest.mark.parametrize("persistence", ["rdb", "always"])
+@simulated(topology="cluster", shards=2)
+def test_indexes_are_adopted_from_the_files_of_a_release_without_a_catalog(world: World, persistence: str) -> None:
+    world.data_nodes[0].call(*INDEX)
+    world.scheduler.sleep(1)
+    for node in world.data_nodes:
+        node.call("SAVE")
+    kill(*world.data_nodes)
+    for node in world.data_nodes:
+        node.machine.disk.remove("/data/nodes.conf.catalog")
+    start(world, *world.data_nodes)
+    first, second = world.list_primaries()
+    first.call("FT.CREATE", "films", *INDEX[2:])
+    assert second.call("FT._LIST") == [b"books", b"films"]
