@@ -103,15 +103,18 @@ def test_cluster_starts_from_the_files_of_an_earlier_build(
 
 
 @pytest.mark.requires("earlier-build")
-def test_rolling_upgrade_keeps_the_unsharded_databases_that_were_set(
-    earlier_build: NodeCommand, tmp_path: Path
-) -> None:
+def test_upgrade_keeps_the_indexes_and_the_unsharded_databases(earlier_build: NodeCommand, tmp_path: Path) -> None:
     with started(tmp_path / "cluster", earlier_build, 1, 2) as cluster:
         nodes = RunningNodes(cluster)
         nodes.call(nodes.ports[0], "CONFIG", "SET", "cluster-unsharded-databases", "2-3")
         nodes.call(nodes.ports[0], "SET", "k", "v")
+        nodes.call(nodes.ports[0], "FT.CREATE", "books", "SCHEMA", "n", "NUMERIC")
+        cluster.stop(cluster.nodes)
         cluster.command = NodeCommand()
-        rolling_restart(cluster, Access(), lambda _: None)
+        cluster.start(cluster.nodes, Access())
+        [primary] = (each.address.port for each in cluster.wait_until_ready(Access()) if each.myself.slot_count)
+        nodes.call(primary, "FT.CREATE", "films", "SCHEMA", "n", "NUMERIC")
+        assert nodes.call(primary, "FT._LIST") == [b"books", b"films"]
         for port in nodes.ports:
             assert nodes.call(port, "CONFIG", "GET", "cluster-unsharded-databases")[1] == b"2-3"
             assert nodes.call(port, "DBSIZE") == 1
