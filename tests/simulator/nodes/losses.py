@@ -54,6 +54,7 @@ class Losses:
         self._start_s = self._world.scheduler.now_s
         self._is_regrouped = self._is_forced = False
         self._erased: list[Node] = []
+        self._replaced: list[Node] = []
         self._killed: list[Node] = []
         self._moved: set[int] = set()
         self._moved_by_key: set[int] = set()
@@ -86,6 +87,7 @@ class Losses:
         self._is_regrouped = True
 
     def on_disk_replaced(self, node: Node, saved_s: float) -> None:
+        self._replaced.append(node)
         self.saved_s[node] = min(saved_s, self.saved_s[node])
         self._fall_back_to_disk(node)
 
@@ -141,8 +143,11 @@ class Losses:
         for shard in self._shards:
             if (since_s := self._find_loss(shard)) != NOTHING_LOST:
                 world.timeline.note("", f"[{shard.members} may have lost their writes since {since_s:.4f}]")
-                # The keys that MIGRATE moves are part of the tail, however old they are.
-                for slots, start_s in ((shard.slots | self._moved, since_s), (self._moved_by_key, 0.0)):
+                # The keys that MIGRATE moves are part of the tail, however old they are. So are those of any
+                # migration, if no member still has the disk that they arrived on.
+                has_disk = not {*shard.members} <= {*self._replaced, *self._erased}
+                arrived = self._moved_by_key if has_disk else self._moved_by_key | self._moved
+                for slots, start_s in ((shard.slots | self._moved, since_s), (arrived, 0.0)):
                     ranges = tuple((slot, slot) for slot in slots)
                     for node in world.data_nodes if slots else ():
                         yield LossWindow("faults", node.address.port, ranges, start_s, world.scheduler.now_s)
