@@ -44,10 +44,6 @@ def _encode(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def list_settings(catalog: Catalog) -> dict[str, str]:
-    return {name: as_text(entry.value) for (name,), entry in catalog.select(SETTING).items()}
-
-
 def check_limits(settings: Mapping[str, str], members: int) -> None:
     """Raise CommandError for a limit under which the tools or the nodes could not make another change."""
     trial = Config(**{name.replace("-", "_"): settings[name] for name in settings.keys() & _CLIENT_LIMITS})
@@ -79,7 +75,7 @@ class SharedSettings:
     def apply(self, catalog: Catalog, *, is_loading: bool) -> None:
         entries = {name: entry for (name,), entry in catalog.select(SETTING).items() if name not in self._skipped}
         self.errors = {}
-        # In the order of writing, except that `maxmemory` must not evict under a policy that is about to change.
+        # `maxmemory` comes last, because it must not evict under a policy that is about to change.
         for name in sorted(self._applied | entries, key=lambda name: name == "maxmemory"):
             if (entry := entries.get(name)) != self._applied.get(name):
                 try:
@@ -96,8 +92,8 @@ class SharedSettings:
             config.set({name: config.table[name].text(self._own_values[name])}, loading=is_loading)
 
     def list_differences(self, catalog: Catalog) -> Iterator[str]:
-        for name, value in list_settings(catalog).items():
-            if name not in (*self.errors, _PASSWORD) and self._config.get(name) != {name: value}:
+        for (name,), entry in catalog.select(SETTING).items():
+            if name not in (*self.errors, _PASSWORD) and self._config.get(name) != {name: as_text(entry.value)}:
                 yield f"setting {name}"
 
 
