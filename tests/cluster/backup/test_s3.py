@@ -72,7 +72,9 @@ def bucket(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> 
                 patch.setenv(name, value)
             root = S3Path.from_url("s3://backups")
             wait_until(is_writable, "SeaweedFS starts", 60)
-            yield root
+            # Like S3 itself, SeaweedFS answers some requests with a transient error, which the client must retry.
+            patch.delenv("AWS_MAX_ATTEMPTS")
+            yield S3Path.from_url("s3://backups")
         finally:
             server.kill()
             for name, port in ports.items():  # No option moves these sockets.
