@@ -59,17 +59,17 @@ def read_users(content: bytes) -> dict[str, list[bytes]]:
     return users
 
 
-def find_default_password(values: Mapping[str, str]) -> str | None:
-    """Return the default user's password after a change of the catalog, "" for none, or None if it does not say."""
+def find_password(values: Mapping[str, str], user: str = DEFAULT_USER) -> str | None:
+    """Return a user's password after a change of the catalog, "" for none, or None if it does not say."""
     password, masterauth = None, values.get("masterauth", "")
-    for rule in map(os.fsdecode, read_users(os.fsencode(values.get(USERS, ""))).get(DEFAULT_USER, ())):
+    for rule in map(os.fsdecode, read_users(os.fsencode(values.get(USERS, ""))).get(user, ())):
         if rule.startswith(">"):
             password = rule[1:]
         elif rule.lower() == "nopass":
             password = ""
         elif rule == f"#{sha256(os.fsencode(masterauth)).hexdigest()}":
             password = masterauth
-    return values.get("requirepass", password)
+    return values.get("requirepass", password) if user == DEFAULT_USER else password
 
 
 def user_lines(reply: Sequence[bytes]) -> dict[str, bytes]:

@@ -164,6 +164,13 @@ class AdminConnection(Closeable):
             self.close()
             raise NodeUnreachable(str(error)) from error
 
+    def peer_ip(self) -> str:
+        """Return the IP address at which the node answers, among those that its name may have."""
+        try:
+            return str(self._connect().wire.sock.getpeername()[0])
+        except OSError as error:
+            raise NodeUnreachable(f"{self.address} has closed the connection") from error
+
     def drop_if_closed(self) -> None:
         """Let the next call reconnect if the node has closed this idle connection."""
         if self._connection is not None and not self._connection.wire.is_inherited and self._connection.wire.is_stale():

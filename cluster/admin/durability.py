@@ -21,13 +21,18 @@ AOF_SETTINGS = {"appendonly": "yes", "appendfsync": "always"}
 SYNC_SETTINGS = (MIN_REPLICAS, *AOF_SETTINGS)
 
 
+def sync_settings(replicas: int) -> dict[str, str]:
+    """Return the defaults of sync mode. Writes require a replica only if shards have two or more."""
+    return {MIN_REPLICAS: "1" if replicas > 1 else "0", **AOF_SETTINGS}
+
+
 def durability_settings(durability: Durability, replicas: int) -> dict[str, str]:
-    """Return the directives for a new cluster. Writes require a replica only if shards have two or more."""
+    """Return the directives for a new cluster."""
     if durability not in DURABILITIES:
         raise ValueError(f"Invalid durability {durability!r}: expected 'async' or 'sync'")
     if durability == "async":
         return {}
-    return {"cluster-durability": "sync", MIN_REPLICAS: "1" if replicas > 1 else "0", **AOF_SETTINGS}
+    return {"cluster-durability": "sync", **sync_settings(replicas)}
 
 
 def wait_for_aof(connection: AdminConnection) -> None:

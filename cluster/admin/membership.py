@@ -4,24 +4,24 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Sequence
 from dataclasses import replace as with_changes
 from itertools import chain
 
 from pyredis_cluster.node.cluster.catalog.model import USERS
 
 from .._util.terminal import counted
-from ..errors import NodeUnreachable, OperatorError
+from ..errors import NodeUnreachable, OperatorError, PlanError
 from .acl import DEFAULT_USER, list_users
-from .bootstrap import meet, require_empty
 from .catalog import NODE_LOGIN, change_catalog, read_catalog, read_status
-from .connections import AdminConnection
+from .connections import AdminConnection, in_parallel
 from .durability import SYNC_SETTINGS, allowing_data_loss, override_needed
 from .placement import Location, place_replica
 from .plan import Address
 from .recovery import choose_successor, describe_irreplaceable
 from .settings import apply_settings, find_missing_settings, read_settings
 from .topology import Member, NodeView, Topology, read_member
-from .waiting import describe_unjoined, describe_unready, wait_for_catalog, wait_until_members
+from .waiting import describe_unjoined, describe_unready, describe_unsynced, wait_for_catalog, wait_until_members
 
 JOIN_TIMEOUT_S = 30.0
 FAILOVER_TIMEOUT_S = 30.0
@@ -31,34 +31,51 @@ FORGET_TIMEOUT_S = 10.0
 SAVE_TIMEOUT_S = 1800.0
 
 
-def prepare_node(topology: Topology, new_node: AdminConnection, primary: Member | None) -> None:
-    """Make a node ready for `add_node`. The cluster does not learn of it.
+def describe_occupied(node: Member) -> str | None:
+    """Describe why a node that has peers, slots or keys cannot join a cluster, or return None."""
+    if peers := [view for view in node.views.values() if view.flags.isdisjoint(("myself", "handshake"))]:
+        peer = peers[0].address or peers[0].node_id
+        return f"{node.address} already belongs to a cluster, with {peer}. Run `CLUSTER RESET` on it first."
+    if node.key_count:
+        return f"{node.address} holds keys. If you do not need them, run `FLUSHALL` and `CLUSTER RESET` on it first."
+    if node.myself.slot_count:
+        return f"{node.address} already owns slots. Run `CLUSTER RESET` on it first."
+    return None
+
+
+def prepare_founders(nodes: Sequence[Member]) -> None:
+    """Give the nodes of a new cluster distinct epochs, which avoids collisions. Raise PlanError if they differ."""
+    name, holders = "cluster-unsharded-databases", [node for node in nodes if not node.myself.is_witness]
+    replies = in_parallel(lambda node: node.connection.pipeline([("CONFIG", "GET", name)])[0], holders)
+    for node, reply in zip(holders, replies, strict=True):
+        if isinstance(reply, list) and reply != replies[0]:  # CONFIG may be forbidden.
+            raise PlanError(f"{holders[0].address} and {node.address} differ in {name}. Give all the same value.")
+    # A node that already has an epoch or peers rejects the command, which is harmless.
+    epochs = {node.connection: epoch for epoch, node in enumerate(nodes, start=1)}
+    in_parallel(lambda each: each.pipeline([("CLUSTER", "SET-CONFIG-EPOCH", epochs[each])]), [*epochs])
+
+
+def prepare_node(topology: Topology, node: Member) -> list[str]:
+    """Make a node ready to be invited. Return the entries that the catalog has gained for its sake.
 
     Raises:
-        OperatorError: If the node is not empty, or has too few databases.
+        PlanError: If it has too few databases, or if the primaries have different users, so that any choice could
+            expose the keys of one of them.
     """
-    require_empty(read_member(new_node))
-    if not topology.members:
-        raise OperatorError("no node of the cluster is reachable")
-    if owner := next((each for each in topology.primaries if each.myself.slot_count), None):
-        _require_enough_databases(owner.connection, new_node)
-        if primary is None:
-            _copy_functions(owner.connection, new_node)
+    if topology.primaries and not node.myself.is_witness:
+        _require_enough_databases(topology.primaries[0].connection, node.connection)
+    return _complete_catalog(topology, node.connection) if node.has_catalog else []
 
 
-def complete_catalog(topology: Topology, new_node: AdminConnection) -> list[str]:
-    """Add the users, login and sync settings that a new node would lack to the catalog, and return their names.
-
-    Raises:
-        OperatorError: If the primaries have different users, so that any choice could expose the keys of one of them.
-    """
+def _complete_catalog(topology: Topology, new_node: AdminConnection) -> list[str]:
+    """Add the users, login and sync settings that a new node would lack to the catalog, and return their names."""
     catalog, sources = read_catalog(topology.members.values()), topology.primaries or [*topology.members.values()]
     differing = find_missing_settings(topology, new_node) if topology.is_sync else {}
     needed = {name: value for name, value in differing.items() if name in SYNC_SETTINGS and value not in ("no", "0")}
     if USERS not in catalog:
         users, *others = (list_users(each.connection) for each in sources)
         if any(each != users for each in others):
-            raise OperatorError("the primaries have different ACL users. See `acl check`, and run `acl apply` first.")
+            raise PlanError("the primaries have different ACL users. See `acl check`, and run `acl apply` first.")
         if list_users(new_node) != users:
             needed[USERS] = os.fsdecode(b"\n".join(users.values()))
     login, own = (read_settings(each, NODE_LOGIN) for each in (sources[0].connection, new_node))
@@ -72,6 +89,24 @@ def complete_catalog(topology: Topology, new_node: AdminConnection) -> list[str]
     return [*needed]
 
 
+def invite(topology: Topology, nodes: Sequence[Member], timeout_s: float = JOIN_TIMEOUT_S) -> None:
+    """Add prepared nodes as primaries without slots, and wait until all reachable members know them."""
+    members = [*topology.members.values()]
+    inviter = max(members, key=lambda each: (each.state_ok, each.has_quorum))
+    for node in nodes:
+        # CLUSTER MEET accepts only IP addresses.
+        inviter.connection.call(
+            "CLUSTER", "MEET", node.connection.peer_ip(), node.address.port, node.myself.bus_port or 0
+        )
+
+    def describe_unknown(current: list[Member]) -> str | None:
+        missing = (node for node in nodes if any(node.node_id not in each.views for each in current))
+        hint = "Check its log, its cluster secret and its bus port."
+        return next((f"{node.address} has not joined. {hint}" for node in missing), None)
+
+    wait_until_members([each.connection for each in members], describe_unknown, timeout_s)
+
+
 def add_node(topology: Topology, new_node: AdminConnection, primary: Member | None) -> Member:
     """Add a prepared node as a replica of `primary`, or as a primary without slots.
 
@@ -80,19 +115,26 @@ def add_node(topology: Topology, new_node: AdminConnection, primary: Member | No
     Raises:
         OperatorError: If the node does not join in time. It may still do so later.
     """
-    member, connections = read_member(new_node), [known.connection for known in topology.members.values()]
-    for connection in connections:
-        meet(connection, member)
+    node, connections = read_member(new_node), [known.connection for known in topology.members.values()]
+    if primary is None and topology.primaries and not node.myself.is_witness:
+        copy_functions(topology.primaries[0].connection, new_node)
+    invite(topology, [node])
     if new_node.access != connections[0].access:
         new_node.close()
         new_node.access = connections[0].access
     connections.append(new_node)
     wait_until_members(connections, describe_unjoined, JOIN_TIMEOUT_S)
-    if member.has_catalog:  # It must not get any data while it has its own users.
+    if node.has_catalog:  # It must not get any data while it has its own users.
         wait_for_catalog([new_node], read_status(connections[0]).version)
     if primary is not None:
         new_node.call("CLUSTER", "REPLICATE", primary.node_id)
-    return wait_until_members(connections, describe_unready)[-1]
+    was_ready = describe_unready([*topology.members.values()]) is None
+
+    def describe_problem(members: list[Member]) -> str | None:
+        by_id = {each.node_id: each for each in members}
+        return describe_unready(members) if was_ready else describe_unsynced(members[-1], by_id)
+
+    return wait_until_members(connections, describe_problem)[-1]
 
 
 def _require_enough_databases(member: AdminConnection, new_node: AdminConnection) -> None:
@@ -100,10 +142,10 @@ def _require_enough_databases(member: AdminConnection, new_node: AdminConnection
         int((connection.call("CONFIG", "GET", "cluster-databases") or [1])[-1]) for connection in (member, new_node)
     )
     if found < needed:
-        raise OperatorError(f"{new_node.address} has {counted(found, 'database')}. Set `cluster-databases {needed}`.")
+        raise PlanError(f"{new_node.address} has {counted(found, 'database')}. Set `cluster-databases {needed}`.")
 
 
-def _copy_functions(source: AdminConnection, new_node: AdminConnection) -> None:
+def copy_functions(source: AdminConnection, new_node: AdminConnection) -> None:
     """Replace the function libraries of a new primary with the cluster's."""
     payload = source.pipeline([["FUNCTION", "DUMP"]])[0]
     if isinstance(payload, bytes):  # Redis 6 has no functions
@@ -115,11 +157,14 @@ def choose_primary(topology: Topology, location: Location) -> Member:
     return topology.members[place_replica(topology.locate_shards(), location)]
 
 
-def forget_node(topology: Topology, node_id: str, *, allow_data_loss: bool = False) -> Address | None:
+def forget_node(
+    topology: Topology, node_id: str, *, allow_data_loss: bool = False, will_rejoin: bool = False
+) -> Address | None:
     """Remove a node from the cluster and return its address.
 
     Its replicas move to other primaries. The node is reset if it is reachable. Members that are down learn of the
-    removal when they return.
+    removal when they return. With `will_rejoin`, it gets a new ID and loses its connections, so that another process
+    that is about to remove it too cannot hit it in its next role.
 
     Raises:
         OperatorError: Before any change, if it owns slots, is a primary with keys, or is the target of a migration.
@@ -154,7 +199,9 @@ def forget_node(topology: Topology, node_id: str, *, allow_data_loss: bool = Fal
             other.connection.call("CLUSTER", "FORGET", node_id)
     if member is not None:
         with allowing_data_loss([member]):  # Its own safety check would use a stale view. Ours has passed.
-            member.connection.call("CLUSTER", "RESET", "SOFT")
+            member.connection.call("CLUSTER", "RESET", "HARD" if will_rejoin else "SOFT")
+        if will_rejoin:
+            member.connection.call("CLIENT", "KILL", "TYPE", "normal")
 
     def describe_still_known(members: list[Member]) -> str | None:
         knowing = [other for other in members if node_id in other.views]
@@ -239,10 +286,11 @@ def fail_over(topology: Topology, node_id: str, mode: str | None, *, allow_data_
     """
     replica = choose_successor(topology, node_id, mode, allow_data_loss=allow_data_loss)
     with allowing_data_loss([replica] if allow_data_loss else ()):
-        return _promote(replica, mode)
+        return promote(replica, mode)
 
 
-def _promote(replica: Member, mode: str | None) -> Member:
+def promote(replica: Member, mode: str | None, timeout_s: float = FAILOVER_TIMEOUT_S) -> Member:
+    """Run CLUSTER FAILOVER on a replica until it is the primary, and return it."""
     command = ("CLUSTER", "FAILOVER", *([mode] if mode else []))
     try:
         replica.connection.call(*command)
@@ -264,4 +312,4 @@ def _promote(replica: Member, mode: str | None) -> Member:
             asked_s = time.monotonic()
         return f"{replica.address} is still a replica"
 
-    return wait_until_members([replica.connection], describe_unpromoted, FAILOVER_TIMEOUT_S)[0]
+    return wait_until_members([replica.connection], describe_unpromoted, timeout_s)[0]

@@ -8,14 +8,12 @@ without a zone count as one zone.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import zip_longest
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import product
 from math import ceil
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from ..errors import PlanError
-
-T = TypeVar("T")
 
 
 class Location(NamedTuple):
@@ -29,69 +27,112 @@ _Domain = tuple[str, ...]
 """A prefix of a Location: (zone, host), (zone,), or () for the whole cluster."""
 
 
-def assign_shards(locations: Sequence[Location], shard_count: int) -> list[list[int]]:
-    """Divide nodes among shards optimally, with the primaries spread over zones and hosts too.
+class Located(Protocol):
+    @property
+    def location(self) -> Location: ...
 
-    Returns:
-        For each shard, indexes into `locations`: the primary, then the replicas.
+
+T = TypeVar("T", bound=Located)
+
+
+def count_neighbors(node: Located, others: Iterable[Located]) -> tuple[int, int]:
+    """Return how many of the others are in a node's zone, and how many are on its host."""
+    in_zone = [each.location for each in others if each.location.zone == node.location.zone and each is not node]
+    return len(in_zone), in_zone.count(node.location)
+
+
+def _cost_of_exchange(group: Sequence[Located], leaving: Located | None, joining: Located | None) -> tuple[int, int]:
+    """Return how many more pairs of a group's nodes would share a zone, and how many more a host."""
+    staying = [each for each in group if each is not leaving]
+    before, after = (count_neighbors(node, staying) if node else (0, 0) for node in (leaving, joining))
+    return after[0] - before[0], after[1] - before[1]
+
+
+def arrange_shards(
+    current: Sequence[Sequence[T]], spares: Sequence[T], pinned: Collection[T], size: int, *, keeps_spares: bool
+) -> list[list[T]]:
+    """Return the nodes that each shard should have, moving few of them.
+
+    Args:
+        current: The nodes that each has now. Among equals, the last leaves first.
+        spares: The nodes that are in no shard.
+        pinned: The nodes that must not move.
+        size: How many nodes a shard needs.
+        keeps_spares: Whether the remaining nodes stay out, instead of being divided among the shards too.
     """
-    zones = _group(range(len(locations)), lambda node: locations[node].zone)
-    order = _interleave(_interleave(_group(zone, lambda node: locations[node].host)) for zone in zones)
-    shards = [order[first::shard_count] for first in range(shard_count)]
+    shards, pool, pinned = [[*each] for each in current], [*spares], {*pinned}
+    homes = {node: shard for shard in shards for node in shard}
+    for shard in shards:
+        while len(shard) > size:
+            movable = {node: count_neighbors(node, shard) for node in reversed(shard) if node not in pinned}
+            pool.append(max(movable, key=movable.__getitem__))
+            shard.remove(pool[-1])
 
-    # Each call of _even_out lowers the sum of the squared counts of nodes per shard and domain, so the loop ends.
-    domains = dict.fromkeys(location[:depth] for depth in (1, 2) for location in locations)
-    counts = [_count_domains(locations[node] for node in shard) for shard in shards]
-    is_even = False
-    while not is_even:
-        is_even = True
-        for domain in domains:
-            shares = [count.get(domain, 0) for count in counts]
-            if max(shares) - min(shares) > 1:
-                is_even = False
-                pair = shares.index(max(shares)), shares.index(min(shares))
-                for index, shard in zip(pair, _even_out(shards[pair[0]], shards[pair[1]], locations), strict=True):
-                    shards[index] = shard
-                    counts[index] = _count_domains(locations[node] for node in shard)
+    while pool and ((smallest := min(map(len, shards))) < size or not keeps_spares):
+        choices = product((each for each in shards if len(each) == smallest), pool)
+        shard, node = min(
+            choices, key=lambda pair: (homes.get(pair[1]) is not pair[0], count_neighbors(pair[1], pair[0]))
+        )
+        shard.append(node)
+        pool.remove(node)
+
+    while _improve(shards, pool, pinned, homes):
+        pass
     return shards
 
 
-def _group(items: Iterable[T], key: Callable[[T], _Domain | str]) -> list[list[T]]:
-    groups: dict[_Domain | str, list[T]] = {}
-    for item in items:
-        groups.setdefault(key(item), []).append(item)
-    return list(groups.values())
+def _improve(shards: list[list[T]], pool: list[T], pinned: Collection[T], homes: Mapping[T, list[T]]) -> bool:
+    """Make the exchange that best separates neighbors, or else saves a move. Return False if none does."""
+    best, least = None, (0, 0, 0)
+    for shard, other in product(shards, [pool, *shards]):
+        is_smaller = other is not pool and len(other) < len(shard)
+        for leaving, joining in product(shard, [*other, None] if is_smaller else other):
+            if other is shard or leaving in pinned or joining in pinned:
+                continue
+            here = _cost_of_exchange(shard, leaving, joining)
+            there = (0, 0) if other is pool else _cost_of_exchange(other, joining, leaving)
+            trips = [(leaving, shard, other), (joining, other, shard)]
+            moves = sum((homes.get(node) is old) - (homes.get(node) is new) for node, old, new in trips if node)
+            if (cost := (here[0] + there[0], here[1] + there[1], moves)) < least:
+                best, least = trips, cost
+    for node, old, new in best or ():
+        if node:
+            old.remove(node)
+            new.append(node)
+    return best is not None
 
 
-def _interleave(groups: Iterable[list[int]]) -> list[int]:
-    """Take one node from each group in turn, starting with the largest group."""
-    rounds = zip_longest(*sorted(groups, key=len, reverse=True))
-    return [node for nodes in rounds for node in nodes if node is not None]
+def choose_promotion(shards: Sequence[Sequence[T]]) -> T | None:
+    """Return the replica to promote next in order to spread the primaries, or None if they are spread.
+
+    Args:
+        shards: Each primary, followed by the replicas that may replace it.
+    """
+    primaries = [shard[0] for shard in shards]
+    chains = {
+        (_cost_of_exchange(primaries, primary, replica), length): replica
+        for primary in primaries
+        for length, replica in _list_chains(shards, primary.location)
+    }
+    return chains[min(chains)] if chains and min(chains)[0] < (0, 0) else None
+
+
+def _list_chains(shards: Sequence[Sequence[T]], start: Location) -> Iterator[tuple[int, T]]:
+    """Yield each host to which failovers can pass a primary from `start`, as their number and the last replica.
+
+    If A has too many and shares no shard with C, B hands one to C, and then takes one from A.
+    """
+    queue, seen = [(start, 1)], {start}
+    for host, length in queue:
+        for replica in (each for shard in shards if shard[0].location == host for each in shard[1:]):
+            if replica.location not in seen:
+                seen.add(replica.location)
+                queue.append((replica.location, length + 1))
+                yield length, replica
 
 
 def _count_domains(locations: Iterable[Location]) -> Counter[_Domain]:
     return Counter(location[:depth] for location in locations for depth in (1, 2))
-
-
-def _even_out(left: list[int], right: list[int], locations: Sequence[Location]) -> tuple[list[int], list[int]]:
-    """Redistribute the replicas of two shards so that their counts differ by at most one in every domain.
-
-    Nodes are paired within hosts, the leftovers within zones, and the rest across zones. Each pair is then split
-    between the shards, which leaves at most one node per domain unmatched.
-    """
-    pairs: list[list[int]] = []
-    unpaired = left + right
-    for depth in (2, 1, 0):
-        groups = _group(unpaired, lambda node: locations[node][:depth])  # noqa: B023 - called before `depth` changes
-        unpaired = [group.pop() for group in groups if len(group) % 2]
-        pairs += [group[at : at + 2] for group in groups for at in range(0, len(group), 2)]
-    new_left, new_right = left[:1], right[:1]
-    for pair in (*pairs, unpaired):
-        sides = (new_right, new_left) if right[0] in pair[:1] or left[0] in pair[1:] else (new_left, new_right)
-        for node, side in zip(pair, sides, strict=False):
-            if node != side[0]:
-                side.append(node)
-    return new_left, new_right
 
 
 def place_replica(shards: Mapping[str, Sequence[Location]], location: Location) -> str:

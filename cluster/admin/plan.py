@@ -10,7 +10,6 @@ from math import floor, inf
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..errors import PlanError
-from .placement import Location, assign_shards
 
 PRIMARIES_MIN = 1
 # redis-cli's default. A smaller imbalance is not worth a migration.
@@ -69,15 +68,8 @@ def allocate_slots(primary_count: int) -> list[tuple[int, int]]:
     return [(low, high - 1) for low, high in pairwise(bounds)]
 
 
-def plan_layout(
-    nodes: Sequence[Address], replicas: int, zones: Mapping[Address, str] | None = None
-) -> list[ShardLayout]:
-    """Lay out the shards of a new cluster, each spread over zones and hosts as evenly as possible.
-
-    Args:
-        nodes: All nodes that will hold data.
-        replicas: Replicas per shard. Leftover nodes become additional replicas.
-        zones: The `availability-zone` of the nodes that have one.
+def plan_layout(nodes: Sequence[Address], replicas: int) -> list[ShardLayout]:
+    """Lay out a new cluster on one host. The primaries come first, and leftover nodes become additional replicas.
 
     Raises:
         PlanError: If a node is listed twice or there are too few nodes for one shard.
@@ -93,10 +85,9 @@ def plan_layout(
             f"{len(nodes)} node{'s' * (len(nodes) != 1)} cannot form a shard with {replicas} "
             f"replica{'s' * (replicas != 1)}: each shard needs {replicas + 1} nodes"
         )
-    shards = assign_shards([Location((zones or {}).get(node, ""), node.host) for node in nodes], primary_count)
     return [
-        ShardLayout(nodes[shard[0]], tuple(nodes[index] for index in shard[1:]), first, last)
-        for shard, (first, last) in zip(shards, allocate_slots(primary_count), strict=True)
+        ShardLayout(nodes[index], tuple(nodes[index + primary_count :: primary_count]), first, last)
+        for index, (first, last) in enumerate(allocate_slots(primary_count))
     ]
 
 

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterable, Mapping
 from itertools import chain
 
 from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import REDIS_MODULE_NAMES, by_name, is_shared
 
-from ..errors import NodeRefused, OperatorError
+from ..errors import NodeRefused
 from .connections import AdminConnection, in_parallel
-from .topology import Member, Topology
+from .topology import Topology
 
 _TABLE = by_name()
 _COMPARED = {each.name for each in _TABLE.values() if is_shared(each) and Flags.SENSITIVE not in each.flags}
@@ -64,20 +63,3 @@ def find_missing_settings(topology: Topology, new_node: AdminConnection) -> dict
         for (name, value), count in Counter(item for values in others for item in values.items()).items()
         if 2 * count > len(others) and own.get(name, value) != value
     }
-
-
-@contextmanager
-def temporary_setting(members: Iterable[Member], name: str, usual: str, value: str) -> Iterator[None]:
-    """Set a directive for the duration of a block, on those nodes where it has the `usual` value."""
-
-    def restore(connection: AdminConnection) -> None:
-        connection.close()  # An interrupt may have left a reply unread. The connection reconnects.
-        with suppress(OperatorError):  # A node that has died restarts without the change.
-            connection.call("CONFIG", "SET", name, usual)
-
-    with ExitStack() as stack:
-        for member in members:
-            if member.connection.call("CONFIG", "GET", name)[1:] == [usual.encode()]:
-                stack.callback(restore, member.connection)
-                member.connection.call("CONFIG", "SET", name, value)
-        yield

@@ -222,6 +222,11 @@ class Member:
         return self.is_standalone or self.cluster_info.get("cluster_state") == "ok"
 
     @property
+    def has_quorum(self) -> bool:
+        """Whether it is in touch with a majority, as far as it knows. Redis and Valkey do not report that."""
+        return self.cluster_info.get("cluster_state_reason") not in ("no quorum", "not confirmed by a majority yet")
+
+    @property
     def link_up(self) -> bool:
         """Whether a replica is connected to its primary and has finished its full sync. True for a primary."""
         if self.is_standalone:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from ..errors import ClusterUnready, OperatorError
 from .catalog import read_status
@@ -87,23 +87,24 @@ def describe_unready(members: Sequence[Member]) -> str | None:
             return f"{member.address} reports cluster_state:{member.cluster_info.get('cluster_state', 'unknown')}"
         if "learner" in member.myself.flags:
             return f"{member.address} cannot vote yet, because too few nodes know it"
-        if not member.link_up:
-            return f"replica {member.address} is not in sync with its primary"
-    return describe_disagreement(members) or _describe_unsynced(members)
-
-
-def _describe_unsynced(members: Sequence[Member]) -> str | None:
     if len({member.is_sync for member in members}) > 1:
         return "the nodes disagree on cluster-durability"
     by_id = {member.node_id: member for member in members}
-    for member in members:
-        if member.lacks_leadership:
-            return f"{member.address} is not the leader of its shard yet"
-        if member.is_sync and member.myself.primary_id is not None:
-            # A replica learns of a set when it is proposed, but the leader reports it only once it has been chosen.
-            leader = by_id.get(member.myself.primary_id, member)
-            if member.sync_state != "in_sync" or member.node_id not in leader.sync_members:
-                return f"replica {member.address} is not in its shard's in-sync set"
+    unsynced = filter(None, (describe_unsynced(member, by_id) for member in members))
+    return describe_disagreement(members) or next(unsynced, None)
+
+
+def describe_unsynced(member: Member, by_id: Mapping[str, Member]) -> str | None:
+    """Describe why a node neither leads its shard nor is in sync with its primary, or return None."""
+    if not member.link_up:
+        return f"replica {member.address} is not in sync with its primary"
+    if member.lacks_leadership:
+        return f"{member.address} is not the leader of its shard yet"
+    if member.is_sync and member.myself.primary_id is not None:
+        # A replica learns of a set when it is proposed, but the leader reports it only once it has been chosen.
+        leader = by_id.get(member.myself.primary_id, member)
+        if member.sync_state != "in_sync" or member.node_id not in leader.sync_members:
+            return f"replica {member.address} is not in its shard's in-sync set"
     return None
 
 

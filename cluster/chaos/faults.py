@@ -23,7 +23,7 @@ from pyredis_cluster.node.host import platform
 
 from ..admin.connections import AdminConnection
 from ..admin.durability import Durability, wait_for_aof
-from ..admin.membership import add_node, fail_over, forget_node, prepare_node
+from ..admin.membership import add_node, fail_over, forget_node
 from ..admin.plan import Address, Move
 from ..admin.topology import Member, parse_info
 from ..admin.waiting import describe_unready, wait_for, wait_until_members
@@ -799,7 +799,6 @@ def _join(run: Injection, primary: Member | None) -> Member:
     node = arena.cluster.add_node(arena.spare_ports.popleft())
     arena.start_new([node])
     with AdminConnection(Address(arena.cluster.host, node.port), arena.access) as connection:
-        prepare_node(run.topology, connection, primary)
         return add_node(run.topology, connection, primary)
 
 

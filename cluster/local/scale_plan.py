@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 from statistics import median_high
 
 from .._util.files import write_atomically
-from ..admin.topology import Topology
+from ..admin.topology import Member, Topology
 from ..errors import LaunchError, PlanError
 from .launcher import NODES_MAX, SCALE_PLAN_NAME, LaunchedCluster
 from .ports import require_free_ports
@@ -18,13 +18,16 @@ class ScalePlan:
     """How a cluster gets to a number of shards.
 
     Attributes:
-        joining: The ports of each new shard, its primary first.
-        leaving: The IDs of the nodes to remove.
+        staying: The addresses of the members that remain.
+        joining: The ports of the local nodes to start.
+        leaving: The ports of the local nodes to delete.
     """
 
     shards: int
-    joining: list[list[int]]
-    leaving: list[str]
+    replicas: int
+    staying: list[str]
+    joining: list[int]
+    leaving: list[int]
 
     @classmethod
     def load(cls, cluster: LaunchedCluster) -> ScalePlan | None:
@@ -57,20 +60,23 @@ def plan_scale(cluster: LaunchedCluster, topology: Topology, shards: int, first_
     """
     serving = [topology.shard_of(node_id) for node_id, slots in topology.owned.items() if slots]
     order = {node.port: index for index, node in enumerate(cluster.nodes)}
-    serving.sort(key=lambda shard: min(order.get(member.address.port, -1) for member in shard))
+
+    def age(member: Member) -> int:
+        return order.get(member.address.port, -1)
+
+    serving.sort(key=lambda shard: min(map(age, shard)))
     size = median_high(map(len, serving))
     if shards * size > NODES_MAX:
         raise PlanError(f"{shards} shards need {shards * size} nodes, and a local cluster has at most {NODES_MAX}")
-    empty = [
-        [node.port for member in topology.shard_of(node_id) if (node := cluster.find_node(member.node_id))]
-        for node_id, slots in topology.owned.items()
-        if not slots and cluster.find_node(node_id)
-    ]
-    joining = [empty.pop(0) if empty else [] for _ in range(shards - len(serving))]
+    leaving_ids = [member.node_id for shard in serving[shards:] for member in shard]
+    staying = sorted((each for each in topology.members.values() if each.node_id not in leaving_ids), key=age)
+    data_nodes = len(staying) - len(topology.witnesses)
+    joining: list[int] = []
     port = first_port - 1 if first_port else 0
-    for ports in joining:
-        while len(ports) < size:
-            port = port + 1 if first_port else cluster.next_port(above=port)
-            require_free_ports(cluster.bind, port)
-            ports.append(port)
-    return ScalePlan(shards, joining, [member.node_id for shard in serving[shards:] for member in shard])
+    while shards > len(serving) and data_nodes + len(joining) < shards * size:
+        port = port + 1 if first_port else cluster.next_port(above=port)
+        require_free_ports(cluster.bind, port)
+        joining.append(port)
+    replicas = min(size, (data_nodes + len(joining)) // shards) - 1
+    leaving = [node.port for node in map(cluster.find_node, leaving_ids) if node]
+    return ScalePlan(shards, replicas, [str(each.address) for each in staying], joining, leaving)

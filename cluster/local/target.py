@@ -6,12 +6,14 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ..admin.acl import read_login
+from ..admin.catalog import LOGIN_ENTRIES, read_catalog
 from ..admin.connections import Access
 from ..admin.plan import Address
 from ..admin.sentinel import GroupStatus, ProcessStatus, read_group
 from ..admin.topology import ClusterIdentity, Topology, read_topology
 from ..errors import LaunchError
-from .launcher import LaunchedCluster, directory_arguments
+from .launcher import LaunchedCluster, LaunchedNode, directory_arguments
 
 
 @dataclass(slots=True)
@@ -51,6 +53,21 @@ class Target:
         if self.local is not None and (self.has_sentinels or not allow_standalone):
             self.local.require_cluster_mode()
         return read_topology(self.running_seeds(), self.access, self.identity, allow_standalone=allow_standalone)
+
+    def start_new_node(self, topology: Topology, port: int) -> LaunchedNode:
+        """Start an empty local node that has the cluster's logins. The caller holds the lock."""
+        local, catalog = self.require_local(), read_catalog(topology.members.values())
+        entries = {name: value for name, value in catalog.items() if name in LOGIN_ENTRIES}
+        login = None if entries else next((read_login(member.connection) for member in topology.primaries), None)
+        node = local.add_node(port, login=login)
+        try:
+            local.save()
+            local.seed_catalog(node, entries)
+            local.start([node], self.access)
+        except BaseException:
+            local.remove_node(node)
+            raise
+        return node
 
     @property
     def where(self) -> tuple[object, ...]:

@@ -5,6 +5,7 @@ After the repairs every slot is closed, has one owner, and has all of its keys o
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
@@ -52,26 +53,28 @@ class SlotRepair:
 def plan_fix(primaries: Iterable[PrimaryState], owned_elsewhere: frozenset[int]) -> list[SlotRepair]:
     """Return a repair for each slot that needs one, in ascending order.
 
-    `owned_elsewhere` are the slots of unreachable primaries, which are skipped. An empty unassigned slot goes to the
-    primary with the fewest slots.
+    `owned_elsewhere` are the slots of unreachable primaries, which are skipped. Empty unassigned slots go to the
+    primaries with the fewest slots, in contiguous runs.
     """
     states = list(primaries)
     if not states:
         return []
-    slot_counts = {primary.node_id: len(primary.owned) for primary in states}
-    repairs: list[SlotRepair] = []
-    for slot in range(SLOT_COUNT):
-        if slot in owned_elsewhere:
-            continue
-        repair = _plan_slot(slot, states, slot_counts)
-        if repair is not None:
-            if repair.assign:
-                slot_counts[repair.owner] += 1
-            repairs.append(repair)
-    return repairs
+    used = {slot for each in states for slot in (*each.owned, *each.key_counts, *each.migrating, *each.importing)}
+    repairs = [repair for slot in used - owned_elsewhere if (repair := _plan_slot(slot, states))]
+    slot_counts = Counter({primary.node_id: len(primary.owned) for primary in states})
+    slot_counts.update(repair.owner for repair in repairs if repair.assign)
+    vacant = sorted({*range(SLOT_COUNT)} - used - owned_elsewhere)
+    owners = []
+    for _ in vacant:
+        owners.append(min(slot_counts, key=lambda node_id: (slot_counts[node_id], node_id)))
+        slot_counts[owners[-1]] += 1
+    repairs += (
+        SlotRepair(slot, "has no owner", owner, True) for slot, owner in zip(vacant, sorted(owners), strict=True)
+    )
+    return sorted(repairs, key=lambda repair: repair.slot)
 
 
-def _plan_slot(slot: int, states: list[PrimaryState], slot_counts: Mapping[str, int]) -> SlotRepair | None:
+def _plan_slot(slot: int, states: list[PrimaryState]) -> SlotRepair | None:
     claimants = [primary for primary in states if slot in primary.owned]
     holders = [primary for primary in states if slot in primary.key_counts]
     open_on = [primary for primary in states if slot in primary.migrating or slot in primary.importing]
@@ -82,12 +85,9 @@ def _plan_slot(slot: int, states: list[PrimaryState], slot_counts: Mapping[str, 
     if claimants:
         problem = f"is claimed by {len(claimants)} nodes"
         owner = max(claimants, key=lambda claimant: (_keys(claimant, slot), claimant.config_epoch))
-    elif holders or open_on:
-        problem = "has no owner"
-        owner = max(holders or open_on, key=lambda primary: (_keys(primary, slot), primary.config_epoch))
     else:
         problem = "has no owner"
-        owner = min(states, key=lambda primary: (slot_counts[primary.node_id], primary.node_id))
+        owner = max(holders or open_on, key=lambda primary: (_keys(primary, slot), primary.config_epoch))
     collect = tuple(primary.node_id for primary in states if primary is not owner and primary in (*holders, *claimants))
     close = tuple(p.node_id for p in open_on if p is not owner and p.node_id not in collect)
     return SlotRepair(slot, problem, owner.node_id, True, None, collect, close)

@@ -321,6 +321,9 @@ EXTENSIONS: tuple[Directive, ...] = (
     Int("gateway-retry-ms", 5000, 0, INT_MAX, HIDDEN),
     Memory("lua-memory-max", 256 << 20, 1 << 20, LONG_MAX, IMMUTABLE | HIDDEN),
     Bool("cluster-ignore-catalog-users", False, IMMUTABLE | HIDDEN),
+    # Notes that `pyredis-cluster apply` keeps in the catalog.
+    String("cluster-applied-file", "", HIDDEN),
+    Bool("cluster-rebalancing", False, HIDDEN),
     Bool("cluster-witness", False, IMMUTABLE | HIDDEN),
 )
 """The directives that are specific to this server."""

@@ -14,7 +14,7 @@ from itertools import cycle
 from pathlib import Path
 from typing import NamedTuple
 
-from pyredis_cluster.admin.bootstrap import create_cluster
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot

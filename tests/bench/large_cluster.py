@@ -10,10 +10,10 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.plan import plan_layout
 from pyredis_cluster.admin.waiting import wait_for
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.local import processes
 from pyredis_cluster.local.launcher import LaunchedCluster, LaunchedNode, NodeCommand, prepare

@@ -14,8 +14,8 @@ from pathlib import Path
 from random import Random
 from threading import Thread
 
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.local import processes
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare

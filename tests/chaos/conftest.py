@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.chaos.arena import Arena
 from pyredis_cluster.local.launcher import NodeCommand, prepare
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 import pytest
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.apply.create import create_cluster
 
 from tests.support.clusters import RunningNodes, start_nodes_in
 

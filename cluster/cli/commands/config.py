@@ -13,7 +13,7 @@ from pyredis_cluster.node.config.table import SECRET_LINES, is_per_node
 
 from ..._util import interrupts
 from ..._util.terminal import counted
-from ...admin.acl import apply_users, find_default_password, read_users
+from ...admin.acl import apply_users, find_password, read_users
 from ...admin.catalog import change_catalog, read_status, set_entries
 from ...admin.durability import wait_for_aof
 from ...admin.settings import apply_settings, canonical_name, is_node_local, persist_settings, read_settings
@@ -108,7 +108,7 @@ def change_values(operator: Operator, target: Target, values: Mapping[str, str])
                 raise _node_local_error(name)
             else:
                 version = set_entries(topology.members.values(), values)
-            if target.local is not None and (password := find_default_password(values)) is not None:
+            if target.local is not None and (password := find_password(values)) is not None:
                 target.local.changed_password = password
                 target.local.save()
         _report_change(operator, topology, version, [*values], "set")

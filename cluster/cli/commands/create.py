@@ -15,7 +15,6 @@ from pyredis_cluster.node.config.kinds import quote_argument
 from ..._util import interrupts
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
-from ...admin.bootstrap import CreateResult, create_cluster
 from ...admin.catalog import set_entries
 from ...admin.connections import Access, TlsFiles
 from ...admin.durability import DURABILITIES, MIN_REPLICAS, SYNC_SETTINGS, Durability, durability_settings
@@ -23,6 +22,7 @@ from ...admin.plan import Address, ShardLayout, plan_layout
 from ...admin.sentinel import SERVICE_NAME, GroupStatus, read_group, wait_for_group
 from ...admin.settings import read_settings
 from ...admin.survival import read_losses
+from ...apply.create import CreateResult, create_cluster
 from ...diagnostics.render import render_layout
 from ...diagnostics.sentinel import render_group
 from ...errors import LaunchError, OperatorError

@@ -16,6 +16,7 @@ from ..._util.terminal import prepare_streams
 from ...errors import OperatorError
 from ..options import Operator
 from .acl import acl
+from .apply import apply
 from .backup import backup, restore
 from .chaos import chaos
 from .completion import COMPLETION_VARIABLE, completion
@@ -88,6 +89,7 @@ def cli(ctx: click.Context) -> None:
 
 for _command in (
     create,
+    apply,
     status,
     dashboard,
     open_command,

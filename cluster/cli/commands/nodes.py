@@ -9,11 +9,15 @@ import click
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
-from ...admin.acl import read_login
-from ...admin.bootstrap import require_empty
-from ...admin.catalog import LOGIN_ENTRIES, read_catalog
 from ...admin.connections import Access, AdminConnection
-from ...admin.membership import add_node, choose_primary, complete_catalog, fail_over, forget_node, prepare_node
+from ...admin.membership import (
+    add_node,
+    choose_primary,
+    describe_occupied,
+    fail_over,
+    forget_node,
+    prepare_node,
+)
 from ...admin.plan import Address
 from ...admin.recovery import choose_successor
 from ...admin.sentinel import fail_over_group
@@ -48,9 +52,9 @@ def add_node_command(
         raise click.UsageError("--port is for a new local node and cannot be combined with HOST:PORT")
     with target.lock(), target.read() as topology:
         if new is not None:
-            member = join_node(operator, target, topology, new, replica, replica_of)
+            member = _join(operator, target, topology, new, replica, replica_of)
         else:
-            member = start_and_join_node(operator, target, topology, port, replica, replica_of)
+            member = _start_and_join(operator, target, topology, port, replica, replica_of)
         role = "a replica" if not member.is_primary else "an empty primary"
         operator.console.print(f"{member.address} ({member.node_id[:8]}) joined the cluster as {role}")
         if member.is_primary:
@@ -58,7 +62,7 @@ def add_node_command(
             operator.console.print(f"Run `{command}` to give it slots.", soft_wrap=True)
 
 
-def start_and_join_node(
+def _start_and_join(
     operator: Operator,
     target: Target,
     topology: Topology,
@@ -68,15 +72,10 @@ def start_and_join_node(
 ) -> Member:
     """Start a new local node and add it. The caller holds the directory's lock."""
     local = target.require_local()
-    entries = {name: value for name, value in read_catalog(topology.members.values()).items() if name in LOGIN_ENTRIES}
-    login = None if entries else next((read_login(member.connection) for member in topology.primaries), None)
-    node = local.add_node(port if port is not None else local.next_port(), login=login)
+    with operator.console.status("starting the node"):
+        node = target.start_new_node(topology, port if port is not None else local.next_port())
     address = Address(local.host, node.port)
     try:
-        local.save()
-        local.seed_catalog(node, entries)
-        with operator.console.status("starting the node"):
-            local.start([node], target.access)
         primary = _prepare(operator, target.access, topology, address, replica, replica_of)
     except BaseException:
         local.remove_node(node)
@@ -92,7 +91,7 @@ def start_and_join_node(
         raise
 
 
-def join_node(
+def _join(
     operator: Operator,
     target: Target,
     topology: Topology,
@@ -130,11 +129,11 @@ def _prepare(
             raise OperatorError(f"{primary.address} is a replica, not a primary")
     with AdminConnection(address, access) as connection:
         member = read_member(connection)
-        require_empty(member)
+        if problem := describe_occupied(member):
+            raise OperatorError(problem)
         if replica and primary is None:
             primary = choose_primary(topology, member.location)
-        prepare_node(topology, connection, primary)
-        if names := ", ".join(complete_catalog(topology, connection)):
+        if names := ", ".join(prepare_node(topology, member)):
             operator.console.print(
                 f"{address} lacked the cluster's {names}. The catalog now has them, and overrides the nodes' files."
             )

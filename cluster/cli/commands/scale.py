@@ -1,31 +1,23 @@
-"""The `scale` command. Each step reads the cluster and does what is still missing, so all of them can be repeated."""
+"""The `scale` command. It starts and deletes local nodes, and leaves the rest to the planner."""
 
 from __future__ import annotations
-
-from collections.abc import Callable, Sequence
 
 import click
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
-from ...admin.membership import fail_over, forget_node
-from ...admin.plan import Address, Move, rebalance_plan
-from ...admin.settings import temporary_setting
-from ...admin.topology import Member, Topology, read_topology
-from ...admin.waiting import READY_TIMEOUT_S, describe_unready, wait_for
-from ...diagnostics.slot_load import KEYS, measure_slots
-from ...diagnostics.slot_memory import require_capacity
+from ...admin.plan import Address
+from ...admin.topology import read_topology
+from ...apply.create import AGREEMENT_TIMEOUT_S
+from ...apply.runner import Runner
+from ...apply.spec import ClusterSpec
 from ...errors import OperatorError, PlanError
 from ...local.scale_plan import ScalePlan, plan_scale
 from ...local.target import Target
-from ...resharding.reshard import plan_goals
-from ..options import Endpoint, Operator, confirm, with_target
-from .nodes import join_node, start_and_join_node
-from .slots import max_rate_option, run_goals
-
-PURGE_TIMEOUT_S = 600.0
-"""How long a primary may take to delete the keys that it has handed off."""
+from ..options import Operator, confirm, with_target
+from .apply import show_plan
+from .slots import max_rate_option
 
 
 @click.command()
@@ -53,8 +45,9 @@ def scale(
     local = target.require_local()
     plan = None if start_over else ScalePlan.load(local)
     if plan is None:
-        plan = _propose(operator, target, shards, port)
-        if not dry_run and (plan.joining or plan.leaving):
+        if (plan := _propose(operator, target, shards, port)) is None:
+            operator.console.print(f"the cluster already has {counted(shards, 'shard')}")
+        elif not dry_run:
             confirm(f"Scale to {counted(shards, 'shard')}?", yes)
             with local.lock():
                 if not start_over and ScalePlan.load(local):
@@ -69,155 +62,51 @@ def scale(
         )
     if dry_run:
         return
-    if plan.joining or plan.leaving:
+    if plan is not None:
         try:
-            _Scaler(operator, target, plan).run(max_rate)
+            _carry_out(operator, target, plan, max_rate)
         except OperatorError as error:
             raise OperatorError(f"{error}\nOnce that is resolved, run the same command again to resume.") from error
         operator.console.print(f"the cluster now has {counted(shards, 'shard')}")
     ScalePlan.delete(local)
 
 
-def _propose(operator: Operator, target: Target, shards: int, port: int | None) -> ScalePlan:
-    """Plan for a healthy cluster, and print the plan."""
+def _propose(operator: Operator, target: Target, shards: int, port: int | None) -> ScalePlan | None:
+    """Plan for a healthy cluster, and print the plan. Return None if there is nothing to do."""
     with target.read() as topology:
         if not topology.owners or topology.unreachable:
             problem = next(iter(topology.unreachable.values()), "no slots are assigned")
             raise PlanError(f"{problem}. Nothing was changed. Run `{format_command('check', *target.where)}`.")
+        if len({*topology.owners.values()}) == shards:
+            return None
         plan = plan_scale(target.require_local(), topology, shards, port)
-        for ports in plan.joining:
-            operator.console.print(f"  add a shard on {', '.join(map(str, ports))}")
-        if plan.leaving:
-            if port is not None:
-                raise click.UsageError("--port is for new nodes, and this removes shards")
-            _plan_moves(topology, [], plan.leaving)
-            operator.console.print(f"  empty and delete {', '.join(map(topology.name_of, plan.leaving))}")
-            if len(topology.members) - len(plan.leaving) == 2:
-                operator.console.print("  two nodes have no majority if one of them fails", style="yellow")
-        elif not plan.joining:
-            operator.console.print(f"the cluster already has {counted(shards, 'shard')}")
+    if plan.joining:
+        operator.console.print(f"  start nodes on {', '.join(map(str, plan.joining))}")
+    elif port is not None:
+        raise click.UsageError("--port is for new nodes, and this starts none")
+    else:
+        show_plan(operator, *Runner(_to_spec(target, plan), target.access, print).preview(AGREEMENT_TIMEOUT_S))
+    if plan.leaving:
+        operator.console.print(f"  delete the nodes on {', '.join(map(str, plan.leaving))}")
+        if len(plan.staying) == 2:
+            operator.console.print("  two nodes have no majority if one of them fails", style="yellow")
     return plan
 
 
-def _plan_moves(topology: Topology, new_ids: Sequence[str], leaving_ids: Sequence[str]) -> list[Move]:
-    """Divide the slots evenly, or raise PlanError if their keys would not fit."""
-    owned = {node_id: slots for node_id, slots in topology.owned.items() if slots or node_id in new_ids}
-    moves = rebalance_plan(owned, {node_id: 0 for node_id in leaving_ids if node_id in owned}, threshold_percent=0)
-    if any(topology.members[move.target].memory_use for move in moves):
-        require_capacity(topology, moves, measure_slots(topology, KEYS))
-    return moves
+def _to_spec(target: Target, plan: ScalePlan, max_rate: int | None = None) -> ClusterSpec:
+    nodes = *map(Address.parse, plan.staying), *(Address(target.require_local().host, port) for port in plan.joining)
+    return ClusterSpec(plan.shards, plan.replicas, nodes, keeps_spares=False, max_bytes_per_s=max_rate or 0)
 
 
-class _Scaler:
-    """Carries out a plan. The directory is not locked while slots move, so that a dead node can be started."""
-
-    def __init__(self, operator: Operator, target: Target, plan: ScalePlan) -> None:
-        self._operator, self._target, self._plan = operator, target, plan
-        self._local = target.require_local()
-
-    def run(self, max_rate: int | None) -> None:
-        joining = {port for ports in self._plan.joining for port in ports}
-        with self._local.lock():
-            if stopped := [node for node in self._local.nodes if node.port in joining and not node.alive]:
-                self._local.start(stopped, self._target.access)
-        for ports in self._plan.joining:
-            for port in ports:
-                self._add(port, ports)
-        self._replace_promoted_leavers()
-        self._move_slots(max_rate)
-        self._wait_for(self._describe_unpurged, PURGE_TIMEOUT_S)
-        with self._read_when_ready() as topology:
-            replicas_first = sorted(self._plan.leaving, key=lambda node_id: node_id in topology.owned)
-        for node_id in replicas_first:
-            self._remove(node_id)
-
-    def _add(self, port: int, shard_ports: list[int]) -> None:
-        with self._read_when_ready() as topology, self._local.lock():
-            member = self._member_at(topology, port)
-            is_first = member is None and port == shard_ports[0]
-            primary_id = None if is_first else self._primary_among(topology, shard_ports)
-            if member is not None:
-                if topology.owned.get(member.node_id) == [] and primary_id and primary_id != member.node_id:
-                    member.connection.call("CLUSTER", "REPLICATE", primary_id)
-                return
-            address = Address(self._local.host, port)
-            if address in self._local.addresses:
-                join_node(self._operator, self._target, topology, Endpoint(address), False, primary_id)
-            else:
-                start_and_join_node(self._operator, self._target, topology, port, False, primary_id)
-        self._operator.console.print(f"{address} joined as a {'primary' if is_first else 'replica'}")
-
-    def _replace_promoted_leavers(self) -> None:
-        """An emptied node can become a replica in a shard that stays, and win an election there. Undo that."""
-        for node_id in self._plan.leaving:
-            with self._read_when_ready() as topology:
-                if len(set(topology.owners.values()).difference(self._plan.leaving)) >= self._plan.shards:
-                    return
-                if staying := [each for each in topology.replicas_of(node_id) if not self._is_leaving(each)]:
-                    fail_over(topology, staying[0].node_id, None)
-
-    def _move_slots(self, max_rate: int | None) -> None:
-        with self._read_when_ready() as topology:
-            new_ids = [self._primary_among(topology, ports) for ports in self._plan.joining]
-            if len({*topology.owners.values(), *new_ids}.difference(self._plan.leaving)) != self._plan.shards:
-                raise PlanError("the shards have changed since this scale was planned. Use --start-over.")
-            if moves := _plan_moves(topology, new_ids, self._plan.leaving):
-                # Otherwise the emptied nodes would copy another shard just before they are deleted.
-                leavers = filter(self._is_leaving, topology.members.values())
-                with temporary_setting(leavers, "cluster-allow-replica-migration", "yes", "no"):
-                    run_goals(self._operator, self._target, plan_goals(moves, topology), max_rate)
-
-    def _remove(self, node_id: str) -> None:
-        with self._read_when_ready() as topology, self._local.lock(), interrupts.deferred():
-            if node_id in topology.members or node_id in topology.unreachable:
-                self._operator.console.print(f"{forget_node(topology, node_id)} was removed")
-            if node := self._local.find_node(node_id):
-                self._local.remove_node(node)
-
-    def _is_leaving(self, member: Member) -> bool:
-        return member.node_id in self._plan.leaving
-
-    def _member_at(self, topology: Topology, port: int) -> Member | None:
-        members = topology.members.values()
-        return next(
-            (each for each in members if each.address.port == port and self._local.find_node(each.node_id)), None
-        )
-
-    def _primary_among(self, topology: Topology, ports: list[int]) -> str:
-        for port in ports:
-            if (member := self._member_at(topology, port)) and member.is_primary:
-                return member.node_id
-        raise PlanError(f"the new shard on port {ports[0]} no longer has a primary. Use --start-over.")
-
-    def _read(self) -> Topology:
-        """Read the topology from the nodes that stay. The others may not be members yet, or any more."""
-        self._local.reload()
-        excluded = {port for ports in self._plan.joining for port in ports}
-        excluded.update(node.port for node in map(self._local.find_node, self._plan.leaving) if node)
-        seeds = [address for address in self._local.running_addresses() if address.port not in excluded]
-        return read_topology(seeds, self._target.access)
-
-    def _read_when_ready(self) -> Topology:
-        self._wait_for(self._describe_unready, READY_TIMEOUT_S)
-        return self._read()
-
-    def _wait_for(self, describe_problem: Callable[[Topology], str | None], timeout_s: float) -> None:
-        def check() -> str | None:
-            with self._read() as topology:
-                problem = describe_problem(topology)
-            status.update(f"waiting: {problem}")
-            return problem
-
-        with self._operator.console.status("waiting") as status:
-            wait_for(check, timeout_s)
-
-    def _describe_unready(self, topology: Topology) -> str | None:
-        if topology.unreachable:
-            return str(next(iter(topology.unreachable.values())))
-        return describe_unready([each for each in topology.members.values() if not self._is_leaving(each)])
-
-    def _describe_unpurged(self, topology: Topology) -> str | None:
-        for primary in filter(self._is_leaving, topology.primaries):
-            if primary.key_count and not primary.myself.slot_count:
-                return f"{primary.address} still holds {counted(primary.key_count, 'key')}"
-        return None
+def _carry_out(operator: Operator, target: Target, plan: ScalePlan, max_rate: int | None) -> None:
+    local, spec = target.require_local(), _to_spec(target, plan, max_rate)
+    with local.lock(), read_topology(spec.nodes, target.access) as topology:
+        if stopped := [node for node in local.nodes if node.port in plan.joining and not node.alive]:
+            local.start(stopped, target.access)
+        for port in sorted({*plan.joining} - {node.port for node in local.nodes}):
+            target.start_new_node(topology, port)
+    # The directory is not locked meanwhile, so that a dead node can be started.
+    Runner(spec, target.access, operator.console.print).converge()
+    with local.lock(), interrupts.deferred():
+        for node in [node for node in local.nodes if node.port in plan.leaving]:
+            local.remove_node(node)

@@ -2,53 +2,21 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 from pyredis_cluster import testing
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access
-from pyredis_cluster.admin.placement import Location, assign_shards, find_placement_warnings, place_replica
-from pyredis_cluster.admin.plan import Address, plan_layout
+from pyredis_cluster.admin.placement import Location, find_placement_warnings, place_replica
+from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.diagnostics.check import check_cluster
 
 from tests.support.processes import Processes, wait_until
-
-LOCATIONS = st.builds(lambda zone, host: Location(zone, f"{zone}{host}"), st.sampled_from("abcd"), st.integers(0, 3))
 
 
 def at(*names: str) -> list[Location]:
     """Return locations for names such as "a1": host 1 of zone a."""
     return [Location(name[:-1], name) for name in names]
-
-
-def test_three_hosts_with_three_nodes_each_hold_one_node_of_every_shard() -> None:
-    nodes = [Address(f"10.0.0.{host}", port) for host in range(3) for port in (7000, 7001, 7002)]
-    shards = plan_layout(nodes, 2)
-    assert [len({node.host for node in (shard.primary, *shard.replicas)}) for shard in shards] == [3, 3, 3]
-    assert len({shard.primary.host for shard in shards}) == 3
-
-
-@given(st.lists(LOCATIONS, min_size=4, max_size=40), st.integers(0, 3))
-def test_every_zone_and_host_is_divided_evenly_among_the_shards(locations: list[Location], replicas: int) -> None:
-    shards = assign_shards(locations, len(locations) // (replicas + 1))
-    assert sorted(node for shard in shards for node in shard) == list(range(len(locations)))
-    for domain in {location[:depth] for location in locations for depth in (0, 1, 2)}:
-        shares = [sum(locations[node][: len(domain)] == domain for node in shard) for shard in shards]
-        assert max(shares) - min(shares) <= 1, domain
-    layout = {str(shard): [locations[node] for node in shard] for shard in shards}
-    assert not [warning for warning in find_placement_warnings(layout) if "swap" in warning]
-
-
-@given(st.lists(LOCATIONS, min_size=4, max_size=40), st.integers(0, 3))
-def test_primaries_are_spread_over_the_zones(locations: list[Location], replicas: int) -> None:
-    shards = assign_shards(locations, len(locations) // (replicas + 1))
-    primaries = Counter(locations[shard[0]].zone for shard in shards)
-    for zone, size in Counter(location.zone for location in locations).items():
-        assert primaries[zone] >= min(size, max(primaries.values()) - 1)
 
 
 def test_new_replica_joins_the_smallest_shard_then_avoids_its_zone_and_host() -> None:

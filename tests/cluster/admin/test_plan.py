@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -64,20 +62,6 @@ def test_a_layout_uses_every_node_once_with_enough_replicas(hosts: list[int], re
     members = [node for shard in shards for node in (shard.primary, *shard.replicas)]
     assert sorted(members) == sorted(nodes)
     assert all(len(shard.replicas) >= replicas for shard in shards)
-
-
-@given(st.lists(st.integers(0, 5), min_size=2, max_size=24).filter(lambda hosts: len(hosts) % 2 == 0))
-def test_a_replica_is_on_its_primarys_host_only_where_one_host_has_most_nodes(hosts: list[int]) -> None:
-    nodes = [Address(f"10.0.0.{host}", 7000 + index) for index, host in enumerate(hosts)]
-    shards = plan_layout(nodes, 1)
-    largest = max(Counter(hosts).values())
-    if largest * 2 <= len(nodes):
-        assert all(shard.primary.host != replica.host for shard in shards for replica in shard.replicas)
-
-
-def test_primaries_are_spread_over_the_hosts() -> None:
-    nodes = [Address(f"10.0.0.{host}", port) for host in range(3) for port in (7000, 7001)]
-    assert {shard.primary.host for shard in plan_layout(nodes, 1)} == {"10.0.0.0", "10.0.0.1", "10.0.0.2"}
 
 
 def test_local_nodes_become_primaries_first_and_replicas_after() -> None:

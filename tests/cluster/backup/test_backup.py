@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster import testing
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.backup.create import take_backup
 from pyredis_cluster.backup.restore import check_files, newest_backup, restore
 from pyredis_cluster.cli.commands.backup import delete_old

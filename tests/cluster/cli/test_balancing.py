@@ -152,14 +152,15 @@ def interrupt_scale(function: str, *options: object) -> None:
 @pytest.mark.usefixtures("in_empty_directory")
 def test_interrupted_scale_resumes_in_both_directions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyredis_cluster.resharding.reshard.BATCH_SLOTS_MAX", 8192)
+    monkeypatch.setattr("pyredis_cluster.apply.steps.SLOTS_PER_STEP", 8192)
     run("create", "--port", 0, "--nodes", 2)
     run("call", "SET", "foo", "kept")
     with PortClaims("127.0.0.1") as claims:
         port = claims.choose(2)[0]
-        assert f"add a shard on {port}, {port + 1}" in run("scale", "--shards", 2, "--port", port, "--dry-run")
-        interrupt_scale("admin.membership.describe_unready", "--shards", 2, "--port", port)
+        assert f"start nodes on {port}, {port + 1}" in run("scale", "--shards", 2, "--port", port, "--dry-run")
+        interrupt_scale("apply.steps.Replicate.run", "--shards", 2, "--port", port)
         assert "scale --shards 2` is unfinished" in run("scale", "--shards", 3, exit_code=1)
-        interrupt_scale("admin.membership.describe_unjoined", "--shards", 2)
+        interrupt_scale("apply.steps.MoveSlots.run", "--shards", 2)
         run("scale", "--shards", 2)
     assert shard_sizes() == [(2, 8192)] * 2
 

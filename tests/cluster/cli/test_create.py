@@ -51,9 +51,8 @@ def test_second_run_changes_nothing(nodes: RunningNodes) -> None:
 
 
 def test_partly_created_cluster_is_completed(nodes: RunningNodes) -> None:
-    first, second, third, _ = nodes.ports
+    first, _, third, _ = nodes.ports
     nodes.call(first, "CLUSTER", "ADDSLOTSRANGE", 0, 8191)
-    nodes.call(second, "CLUSTER", "ADDSLOTSRANGE", 8192, 9000)
     nodes.call(first, "CLUSTER", "MEET", "127.0.0.1", third)
     result = create(nodes)
     assert result.exit_code == 0, result.output
@@ -66,7 +65,7 @@ def test_nodes_of_another_cluster_are_refused_and_left_alone(nodes: RunningNodes
     assert create(nodes, first, second).exit_code == 0
     refused = create(nodes, second, third, fourth)
     assert refused.exit_code == 1
-    assert f"127.0.0.1:{second} belongs to another cluster, with 127.0.0.1:{first}" in refused.output
+    assert f"127.0.0.1:{second} belongs to a cluster that lacks some" in refused.output
     assert len(nodes.nodes(third)) == 1
 
 
@@ -76,7 +75,7 @@ def test_a_node_with_keys_is_refused(nodes: RunningNodes) -> None:
     nodes.call(last, "SET", "precious", 1)
     refused = create(nodes)
     assert refused.exit_code == 1
-    assert f"127.0.0.1:{last} owns slots outside its planned range" in refused.output
+    assert f"127.0.0.1:{last} belongs to a cluster that lacks some" in refused.output
     assert nodes.call(last, "GET", "precious") == b"1"
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import reshard_plan
 from pyredis_cluster.admin.topology import Topology, read_topology
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.diagnostics.check import check_cluster
 from pyredis_cluster.errors import MigrationFailed
 from pyredis_cluster.gossip.model.slots import key_slot

@@ -10,9 +10,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.backup.layout import Servers
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.sync.client import ClusterClient

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.errors import NodeRefused, NodeUnreachable
 from pyredis_cluster.shell.session import Session
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.waiting import describe_unready, wait_until_members
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.cli.options import Operator
 from pyredis_cluster.client.sync.client import ClusterClient

@@ -4,8 +4,8 @@ from itertools import product
 
 import pytest
 import redis
-from pyredis_cluster.admin.bootstrap import create_cluster
 from pyredis_cluster.admin.connections import Access, Address
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.errors import OperatorError
 
 from tests.support.processes import Processes, ServerProcess, wait_until

@@ -10,9 +10,10 @@ from pyredis_cluster.admin.sentinel import read_group
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.checks import check_history, describe
 from pyredis_cluster.chaos.history import Event, History
-from pyredis_cluster.diagnostics.check import check_cluster
+from pyredis_cluster.diagnostics.check import check_cluster, plan_repairs
 from pyredis_cluster.node.replication.leadership import LeaderState
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
+from pyredis_cluster.resharding.fix import fix_slots
 
 from .load import SEARCH
 from .machine.descriptors import PipeReader, PipeWriter
@@ -40,6 +41,12 @@ def find_unrecovered(world: World) -> str | None:
 
 def has_open_slots(world: World) -> bool:
     return world.settings.is_cluster and any(node.core.slot_map.open_slots() for node in world.list_primaries())
+
+
+def fix_open_slots(world: World) -> None:
+    world.timeline.note("", "[fix]")
+    with read_topology([node.address for node in world.data_nodes], world.access) as topology:
+        fix_slots(topology, plan_repairs(topology), True, lambda _: None)
 
 
 def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]:

@@ -41,7 +41,7 @@ class Plan:
         """Plan with the `required` faults and some of the others, because a few kinds at a time meet more often."""
         rng = Random(seed)
         settings = Settings.choose(rng)
-        usable = [each for each in FAULTS.values() if each.applies(settings)]
+        usable = [each for each in FAULTS.values() if each.applies(settings) and (each.weight or each.name in required)]
         weights = {each: each.weight * rng.choice([0.02, 1]) + 10 * required.count(each.name) for each in usable}
         steps: list[Step] = []
         episodes = count()

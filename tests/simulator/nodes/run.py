@@ -12,12 +12,9 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
 
-from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.history import Event, LossWindow, Operation
 from pyredis_cluster.chaos.workloads import UniqueWrites
-from pyredis_cluster.diagnostics.check import plan_repairs
 from pyredis_cluster.errors import NodeRefused, OperatorError
-from pyredis_cluster.resharding.fix import fix_slots
 
 from . import checks
 from .bugs import BUGS
@@ -199,9 +196,7 @@ class Run:
             world.data_nodes[0].call("CONFIG", "SET", "cluster-durability", "async")
             return "the cluster stays in sync mode"
         if checks.has_open_slots(world):
-            world.timeline.note("", "[fix]")
-            with read_topology([node.address for node in world.data_nodes], world.access) as topology:
-                fix_slots(topology, plan_repairs(topology), True, lambda _: None)
+            checks.fix_open_slots(world)
             return "slots stay open"
         for node in world.data_nodes:
             if world.settings.has_aof and not node.data.config.appendonly:

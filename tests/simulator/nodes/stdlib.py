@@ -70,10 +70,11 @@ def simulate_stdlib(scheduler: Scheduler, rng: Random) -> None:
 
 
 def count_only(used_slots: Sequence[int]) -> None:
-    """Spare `fix` its 16,384 requests to each primary, which take longer than a whole run."""
+    """Spare the tools their 16,384 requests to each primary, which take longer than a whole run."""
 
     def count_used(connection: AdminConnection, slots: Sequence[int]) -> list[int]:
         counts = dict(zip(used_slots, count_keys(connection, used_slots), strict=True))
         return [counts.get(slot, 0) for slot in slots]
 
-    patch("pyredis_cluster.diagnostics.check.count_keys", count_used).start()
+    for module in ("diagnostics.check", "diagnostics.slot_memory", "resharding.reshard", "resharding.slot_keys"):
+        patch(f"pyredis_cluster.{module}.count_keys", count_used).start()

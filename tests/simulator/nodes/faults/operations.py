@@ -6,7 +6,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 
 from pyredis_cluster.admin.connections import AdminConnection
-from pyredis_cluster.admin.membership import add_node, forget_node, prepare_node
+from pyredis_cluster.admin.membership import add_node, forget_node
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.workloads import tag_slot
@@ -144,7 +144,6 @@ def rejoin(run: Injection) -> Steps:
         node.call("CATALOG", "SET", SETTINGS[0], 1_000_000)
     yield
     with read_topology([primary.address], world.access) as topology, AdminConnection(node.address, world.access) as new:
-        prepare_node(topology, new, topology.members[primary.core.myself.id])
         add_node(topology, new, topology.members[primary.core.myself.id])
 
 

@@ -1,0 +1,205 @@
+"""Compare a spec with a cluster, and choose the next step. These functions are deterministic and do no I/O.
+
+A step follows from the current state alone, so any process can continue the work of another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+
+from ..admin.placement import arrange_shards, choose_promotion, count_neighbors
+from ..admin.plan import allocate_slots, rebalance_plan
+from ..errors import ClusterUnready, PlanError
+from .spec import REBALANCING, ClusterSpec
+from .state import ClusterState, Node, Receipt, fingerprint
+from .steps import ApplyFile, AssignSlots, Join, MoveSlots, Promote, Remove, Replicate, SetDurability, SetEntries, Step
+
+Layout = dict[Node, list[Node]]
+"""The nodes that each shard should have, by its current primary."""
+
+
+def choose_step(spec: ClusterSpec, state: ClusterState) -> Step | None:
+    """Return the next step, or None if the cluster matches the spec.
+
+    Raises:
+        ClusterUnready: If no step is safe now. The message says what has to change first.
+        PlanError: If the spec cannot be applied to this cluster.
+    """
+    return next(_list_by_urgency(spec, state), None)
+
+
+def plan_steps(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
+    """Yield the steps to expect if nothing fails, and the running nodes catch up. Raises as `choose_step` does."""
+    state = state.changed((node for node in state.nodes if node.is_up), is_admitted=True, problem="")
+    for _ in range(10 * (len(state.nodes) + 1)):
+        if (step := choose_step(spec, state)) is None:
+            return
+        yield step
+        state = step.predict(state)
+    raise AssertionError(f"the plan for {spec} does not end: {state}")
+
+
+def _list_by_urgency(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
+    """Only the first step is taken, so each line may assume that those above it have nothing left to do."""
+    _require_authority(spec, state)
+    unassigned = _find_unassigned(spec, state)
+    yield from _configure(spec, state)
+    if not state.owners:  # A new cluster has its users and its mode before it can accept a write.
+        founder = next(node for node in state.nodes if node.is_member and not (node.is_witness or node.primary_id))
+        _wait_for([founder.problem])
+        yield from _switch_mode(spec, state)
+        yield AssignSlots(((founder, unassigned[0]),))
+
+    # Restore redundancy, even while some nodes are down.
+    if joining := tuple(node for node in state.nodes if not node.is_member):
+        yield Join(joining)
+    layout = _lay_out(spec, state)
+    transfers = [*_list_transfers(layout)]
+    if free := [(node, primary) for node, primary in transfers if not _holds_copy(state, node)]:
+        yield Replicate(tuple(free))
+    yield from (Replicate((pair,)) for pair in transfers if _can_spare(state, pair[0], spec.replicas))
+    yield from (Remove(node) for node in state.nodes if node.is_failed and not node.is_listed)
+
+    # Everything else needs a healthy cluster.
+    _wait_for([*state.silent, *(node.problem for node in state.nodes if node.is_listed or not node.is_up)])
+    if unassigned and len(layout) == spec.shards:
+        yield AssignSlots(tuple(zip((node for node in layout if not node.slots), unassigned, strict=True)))
+    yield from _switch_mode(spec, state)
+    yield from _retire(spec, state, layout)
+    yield from _divide_slots(spec, state, layout)
+    # Half of a swap leaves one shard a replica short. The other half then counts as a repair.
+    yield from (Replicate((pair,)) for pair in transfers if _can_spare(state, pair[0], state.min_sync_replicas))
+    candidates = [[each for each in state.shard_of(node) if each.may_lead or each.slots] for node in layout]
+    _wait_for(f"{node} is not listed, but no node can take its place" for node in state.nodes if not node.is_listed)
+    if replica := choose_promotion(candidates):
+        yield Promote(replica)
+    _wait_for(f"moving {node} to a better shard would stop writes. List a spare node." for node, _ in transfers)
+
+
+def _wait_for(problems: Iterable[str]) -> None:
+    if problem := next(filter(None, problems), None):
+        raise ClusterUnready(problem)
+
+
+def _require_authority(spec: ClusterSpec, state: ClusterState) -> None:
+    voters = [node for node in state.nodes if node.is_member]
+    if not state.owners or len(voters) == 1:
+        _wait_for(f"{each}. It may belong to an existing cluster, so no new one is formed." for each in state.silent)
+    absent = [node for node in voters if not node.is_up]
+    if 2 * len(absent) >= len(voters):
+        raise ClusterUnready(
+            f"no majority of the {len(voters)} members is reachable, so nothing is changed. "
+            f"Start or reconnect {', '.join(map(str, absent))}, or see `check`. {' '.join(state.silent[:1])}".strip()
+        )
+    _wait_for(state.conflicts)
+    witnesses = sum(node.is_witness and node.is_listed for node in state.nodes)
+    if len(spec.nodes) - witnesses < (needed := spec.shards * (1 + spec.replicas)):
+        raise PlanError(f"nodes: these shards and replicas need {needed} that are not witnesses")
+
+
+def _find_unassigned(spec: ClusterSpec, state: ClusterState) -> list[tuple[int, int]]:
+    """Return the ranges that a new cluster has yet to assign. Slots that have lost their owner are left to `fix`."""
+    owners, ranges = state.owners, allocate_slots(spec.shards)
+    if (missing := SLOT_COUNT - sum(len(node.slots) for node in owners)) <= 0:
+        return []
+    is_on_course = [node.slots for node in owners] == [(*range(low, high + 1),) for low, high in ranges[: len(owners)]]
+    if not is_on_course:
+        raise ClusterUnready(f"the cluster of {owners[0]} has {missing} slots without an owner. Run `fix`.")
+    strangers = (node for node in state.nodes if not node.is_listed and not node.is_failed)
+    _wait_for(f"a listed node belongs to another cluster, with {node}" for node in strangers)
+    return ranges[len(owners) :]
+
+
+def _configure(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
+    if spec.revision is None:
+        if missing := {name: value for name, value in spec.entries.items() if name not in state.catalog}:
+            yield SetEntries(missing)
+        return
+    # 1. A new file drains a shard. 2. A watcher that still has the old one fills it again. 3. Its hosts are deleted.
+    receipt = Receipt.find(state.catalog)
+    if receipt.digest != spec.revision.digest and receipt.changed_s >= spec.revision.changed_s:
+        raise PlanError("the cluster follows a newer file. To use this one, run `apply` once without --watch.")
+    if (receipt.digest, receipt.result) != (spec.revision.digest, fingerprint(state.catalog, spec.entries)):
+        dropped = tuple(name for name in receipt.names if name in state.catalog and name not in spec.entries)
+        revision = spec.revision._replace(changed_s=max(spec.revision.changed_s, receipt.changed_s))
+        yield ApplyFile(revision, spec.entries, dropped)
+
+
+def _switch_mode(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
+    if spec.durability and state.is_sync != (spec.durability == "sync"):
+        yield SetDurability(spec.durability)
+
+
+def _lay_out(spec: ClusterSpec, state: ClusterState) -> Layout:
+    """Choose the shards to keep or start, and their nodes. A shard that is being drained keeps its own."""
+    usable = [node for node in state.nodes if node.is_listed and node.is_up and not node.is_witness]
+    members = {
+        node: [each for each in state.shard_of(node) if each in usable] for node in state.nodes if not node.primary_id
+    }
+
+    # Draining only strengthens this choice, and a failure does not change it.
+    owners = sorted(state.owners, key=lambda node: (-_count_listed(state.shard_of(node)), -len(node.slots)))
+    primaries = sorted(owners[: spec.shards], key=lambda node: node.slots[0])
+    empty = [node for node in usable if not node.primary_id and not node.slots]
+    is_short = len(usable) < spec.shards * (1 + spec.replicas)  # Then the shards that have data come first.
+    while empty and len(primaries) < spec.shards and not is_short:
+        primaries.append(min(empty, key=lambda node: (-len(members[node]), count_neighbors(node, primaries))))
+        empty.remove(primaries[-1])
+
+    taken = {each for node in (*owners, *primaries) for each in members[node]}
+    shards = [sorted(members[node], key=lambda each: not each.is_ready) for node in primaries]
+    spares = [node for node in usable if node not in taken]
+    keeps_spares = spec.keeps_spares or len(primaries) < spec.shards
+    arranged = arrange_shards(shards, spares, primaries, 1 + spec.replicas, keeps_spares=keeps_spares)
+    return dict(zip(primaries, arranged, strict=True))
+
+
+def _count_listed(nodes: Sequence[Node]) -> int:
+    return sum(node.is_listed for node in nodes)
+
+
+def _list_transfers(layout: Layout) -> Iterator[tuple[Node, Node]]:
+    """Yield each node that should follow another primary, with that primary."""
+    for primary, nodes in layout.items():
+        yield from (
+            (node, primary) for node in nodes if node.is_admitted and primary.id not in (node.id, node.primary_id)
+        )
+
+
+def _holds_copy(state: ClusterState, node: Node) -> bool:
+    return bool(state.shard_of(node)[0].slots)
+
+
+def _can_spare(state: ClusterState, node: Node, replicas: int) -> bool:
+    """Return whether, without a node, its shard has a working primary and this many replicas in sync."""
+    primary, *others = state.shard_of(node)
+    staying = sum(each.is_ready and each != node for each in others)
+    return not primary.slots or (primary != node and primary.is_ready and staying >= replicas)
+
+
+def _retire(spec: ClusterSpec, state: ClusterState, layout: Layout) -> Iterator[Step]:
+    """Remove the members that are not listed and the surplus replicas, once others have taken their places."""
+    for primary in (node for node in layout if not node.is_listed):
+        successors = [node for node in state.shard_of(primary) if node in layout[primary] and node.may_lead]
+        others = [node for node in layout if node.is_listed]
+        yield from map(Promote, sorted(successors, key=lambda node: count_neighbors(node, others)))
+    placed = {node for nodes in layout.values() for node in nodes}
+    for node in sorted(state.nodes, key=lambda node: (node.is_listed, not node.primary_id)):
+        is_surplus = node.primary_id and node not in placed and len(state.owners) <= spec.shards
+        if (is_surplus or not node.is_listed) and _can_spare(state, node, spec.replicas):
+            yield Remove(node)
+
+
+def _divide_slots(spec: ClusterSpec, state: ClusterState, layout: Layout) -> Iterator[Step]:
+    if len(layout) < spec.shards:
+        raise ClusterUnready("no node can be spared for another shard. List an empty one.")
+    if state.catalog.get(REBALANCING) == "yes":
+        nodes = [*layout, *state.owners]
+        weights = {node.id: float(node in layout) for node in nodes}
+        if moves := rebalance_plan({node.id: node.slots for node in nodes}, weights, threshold_percent=0):
+            yield MoveSlots(tuple(moves), {node.id: str(node) for node in nodes}, spec.max_bytes_per_s)
+        yield SetEntries({REBALANCING: "no"})
+    elif len(state.owners) != spec.shards:
+        yield SetEntries({REBALANCING: "yes"})

@@ -1,0 +1,124 @@
+"""`apply` on whole nodes in virtual time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from pyredis_cluster.apply.runner import MATCHES
+from pyredis_cluster.apply.spec import ClusterSpec, Revision
+from pyredis_cluster.errors import OperatorError
+
+from tests.simulator.nodes.faults.planner import start_runner, watching, wipe
+from tests.simulator.nodes.script import partitioned, settle, wait_for
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import simulated
+
+pytestmark = pytest.mark.exhaustive
+
+in_cluster = simulated(topology="cluster", shards=3, replicas=1, is_sync=True, persistence="always")
+
+
+def spec_of(nodes: list[Node], shards: int = 3) -> ClusterSpec:
+    return ClusterSpec(shards, 1, tuple(node.address for node in nodes))
+
+
+def count_steps(world: World, verb: str = "") -> int:
+    lines = (line.split()[1:3] for line in world.timeline.lines)
+    return sum(words[0] == "apply" and words[1].startswith(verb) for words in lines)
+
+
+def assert_refused(world: World, reason: str) -> None:
+    world.scheduler.sleep(2)
+    with pytest.raises(OperatorError, match=reason):
+        start_runner(world, spec_of(world.nodes)).converge(timeout_s=1)
+    assert not count_steps(world)
+
+
+@pytest.mark.parametrize(
+    ("wiped", "stopped", "reason"),
+    [
+        ([0, 1, 2], [], "no majority"),
+        ([3], [4, 5], "no majority"),
+        ([0], [3], "has no leader"),
+        ([0, 3], [], "has no leader"),
+        ([0, 1, 2, 3, 4], [5], "no new one is formed"),
+    ],
+)
+@in_cluster
+def test_unsafe_repair_is_refused(world: World, wiped: list[int], stopped: list[int], reason: str) -> None:
+    for index in stopped:
+        world.nodes[index].machine.cut_power()
+    for index in wiped:
+        wipe(world.nodes[index])
+        world.nodes[index].start()
+    assert_refused(world, reason)
+
+
+@in_cluster
+def test_nodes_that_only_the_tool_reaches_are_no_majority(world: World) -> None:
+    with partitioned(world, world.nodes[:3]):
+        assert_refused(world, "no majority")
+
+
+@in_cluster
+def test_keys_of_a_listed_stranger_are_kept(world: World) -> None:
+    wipe(node := world.nodes[3])
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    wait_for(world, lambda: node.core.health.ok)
+    node.call("SET", "k", "v")
+    assert_refused(world, "holds keys")
+
+
+@in_cluster
+def test_watcher_does_not_replace_a_lost_cluster_with_an_empty_one(world: World) -> None:
+    with watching(world, lambda: spec_of(world.nodes)) as statuses:
+        wait_for(world, lambda: statuses == [MATCHES])
+        for node in world.nodes:
+            wipe(node)
+            node.start()
+        world.scheduler.sleep(5)
+    assert "no member of the cluster answers" in statuses[0]
+    assert not count_steps(world, "assign")
+
+
+@in_cluster
+def test_watcher_with_the_old_file_does_not_undo_a_drain(world: World) -> None:
+    world.nodes[2].call("SET", "foo", "kept")
+    old = replace(spec_of(world.nodes), revision=Revision("old", 1))
+    with watching(world, lambda: old) as statuses:
+        wait_for(world, lambda: statuses == [MATCHES])
+        start_runner(world, replace(spec_of(world.nodes[:4], 2), revision=Revision("new", 2))).converge()
+        world.scheduler.sleep(3)
+    assert "newer file" in statuses[0]
+    assert [len(node.core.nodes) for node in world.nodes] == [4, 4, 4, 4, 1, 1]
+    assert sum(node.call("DBSIZE") for node in world.nodes) == 2
+
+
+@in_cluster
+def test_spare_replaces_a_node_that_stays_down_but_not_one_that_restarts(world: World) -> None:
+    start_runner(world, spec := spec_of(world.nodes, 2)).converge()
+    node, before = world.list_replicas()[0], count_steps(world, "make")
+    with watching(world, lambda: spec) as statuses:
+        for down_s, replacements in ((3, 0), (13, 1)):
+            node.machine.cut_power()
+            world.scheduler.sleep(down_s)
+            assert count_steps(world, "make") == before + replacements
+            node.start()
+            wait_for(world, lambda: statuses == [MATCHES])
+    settle(world)
+    assert sorted(map(len, world.list_shards())) == [1, 1, 2, 2]
+
+
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_step_that_is_always_undone_becomes_rare(world: World) -> None:
+    for node, zone in zip(world.nodes, "aabb", strict=True):
+        node.call("CONFIG", "SET", "availability-zone", zone)
+    with watching(world, lambda: spec_of(world.nodes, 2)):
+        for _ in range(20):
+            world.scheduler.sleep(2)
+            for node in {*world.nodes[:2]} & {*world.list_replicas()}:
+                node.call("CLUSTER", "FAILOVER")
+    assert 3 <= count_steps(world, "promote") <= 6
