@@ -48,6 +48,7 @@ nav:
       - guides/sentinel.md
       - guides/importing.md
       - guides/operating.md
+      - guides/apply.md
       - guides/dashboard.md
       - guides/consistency.md
       - guides/recovery.md

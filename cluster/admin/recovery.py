@@ -104,7 +104,8 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
     # A primary with keys cannot be removed. It has a remedy of its own.
     if not has_majority and (absent := sorted(topology.unreachable.keys() - set(topology.key_holders))):
         return _suggest_start(topology, absent, "to restore the majority")
-    return f"It reports: {primary.cluster_info.get('cluster_state_reason', 'starting')}. Check its bus connections and its log."
+    reason = primary.cluster_info.get("cluster_state_reason", "starting")
+    return f"It reports: {reason}. Check its bus connections and its log."
 
 
 def _suggest_start(topology: Topology, node_ids: Sequence[str], why: str) -> str:

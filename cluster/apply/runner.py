@@ -28,6 +28,7 @@ ABSENCE_S = 10.0
 UNSETTLED_MAX_S = 30.0
 """A node that keeps restarting delays the repair of others by no more than this."""
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 1.0, 600.0
+RETRY_MAX_S = 15.0
 LOGINS_MAX = 4
 
 MATCHES = "the cluster matches the file"
@@ -46,6 +47,10 @@ class Backoff:
         if now_s >= due_s:
             self._steps[step] = now_s + pause_s, min(2 * pause_s, BACKOFF_MAX_S)
         return now_s >= due_s
+
+    def on_failed(self, step: Step, now_s: float) -> None:
+        due_s, pause_s = self._steps[step]
+        self._steps[step] = min(due_s, now_s + RETRY_MAX_S), pause_s
 
 
 class Runner:
@@ -149,6 +154,7 @@ class Runner:
             step.run(cluster)
         except OperatorError as error:
             self._failure = str(error)
+            self._backoff.on_failed(step, time.monotonic())
             raise
         return True
 

@@ -22,7 +22,7 @@ from ..admin.plan import Address
 from ..admin.settings import canonical_name
 from ..errors import PlanError
 
-APPLIED_FILE = "cluster-applied-file"
+RECEIPT = "cluster-apply-receipt"
 """The catalog's entry with the `Receipt` of the latest file."""
 REBALANCING = "cluster-rebalancing"
 """The catalog's entry that tells an unfinished change of the number of shards from a deliberate imbalance."""
@@ -136,7 +136,7 @@ class _Reader:
         settings, config = dict[str, str](), Config()
         for given, value in table.items():
             key, name = f"settings.{given}", canonical_name(given)
-            if name in (*settings, APPLIED_FILE, REBALANCING):
+            if name in (*settings, RECEIPT, REBALANCING):
                 raise PlanError(f"{key}: it is repeated, or reserved")
             if name == "cluster-durability":
                 raise PlanError(f"{key}: use `durability` at the top of the file")

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Self
 
 from ..admin.placement import Location
 from ..admin.plan import Address
-from .spec import APPLIED_FILE, digest_of
+from .spec import RECEIPT, digest_of
 
 
 @dataclass(frozen=True)
@@ -64,13 +64,13 @@ class Receipt(NamedTuple):
     @classmethod
     def find(cls, catalog: Mapping[str, str]) -> Self:
         try:
-            digest, changed_s, names, result, *_ = json.loads(catalog[APPLIED_FILE])
+            digest, changed_s, names, result, *_ = json.loads(catalog[RECEIPT])
             return cls(digest, float(changed_s), tuple(map(str, names)), result)
         except (KeyError, ValueError, TypeError):
             return cls()
 
     def to_entry(self) -> dict[str, str]:
-        return {APPLIED_FILE: json.dumps(self)}
+        return {RECEIPT: json.dumps(self)}
 
 
 def fingerprint(catalog: Mapping[str, str], names: Iterable[str]) -> str:

@@ -322,7 +322,7 @@ EXTENSIONS: tuple[Directive, ...] = (
     Memory("lua-memory-max", 256 << 20, 1 << 20, LONG_MAX, IMMUTABLE | HIDDEN),
     Bool("cluster-ignore-catalog-users", False, IMMUTABLE | HIDDEN),
     # Notes that `pyredis-cluster apply` keeps in the catalog.
-    String("cluster-applied-file", "", HIDDEN),
+    String("cluster-apply-receipt", "", HIDDEN),
     Bool("cluster-rebalancing", False, HIDDEN),
     Bool("cluster-witness", False, IMMUTABLE | HIDDEN),
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 import threading
@@ -17,9 +18,9 @@ from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.admin.waiting import describe_unready
-from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import NodeRefused, OperatorError
+from redis.exceptions import RedisError
 
 from tests.cluster.cli.test_cli import run, succeed
 from tests.support.processes import Processes, ServerProcess, wait_until
@@ -79,7 +80,7 @@ def writing(client: ClusterClient) -> Iterator[list[int]]:
         for number in count():
             if stopped.wait(0.005):
                 return
-            with suppress(ClientError):
+            with suppress(RedisError):
                 client.set(str(number), number)
                 acknowledged.append(number)
 
@@ -97,8 +98,8 @@ def writing(client: ClusterClient) -> Iterator[list[int]]:
 def test_watchers_restore_wiped_nodes_and_replaced_hosts(
     processes: Processes, tmp_path: Path, wipes: int, hosts: int
 ) -> None:
-    def start(index: int, **options: str) -> ServerProcess:
-        return processes.node(cluster_enabled="yes", availability_zone="aabbcc"[index], **options)
+    def start(index: int) -> ServerProcess:
+        return processes.node(cluster_enabled="yes", availability_zone="aabbcc"[index])
 
     def is_whole() -> bool:
         time.sleep(0.3)
@@ -126,7 +127,9 @@ def test_watchers_restore_wiped_nodes_and_replaced_hosts(
             with writing(client) as acknowledged:
                 for index in range(wipes):
                     nodes[index].kill()
-                    nodes[index] = start(index, port=str(nodes[index].port))
+                    shutil.rmtree(nodes[index].directory)
+                    nodes[index].directory.mkdir()
+                    nodes[index].start()
                     wait_until_whole()
                 for host in ((0, 1), (2, 3))[:hosts]:
                     for index in host:

@@ -33,6 +33,7 @@ def simulate_stdlib(scheduler: Scheduler, rng: Random) -> None:
         if (code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)) or not is_answered:
             sock.close()
             raise os_error(code) if code else TimeoutError()
+        vars(sock)["getpeername"] = lambda: address
         return sock
 
     def map_in_threads(function: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
