@@ -7,7 +7,6 @@ however busy the application is.
 from __future__ import annotations
 
 import inspect
-import os
 import socket
 import ssl
 import sys
@@ -22,7 +21,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..core.routing import Deployment
 from ..protocol.resp import Argument, encode_command, to_args
-from ..transport.tls import make_context
+from ..transport.tls import FileVersions, make_context, read_file_versions
 from .errors import OUTAGES, Failure, UnavailableError, classify
 
 Address = tuple[str, int] | str
@@ -234,14 +233,14 @@ def _read_redis_py_settings(seeds: Sequence[Address], options: Mapping[str, Any]
         supported = {name: given.pop(name) for name in inspect.signature(make_context).parameters if name in given}
         if any(given.values()):  # The password must not travel with fewer checks than the client makes.
             return None
-        paths = filter(None, map(supported.get, ("ca_certs", "ca_path", "certfile", "keyfile")))
-        tls = _load_context(*(os.stat(path).st_ctime_ns for path in paths), **supported)
+        paths = map(supported.get, ("ca_certs", "ca_path", "certfile", "keyfile"))
+        tls = _load_context(read_file_versions(paths), **supported)
     credentials = _fetch_credentials(*map(options.get, ("credential_provider", "username", "password")))
     return _Settings(seeds, tls, credentials, int(options.get("db") or 0), options.get("socket_timeout"))
 
 
 @lru_cache(maxsize=16)
-def _load_context(*_file_versions: int, **options: Any) -> ssl.SSLContext:
+def _load_context(_versions: FileVersions, **options: Any) -> ssl.SSLContext:
     """Return the TLS context of a redis-py client. It is slow to load, so it is kept until one of its files changes."""
     context = make_context(**options)
     context.load_default_certs()  # redis-py trusts these in addition to `ssl_ca_certs`.

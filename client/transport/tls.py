@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
 import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 from .polling import READABLE, WRITABLE, create_poller, poll_timeout
 from .tls_socket import TlsSocket
 
 _CERT_REQS = {"none": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
+
+FileVersions = tuple[tuple[int, int, int], ...]
 
 
 def make_context(
@@ -49,6 +54,32 @@ def make_context(
     if ciphers is not None:
         context.set_ciphers(ciphers)
     return context
+
+
+def read_file_versions(paths: Iterable[str | None]) -> FileVersions:
+    """Return a value that changes when a file is written, replaced or removed, or a symlink leads to another."""
+    found = []
+    for path in filter(None, paths):
+        with suppress(OSError):
+            found.append(os.stat(path))
+    return tuple((each.st_ino, each.st_ctime_ns, each.st_size) for each in found)
+
+
+class ReloadingContext:
+    """Calls `load` again when one of the files changes. The constructor raises the OSError of the first call."""
+
+    def __init__(self, load: Callable[[], ssl.SSLContext | None], *paths: str | None) -> None:
+        self._load = load
+        self._paths = paths
+        self._loaded = read_file_versions(paths), load()  # One attribute, because threads share it.
+
+    def get(self) -> ssl.SSLContext | None:
+        """Return the latest context that could be loaded. A renewal may be half done, so a failure is retried."""
+        versions = read_file_versions(self._paths)
+        if versions != self._loaded[0]:
+            with suppress(OSError):
+                self._loaded = versions, self._load()
+        return self._loaded[1]
 
 
 def start_tls(raw: socket.socket, host: str, context: ssl.SSLContext, timeout_ms: float) -> TlsSocket:

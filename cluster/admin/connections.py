@@ -19,6 +19,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
 from pyredis_cluster.client.protocol.resp import Argument, encode_commands, to_args
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.client.transport.options import ClientOptions
+from pyredis_cluster.client.transport.tls import ReloadingContext
 
 from .._util.closeable import Closeable
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
@@ -69,14 +70,12 @@ class TlsFiles:
 
 
 @lru_cache
-def _context_of(files: TlsFiles) -> ssl.SSLContext:
+def _context_of(files: TlsFiles) -> ReloadingContext:
     """Build the TLS context. It is cached because loading the system's CAs is slow."""
     try:
-        context = ClientOptions(**files.client_options).tls
+        return ReloadingContext(lambda: ClientOptions(**files.client_options).tls, files.cacert, files.cert, files.key)
     except OSError as error:
         raise OperatorError(f"cannot load the TLS files: {error}") from error
-    assert context is not None
-    return context
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +90,7 @@ class Access:
     @property
     def context(self) -> ssl.SSLContext | None:
         """The TLS context, or None for plaintext. Raises OperatorError if the files cannot be loaded."""
-        return _context_of(self.tls) if self.tls is not None else None
+        return _context_of(self.tls).get() if self.tls is not None else None
 
     def connect(self, address: Address) -> Connection:
         """Open a connection and log in, or raise NodeUnreachable or NodeRefused."""

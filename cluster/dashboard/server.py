@@ -15,6 +15,7 @@ from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
+from pyredis_cluster.client.transport.tls import ReloadingContext
 from pyredis_cluster.node.networking.fairness import serve_fairly
 from starlette.types import ASGIApp
 
@@ -105,10 +106,11 @@ async def _serve(
 
 async def _serve_http(app: ASGIApp, config: Config, listener: socket.socket) -> None:
     """Accept connections for Hypercorn, whose own `serve` cannot limit them."""
-    tls, context, wrapped = config.create_ssl_context(), WorkerContext(None), ASGIWrapper(cast("Any", app))
+    certificate = ReloadingContext(config.create_ssl_context, config.certfile, config.keyfile)
+    context, wrapped = WorkerContext(None), ASGIWrapper(cast("Any", app))
 
     async def handle(stream: Any) -> None:
-        if tls is not None:
+        if (tls := certificate.get()) is not None:
             stream = trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
         # Hypercorn logs the application's errors, but raises for some malformed requests, which would stop the server.
         with suppress(Exception):

@@ -58,7 +58,6 @@ class Session(Closeable):
     ) -> None:
         self._known = list(seeds)
         self._access = access
-        self._tls = access.context
         self._resp = resp
         self._follow = follow
         self._reply_max_bytes = reply_max_bytes
@@ -166,10 +165,11 @@ class Session(Closeable):
         raise NodeUnreachable("; ".join(failures[:1] if len(failures) == 1 else ["no node is reachable", *failures]))
 
     def _connect(self, address: Address) -> None:
+        tls = self._access.context
         try:
             connected = open_socket(address.host, address.port, CONNECT_TIMEOUT_MS)
-            if self._tls is not None:
-                connected = self._tls.wrap_socket(connected, server_hostname=address.host)
+            if tls is not None:
+                connected = tls.wrap_socket(connected, server_hostname=address.host)
         except ClientError as error:
             raise NodeUnreachable(str(error)) from error
         except OSError as error:

@@ -172,6 +172,7 @@ TLS: tuple[Directive, ...] = (
     Bool("tls-replication", False),
     Enum("tls-auth-clients", "yes", ("no", "yes", "optional")),
     Enum("tls-auth-clients-user", "off", ("CN", "URI", "off")),
+    Int("tls-auto-reload-interval", 2, 0, INT_MAX, HIDDEN),
     Bool("tls-prefer-server-ciphers", False),
     Bool("tls-session-caching", True),
     # Python's ssl module cannot change these OpenSSL defaults.
@@ -392,7 +393,6 @@ NEWER: tuple[Directive, ...] = (
     Int("rdma-port", 0, 0, PORT_MAX, HIDDEN | REJECTED),
     *(String(f"cluster-announce-client-{name}", "", HIDDEN | REJECTED) for name in ("ipv4", "ipv6")),
     *(Int(f"cluster-announce-client-{name}", 0, 0, PORT_MAX, HIDDEN | REJECTED) for name in ("port", "tls-port")),
-    Int("tls-auto-reload-interval", 0, 0, INT_MAX, HIDDEN | REJECTED),
     String("unixsocketgroup", "", HIDDEN | REJECTED),
     String("hash-seed", "", HIDDEN | REJECTED),
     Bool("import-mode", False, HIDDEN | REJECTED),

@@ -1,24 +1,30 @@
 """TLS contexts for incoming and outgoing connections, built from the `tls-*` directives.
 
-Contexts are rebuilt when the configuration changes. If that fails, the previous ones stay in use. Existing connections
-are unaffected. A directive that Python's `ssl` module cannot honor is rejected by name.
+Contexts are rebuilt when the configuration or one of its files changes. If that fails, the previous ones stay in use.
+Existing connections are unaffected. A directive that Python's `ssl` module cannot honor is rejected by name.
 """
 
 from __future__ import annotations
 
+import glob
 import logging
 import ssl
 import warnings
 
+from pyredis_cluster.client.transport.tls import FileVersions, read_file_versions
+
 from ..config.config import Config, ConfigFileError
 from ..config.kinds import ConfigError
 from ..host.clock import Clock
+from ..host.system import HOST
 from .certificates import expires_ms
 
 log = logging.getLogger("pyredis")
 
 EXPIRY_WARNING_MS = 14 * 24 * 3600 * 1000
 """How long before a certificate expires a warning is logged. A second one follows at expiry."""
+SETTLE_MS = 1000
+"""How long changed files must stay the same before they are loaded. Half of a chain or a CA bundle can be valid PEM."""
 
 _PROTOCOLS = {
     "tlsv1": ssl.TLSVersion.TLSv1,
@@ -127,6 +133,13 @@ def _check_config(config: Config) -> None:
             raise ConfigError(f"{name} '{path}' can't be read: {error.strerror}") from None
 
 
+def _read_versions(config: Config) -> FileVersions:
+    paths = [config.text(name) for name in FILES]
+    if config.tls_ca_cert_dir:  # OpenSSL reads only the files that are named after a hash.
+        paths += sorted(HOST.glob(f"{glob.escape(config.tls_ca_cert_dir)}/????????.[0-9]*"))
+    return read_file_versions(paths)
+
+
 class Tls:
     """The `accepting` and `connecting` TLS contexts, which are None until TLS is enabled.
 
@@ -139,8 +152,14 @@ class Tls:
         self._clock = clock
         self.accepting: ssl.SSLContext | None = None
         self.connecting: ssl.SSLContext | None = None
-        self._expiries: list[tuple[int, str]] = []
+        self._expiries_ms: dict[str, int] = {}
+        """When the loaded "server" and "client" certificates expire."""
+        self._warnings: list[tuple[int, str]] = []
         """Pending expiry warnings as (time, message), soonest last."""
+        self._loaded_versions: FileVersions = ()
+        self._seen_versions: FileVersions = ()
+        self._checked_at_ms = clock.monotonic_ms
+        self._reload_error = ""
         try:
             self._configure()
         except ConfigError as error:
@@ -148,28 +167,64 @@ class Tls:
         for name in DIRECTIVES:
             self._config.on_change(name, self._configure)
 
+    @property
+    def is_enabled(self) -> bool:
+        return bool(self._config.tls_port or self._config.tls_replication or self._config.tls_cluster)
+
     def _configure(self) -> None:
+        if self.is_enabled and (error := self._load()):
+            log.warning("Unable to update TLS configuration: %s", error)
+            raise ConfigError(f"Unable to update TLS configuration. {error}")
+
+    def _load(self) -> str:
+        """Replace both contexts and return "", or keep them and return the error."""
         config = self._config
-        if not (config.tls_port or config.tls_replication or config.tls_cluster):
-            return
+        paths = {"server": config.tls_cert_file, "client": config.tls_client_cert_file}
         try:
+            versions = _read_versions(config)  # First, so that a change during the load causes another.
             _check_config(config)
             accepting, connecting = _build_server_context(config), _build_client_context(config)
-            expiries = self._read_expiries()
+            expiries_ms = {side: expires_ms(path) for side, path in paths.items() if path}
         except (OSError, ValueError, ConfigError) as error:
-            log.warning("Unable to update TLS configuration: %s", error)
-            raise ConfigError(f"Unable to update TLS configuration. {error}") from None
-        self.accepting, self.connecting, self._expiries = accepting, connecting, expiries
+            return str(error)
+        self.accepting, self.connecting, self._expiries_ms = accepting, connecting, expiries_ms
+        self._loaded_versions = self._seen_versions = versions
+        self._reload_error = ""
+        self._warnings = self._plan_warnings({paths[side]: expiry_ms for side, expiry_ms in expiries_ms.items()})
+        return ""
 
-    def _read_expiries(self) -> list[tuple[int, str]]:
-        config, found = self._config, []
-        for path in {config.tls_cert_file, config.tls_client_cert_file} - {""}:
-            expiry_ms = expires_ms(path)
+    def _plan_warnings(self, expiries_ms: dict[str, int]) -> list[tuple[int, str]]:
+        found = []
+        for path, expiry_ms in expiries_ms.items():
             if expiry_ms > self._clock.real_unix_ms:
                 found.append((expiry_ms - EXPIRY_WARNING_MS, f"The certificate {path} expires within 14 days"))
             found.append((expiry_ms, f"The certificate {path} has expired: new TLS connections will fail"))
         return sorted(found, reverse=True)
 
     def cron(self) -> None:
-        while self._expiries and self._expiries[-1][0] <= self._clock.real_unix_ms:
-            log.warning("%s. Use CONFIG SET tls-cert-file to replace it without a restart.", self._expiries.pop()[1])
+        if self.is_enabled and self._config.tls_auto_reload_interval:
+            self._check_files()
+        while self._warnings and self._warnings[-1][0] <= self._clock.real_unix_ms:
+            log.warning("%s. Renewing it needs no restart.", self._warnings.pop()[1])
+
+    def _check_files(self) -> None:
+        is_pending = self._seen_versions != self._loaded_versions
+        interval_ms = SETTLE_MS if is_pending else self._config.tls_auto_reload_interval * 1000
+        if self._clock.monotonic_ms < self._checked_at_ms + interval_ms:
+            return
+        self._checked_at_ms = self._clock.monotonic_ms
+        before, self._seen_versions = self._seen_versions, _read_versions(self._config)
+        if not is_pending or self._seen_versions != before:
+            return
+        if not (error := self._load()):
+            log.info("Reloaded the TLS files, which have changed.")
+        elif error != self._reload_error:
+            self._reload_error = error
+            log.warning("Cannot load the changed TLS files: %s. Keeping the previous ones, and retrying.", error)
+
+    def info_fields(self) -> dict[str, object]:
+        """Return INFO tls, which describes the loaded certificates and not the files."""
+        return {
+            f"tls_{side}_cert_expires_in_seconds": max(0, expiry_ms - self._clock.real_unix_ms) // 1000
+            for side, expiry_ms in self._expiries_ms.items()
+        }

@@ -33,19 +33,21 @@ def format_sections(sections: dict[str, Fields]) -> str:
     for section, fields in sections.items():
         lists = ((name, value if type(value) is list else [value]) for name, value in fields.items())
         lines = [f"{name}:{value}\r\n" for name, values in lists for value in values]
-        parts.append(f"# {section.capitalize() if section != 'cpu' else 'CPU'}\r\n" + "".join(lines))
+        parts.append(f"# {section.upper() if section in ('cpu', 'tls') else section.capitalize()}\r\n" + "".join(lines))
     return "\r\n".join(parts)
 
 
 def list_sections(server: Server) -> dict[str, Callable[[], Fields]]:
     """Return the server's sections in INFO's order, each with the function that collects its fields."""
+    tls = {"tls": server.tls.info_fields} if server.tls.is_enabled else {}
     if isinstance(server, DataNode):
-        return {name: partial(collect, server) for name, collect in _DATA_NODE_SECTIONS.items()}
+        return {name: partial(collect, server) for name, collect in _DATA_NODE_SECTIONS.items()} | tls
     return {
         "server": lambda: server_fields(server),
         "clients": lambda: clients_fields(server),
         "stats": lambda: stats_fields(server),
         "cpu": cpu_fields,
+        **tls,
         **({"sentinel": server.sentinel.info_fields} if isinstance(server, SentinelServer) else {}),
     }
 
