@@ -43,6 +43,7 @@ from .model.member import NEVER, Address, ClusterNode, NodeRecord, check_step
 from .model.messages import EPOCH_FIELDS, Keyring, Kind, Message
 from .model.nodes_conf import SavedState
 from .model.position import CopyStatus
+from .model.protocol import PROTOCOL_VERSION
 from .model.view import ClusterView
 from .ownership.config_epoch import ConfigEpoch
 from .ownership.epoch_reservation import EpochReservation
@@ -92,7 +93,7 @@ class ClusterCore:
         self.rng = rng
         self.replication = replication
         self.clock = clock = Clock(now_ms)
-        self.view = view = ClusterView(replace(myself, boot=new_boot(rng)))
+        self.view = view = ClusterView(replace(myself, boot=new_boot(rng), protocol=PROTOCOL_VERSION))
         self.outbox = outbox = Outbox(rng, clock, view, self._copy_status)
         self.myself, self.nodes, self.failed = view.myself, view.nodes, view.failed
         self.member_index, self.slot_map, self.stats = view.member_index, view.slot_map, outbox.stats

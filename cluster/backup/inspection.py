@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from pyredis_cluster.gossip.model import nodes_conf
-from pyredis_cluster.gossip.model.errors import CorruptedConfig
+from pyredis_cluster.gossip.model.errors import CorruptedConfig, NewerConfig
 from pyredis_cluster.gossip.model.position import Position
 from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.cluster.nodes_file import DAMAGE_REMEDY
@@ -96,7 +96,7 @@ def _inspect_file(path: Path, modules: Sequence[str]) -> Finding:
             return _inspect_catalog(path)
         with open_node(modules) as node:
             return (_inspect_aof if path.suffix in (".manifest", ".aof") else _inspect_rdb)(node, path)
-    except (ConfigFileError, LoadError, OSError) as error:
+    except (ConfigFileError, LoadError, NewerConfig, OSError) as error:
         raise OperatorError(f"cannot inspect {path}: {error}") from error
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from ..model.config import ClusterConfig
 from ..model.effects import StateChanged
 from ..model.member import LEARNER, NEVER
+from ..model.protocol import PROTOCOL_VERSION_MIN
 from ..model.view import ClusterView
 from ..state.clock import Clock
 from ..state.outbox import Outbox
@@ -54,6 +55,15 @@ class Health:
     @property
     def confirmed(self) -> bool:
         return self._convergence is None
+
+    def common_protocol(self) -> int:
+        """Return the highest protocol version that all members are known to have, including failed ones. O(members).
+
+        Check it before each use of a feature, because it falls when a member is rolled back or an older one joins.
+        """
+        if not self.confirmed:  # There may be members that this node has not heard of.
+            return PROTOCOL_VERSION_MIN
+        return min(node.record.protocol or PROTOCOL_VERSION_MIN for node in self._view.nodes.values())
 
     def require_confirmation(self) -> None:
         """Stop trusting the local view until a majority confirms it, because updates may have been missed."""

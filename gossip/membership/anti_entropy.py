@@ -16,6 +16,7 @@ from ..model.errors import Dropped
 from ..model.interfaces import Rng
 from ..model.member import COUNTER_MAX, UNPACK_ERRORS, NodeRecord, Removal, unpack_record
 from ..model.messages import ID_BYTES, TAG_BYTES, Keyring
+from ..model.protocol import PROTOCOL_VERSION, is_compatible
 from ..model.view import ClusterView
 from ..state.registry import Registry
 from .join import Membership
@@ -27,7 +28,7 @@ MEMBERS_MAX = 16_384
 SUMMARY_MAX_BYTES = MEMBERS_MAX * 48
 """The size limit of the first frame, which is buffered before the peer has been authenticated."""
 _PURPOSE = b"sync"
-_FRAME_TYPES = [bytes, int, int, int, int, bytes, list, list, list]
+_FRAME_TYPES = [bytes, int, int, int, int, bytes, list, list, list, int]
 
 
 class SyncExchange:
@@ -119,7 +120,8 @@ class SyncExchange:
         unsharded = self._unsharded_databases
         header = [bytes.fromhex(self._myself.id), self.view.current_epoch, self._nonce, self._their_nonce]
         header += [unsharded.epoch, pack_databases(unsharded.databases)]
-        payload: bytes = msgpack.packb([*header, body, self._registry.export(), self._removals.export()])
+        trailer = [self._registry.export(), self._removals.export(), PROTOCOL_VERSION]
+        payload: bytes = msgpack.packb([*header, body, *trailer])
         tag = self._keyring.tag(payload, _PURPOSE)
         return (len(payload) + TAG_BYTES).to_bytes(4, "big") + tag + payload
 
@@ -144,9 +146,11 @@ class SyncExchange:
             fields: Any = msgpack.unpackb(payload)
         except UNPACK_ERRORS:
             raise Dropped("malformed") from None
-        if type(fields) is not list or [type(part) for part in fields] != _FRAME_TYPES:
+        if type(fields) is not list or [type(part) for part in fields[: len(_FRAME_TYPES)]] != _FRAME_TYPES:
             raise Dropped("malformed")
-        sender, epoch, theirs, ours, unsharded_epoch, unsharded, body, durability, removals = fields
+        sender, epoch, theirs, ours, unsharded_epoch, unsharded, body, durability, removals, protocol, *_ = fields
+        if not is_compatible(protocol):
+            raise Dropped("version")
         if (
             not 0 <= min(epoch, theirs, unsharded_epoch) <= max(epoch, theirs, unsharded_epoch) <= COUNTER_MAX
             or not body

@@ -19,6 +19,10 @@ class CorruptedConfig(Exception):
     """A line of nodes.conf cannot be parsed. The argument is that line."""
 
 
+class NewerConfig(Exception):
+    """nodes.conf is intact, but a later release has marked the node's files as unusable for this one."""
+
+
 class Dropped(Exception):
     """Received data was discarded. `reason` names its counter in CLUSTER INFO."""
 

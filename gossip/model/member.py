@@ -24,6 +24,7 @@ from .position import NO_DATA, CopyStatus, Position
 Address = tuple[str, int]
 
 TEXT_MAX_BYTES = 255
+EXTRAS_MAX_BYTES: Final = 512
 COUNTER_MAX = 2**62
 """The highest accepted epoch, version or offset. It leaves room for increments within 64 bits."""
 COUNTER_STEP_MAX: Final = 1 << 32
@@ -62,7 +63,7 @@ DEFAULT_PRIORITY = 100
 
 _FIELD_TYPES = (
     bytes, int, str, int, int, str, str, bytes, bytes, int, bytes, int, int, int, int, str, int, int, int, int,
-    int, int, int, int,
+    int, int, int, int, int,
 )  # fmt: skip
 
 
@@ -112,6 +113,8 @@ class NodeRecord:
         promotion_epoch: The epoch in which this primary was promoted, or 0.
         final_position: Where this primary last shut down, with all its writes on its disk or a replica.
         catalog: The version of the catalog on its disk.
+        protocol: The protocol version of its process, or 0 if the record was loaded from nodes.conf.
+        extras: The fields that later versions append. Every node relays them, so that the digests agree.
     """
 
     id: str
@@ -133,6 +136,8 @@ class NodeRecord:
     promotion_epoch: int = 0
     final_position: Position = NO_DATA
     catalog: CatalogStamp = NO_CATALOG
+    protocol: int = 0
+    extras: tuple[Any, ...] = field(default=(), hash=False)
     # Not cached_property, which mypyc compiles as an ordinary property without a cache.
     address: Address | None = field(init=False, repr=False, compare=False)
     """The bus address, or None if the member does not know its own IP."""
@@ -181,6 +186,8 @@ class NodeRecord:
                 self.promotion_epoch,
                 *self.final_position,
                 *self.catalog,
+                self.protocol,
+                *self.extras,
             ]
         )
         return data
@@ -255,9 +262,9 @@ def _unpack_record(data: bytes) -> NodeRecord:
         fields: Any = msgpack.unpackb(data)
     except UNPACK_ERRORS:
         raise Dropped("malformed") from None
-    if not isinstance(fields, list) or len(fields) != len(_FIELD_TYPES):
+    if not isinstance(fields, list) or len(fields) < len(_FIELD_TYPES):
         raise Dropped("malformed")
-    for value, kind in zip(fields, _FIELD_TYPES, strict=True):
+    for value, kind in zip(fields, _FIELD_TYPES, strict=False):
         if type(value) is not kind or (isinstance(value, int) and not 0 <= value <= COUNTER_MAX):
             raise Dropped("malformed")
         if isinstance(value, str) and not is_valid_text(value):
@@ -271,8 +278,19 @@ def _unpack_record(data: bytes) -> NodeRecord:
     return NodeRecord(
         node_id.hex(), version, ip, port, bus_port, hostname, nodename, shard.hex(), primary.hex(), epoch,
         slot_set.decode(slots), flags, priority, boot, tls_port, zone, promotion_epoch, Position(*rest[6:9]),
-        CatalogStamp(*rest[9:]),
+        CatalogStamp(*rest[9:13]), rest[13], _check_extras(tuple(rest[14:])),
     )  # fmt: skip
+
+
+def _check_extras(extras: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Return the fields, or raise Dropped if they are too large or too deeply nested to be relayed."""
+    try:
+        size_bytes = len(pack(extras))
+    except UNPACK_ERRORS:
+        raise Dropped("malformed") from None
+    if size_bytes > EXTRAS_MAX_BYTES:
+        raise Dropped("malformed")
+    return extras
 
 
 @dataclass(slots=True, eq=False)

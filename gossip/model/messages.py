@@ -1,7 +1,8 @@
 """Bus datagrams: their fields, encoding and authentication.
 
 A datagram is a version byte, a 16-byte keyed BLAKE2b tag and a msgpack array, and has at most DATAGRAM_MAX_BYTES.
-Anything else is dropped and counted before it can have an effect.
+Anything else is dropped and counted before it can have an effect. The kinds and the trailing fields that a later
+version adds are covered by the tag, and then ignored.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ import msgpack
 from .errors import Dropped
 from .member import COUNTER_MAX, UNPACK_ERRORS, pack
 from .position import CopyStatus
+from .protocol import PROTOCOL_VERSION, is_compatible
 
-PROTOCOL_VERSION = 8
 DATAGRAM_MAX_BYTES = 1400
 TAG_BYTES = 16
 RUMORS_MAX_BYTES = 1150
@@ -294,7 +295,7 @@ def decode(data: bytes, keyring: Keyring) -> Message:
         raise Dropped("oversized")
     if len(data) <= 1 + TAG_BYTES:
         raise Dropped("truncated")
-    if data[0] != PROTOCOL_VERSION:
+    if not is_compatible(data[0]):
         raise Dropped("version")
     payload = data[1 + TAG_BYTES :]
     if not keyring.verify(payload, data[1 : 1 + TAG_BYTES], _PURPOSE):
@@ -303,36 +304,40 @@ def decode(data: bytes, keyring: Keyring) -> Message:
         fields: Any = msgpack.unpackb(payload, use_list=False)
     except UNPACK_ERRORS:
         raise Dropped("malformed") from None
-    if not isinstance(fields, tuple) or len(fields) != _HEADER_FIELDS:
+    if not isinstance(fields, tuple) or len(fields) < _HEADER_FIELDS:
         raise Dropped("malformed")
-    kind, sender, boot, sequence, epoch, digest, copy, body, rumors = fields
-    _check_fields((kind, sender, boot, sequence, epoch, copy), _HEADER_TYPES)
+    kind, sender, boot, sequence, epoch, digest, copy, body, rumors = fields[:_HEADER_FIELDS]
+    _take_fields((kind, sender, boot, sequence, epoch, copy), _HEADER_TYPES)
     if type(digest) is not int or digest < 0 or epoch > COUNTER_MAX:
         raise Dropped("malformed")
-    if kind not in BODIES or type(body) is not tuple or type(rumors) is not tuple or len(sender) != ID_BYTES:
+    if type(body) is not tuple or type(rumors) is not tuple or len(sender) != ID_BYTES:
         raise Dropped("malformed")
-    _check_fields(body, BODIES[kind])
-    if copy:
-        _check_fields(copy, _COPY_TYPES)
-    status = CopyStatus(*copy) if copy else None
+    if kind not in BODIES:
+        kind = int(Kind.GOSSIP)  # Its header and its rumors still count.
+    body = _take_fields(body, BODIES[kind])
+    status = CopyStatus(*_take_fields(copy, _COPY_TYPES)) if copy else None
     if status is not None and status.offset > COUNTER_MAX:
         raise Dropped("malformed")
-    return Message(kind, sender.hex(), boot, sequence, epoch, digest, status, body, tuple(filter(_is_known, rumors)))
+    return Message(kind, sender.hex(), boot, sequence, epoch, digest, status, body, _take_rumors(rumors))
 
 
-def _is_known(rumor: Any) -> bool:
-    """Validate a rumor and return whether its kind is known. Unknown kinds come from later versions."""
-    if not isinstance(rumor, tuple) or not rumor or type(rumor[0]) is not int:
+def _take_rumors(rumors: tuple[Any, ...]) -> tuple[Rumor, ...]:
+    """Validate and return the rumors of known kinds."""
+    known: list[Rumor] = []
+    for rumor in rumors:
+        if not isinstance(rumor, tuple) or not rumor or type(rumor[0]) is not int:
+            raise Dropped("malformed")
+        if rumor[0] in _RUMOR_FIELDS:
+            known.append(rumor[:1] + _take_fields(rumor[1:], _RUMOR_FIELDS[rumor[0]]))
+    return tuple(known)
+
+
+def _take_fields(values: tuple[Any, ...], types: tuple[type, ...]) -> tuple[Any, ...]:
+    """Validate and return the known fields, which come first."""
+    known = values[: len(types)]
+    if tuple(map(type, known)) != types:
         raise Dropped("malformed")
-    fields = _RUMOR_FIELDS.get(rumor[0])
-    if fields is not None:
-        _check_fields(rumor[1:], fields)
-    return fields is not None
-
-
-def _check_fields(values: tuple[Any, ...], types: tuple[type, ...]) -> None:
-    if tuple(map(type, values)) != types:
-        raise Dropped("malformed")
-    for value in values:
+    for value in known:
         if type(value) is int and value < 0:
             raise Dropped("malformed")
+    return known

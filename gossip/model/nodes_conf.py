@@ -4,6 +4,7 @@ State that Redis's format has no field for goes into the `vars` line, where Redi
 `witnesses`, `learners`, `zones`, `promotions` and `finalPositions` (see `NodeRecord`), `offers` (see
 `slot_handoff`), `durability`, `inSyncSets` and `promises` (see `state.registry`), `removals` (see `Removal`),
 `cededEpoch` (`Voter.granted_epoch`) and `wholeDatabases` (the epoch and bitmap of the unsharded databases).
+`minProtocol` is the oldest protocol version that may start from this node's files.
 The last one, `checksum`, is the CRC-32 of everything before it.
 """
 
@@ -17,7 +18,7 @@ from typing import Any
 from zlib import crc32
 
 from . import slot_set
-from .errors import CorruptedConfig, Dropped
+from .errors import CorruptedConfig, Dropped, NewerConfig
 from .member import (
     LEARNER,
     NEVER,
@@ -29,6 +30,7 @@ from .member import (
     SavedLine,
 )
 from .position import parse_position
+from .protocol import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from .slots import SLOT_COUNT
 from .sync_set import SyncSet, unpack_sync_set
 from .view import ClusterView
@@ -36,6 +38,7 @@ from .view import ClusterView
 BUS_PORT_OFFSET = 10_000
 _CHECKSUM = " checksum "
 _CHECKSUM_REMAINS = re.compile(r" [0-9a-f]{8}$|[^ -~]")
+_MIN_PROTOCOL = re.compile(r" minProtocol (\d{1,9})\b")
 _FLAGS_IN_VARS = {"witnesses": WITNESS, "learners": LEARNER}
 _FIELDS_IN_VARS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "zones": ("zone", str),
@@ -154,6 +157,7 @@ def _render(lines: list[SavedLine], moves: str, current_epoch: int, last_vote_ep
         text += f"{before} {epoch} {after}{moves if line.is_own else ''}\n"
     versions = ",".join(f"{line.record.id}:{line.record.version}" for line in lines)
     text += f"vars currentEpoch {current_epoch} lastVoteEpoch {last_vote_epoch} versions {versions}"
+    text += f" minProtocol {PROTOCOL_VERSION_MIN}"
     for name, flag in _FLAGS_IN_VARS.items():
         ids = ",".join(line.record.id for line in lines if line.record.flags & flag)
         if ids:
@@ -219,12 +223,19 @@ def load(text: str) -> SavedState:
 
     Raises:
         CorruptedConfig: If a line or the checksum is invalid, or the final `vars` line with the last vote is missing.
+        NewerConfig: If the file needs a later release.
     """
     lines = text.splitlines()
     if not text.endswith("\n") or not lines[-1].startswith("vars "):
         raise CorruptedConfig(lines[-1][:200] if lines else "")
     if _CHECKSUM in text and text != _append_checksum(text.rpartition(_CHECKSUM)[0]):
         raise CorruptedConfig("wrong checksum")
+    needed = _MIN_PROTOCOL.search(lines[-1])
+    if needed and int(needed[1]) > PROTOCOL_VERSION:
+        raise NewerConfig(
+            f"This node's files need cluster protocol version {needed[1]}, but this release has {PROTOCOL_VERSION}. "
+            "Use the release that wrote them, and roll back by one release at a time."
+        )
     state = SavedState("", {})
     versions: Mapping[str, int] = {}
     for line in lines:

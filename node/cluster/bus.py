@@ -21,9 +21,11 @@ from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.errors import ClusterError, Dropped, StaleEpoch
 from pyredis_cluster.gossip.model.interfaces import LocalReplication, OpenSlot
 from pyredis_cluster.gossip.model.member import NOFAILOVER, WITNESS, Address, CatalogStamp, NodeRecord
-from pyredis_cluster.gossip.model.messages import PROTOCOL_VERSION, Keyring, decode, encode
+from pyredis_cluster.gossip.model.messages import Keyring, decode, encode
 from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET
+from pyredis_cluster.gossip.model.protocol import explain_incompatibility
 from pyredis_cluster.gossip.model.stats import Failover
+from pyredis_cluster.gossip.state.rate_limit import RateLimit
 
 from ..config.kinds import ConfigError
 from ..execution.blocking import Blocking
@@ -71,6 +73,7 @@ FLOOD_PAUSE_SECONDS = 0.002
 """How long the socket is left unread after a dropped datagram, so that a flood causes few wakeups."""
 HEARTBEAT_UPDATE_MS = 1000
 """How often a member of a large cluster checks the heartbeat's recipients, which takes O(members) time."""
+VERSION_WARNING_INTERVAL_MS = 300_000
 _LEVELS = {"verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
 _WATCHED_DIRECTIVES = (
     "cluster-node-timeout",
@@ -152,6 +155,7 @@ class Bus(LocalReplication):
             raise ListenError(f"Failed listening on port {port} (cluster bus): {error.strerror}") from None
         self._port = port
         self._has_loaded = False
+        self._version_warnings = RateLimit(1, VERSION_WARNING_INTERVAL_MS)
         self.filtered: frozenset[int] = frozenset()  # The message kinds to drop, set by DEBUG.
         self._is_applying = self._has_more_effects = False
         self._late_at_ms = float("inf")
@@ -350,9 +354,8 @@ class Bus(LocalReplication):
             self.core.receive(message, source, self.now_ms())
         except Dropped as dropped:
             self.core.stats.dropped[dropped.reason] += 1
-            if dropped.reason == "version" and self.core.stats.dropped["version"] == 1:
-                text = "%s:%d uses cluster bus version %d, which is incompatible with this node's version %d"
-                log.warning(text, *source, data[0], PROTOCOL_VERSION)
+            if dropped.reason == "version" and self._version_warnings.acquire(self.now_ms()):
+                log.warning("%s:%d %s.", *source, explain_incompatibility(data[0]))
             return False
         self.core.stats.received_bytes[message.kind] += len(data)
         return True

@@ -176,6 +176,8 @@ def info_fields(cluster: Cluster) -> Fields:
         "cluster_my_epoch": (core.my_primary() or core.myself).config_epoch,
         **message_fields(core.stats),
         "total_cluster_links_buffer_limit_exceeded": 0,
+        "cluster_protocol_version": core.health.common_protocol(),
+        "cluster_my_protocol_version": core.myself.record.protocol,
         **health_fields(cluster.bus),
     }
     if core.health.reason:

@@ -8,7 +8,7 @@ import logging
 import os
 from contextlib import suppress
 
-from pyredis_cluster.gossip.model.errors import CorruptedConfig
+from pyredis_cluster.gossip.model.errors import CorruptedConfig, NewerConfig
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 
 from ..host.files import TrackedPath, write_atomically
@@ -67,6 +67,8 @@ class NodesFile:
             return None
         try:
             return load(text)
+        except NewerConfig as error:
+            raise NodesFileError(str(error)) from None
         except CorruptedConfig as error:
             raise NodesFileError(
                 f'Unrecoverable error: corrupted cluster config file "{error}". {DAMAGE_REMEDY}'

@@ -172,7 +172,7 @@ TLS: tuple[Directive, ...] = (
     Bool("tls-replication", False),
     Enum("tls-auth-clients", "yes", ("no", "yes", "optional")),
     Enum("tls-auth-clients-user", "off", ("CN", "URI", "off")),
-    Int("tls-auto-reload-interval", 2, 0, INT_MAX, HIDDEN),
+    Int("tls-auto-reload-interval", 2, 0, INT_MAX),
     Bool("tls-prefer-server-ciphers", False),
     Bool("tls-session-caching", True),
     # Python's ssl module cannot change these OpenSSL defaults.

@@ -321,7 +321,7 @@ def _decode_answer(reply: object) -> Answer:
         return shard_functions.answer_rejection(reply)
     if not isinstance(reply, bytes):
         return _LOST
-    outcome, value, slots = unpack(reply)
+    outcome, value, slots, *_ = unpack(reply)
     return Answer(Outcome(outcome), value, slot_set.decode(slots))
 
 

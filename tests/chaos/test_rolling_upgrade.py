@@ -1,4 +1,4 @@
-"""Upgrades: a rolling restart under load, and a start from the files of version 0.2.0."""
+"""Upgrades: a rolling restart under load, to the next release and back, and a start from the files of version 0.2.0."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ from pyredis_cluster.chaos.checks import check_history
 from pyredis_cluster.chaos.history import Operation
 from pyredis_cluster.chaos.outage import OutageLoad
 from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.gossip.model.protocol import PROTOCOL_VERSION
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from pyredis_cluster.local.processes import log_tail
 from pyredis_cluster.local.rolling_restart import rolling_restart
 
 from tests.support.clusters import RunningNodes
-from tests.support.processes import free_port
+from tests.support.next_release import NEXT_VERSION, PARTS, ROOT, write_next_release
+from tests.support.processes import free_port, wait_until
 from tests.support.requirements import require
 
 pytestmark = pytest.mark.system
 
-ROOT = Path(__file__).resolve().parents[2]
-PARTS = ("node", "gossip", "client")
-"""Folders that are subpackages; `cluster` is the package itself."""
 RATE_PER_S = 100
 LOG_LINES = 30
+HINTS, GREETINGS = "cluster_stats_messages_hint_sent", "cluster_stats_messages_greeting_sent"
 
 
 @pytest.fixture(scope="module")
@@ -48,14 +48,21 @@ def earlier_build(tmp_path_factory: pytest.TempPathFactory) -> NodeCommand:
     (home / "cluster").rename(home / "pyredis_cluster")
     for part in PARTS:
         (home / part).rename(home / "pyredis_cluster" / part)
+    return command_for(home)
+
+
+def command_for(home: Path) -> NodeCommand:
     return NodeCommand(("/usr/bin/env", f"PYTHONPATH={home}", sys.executable, "-P", "-m", "pyredis_cluster.node"))
 
 
 @contextmanager
-def started(directory: Path, command: NodeCommand, shards: int, replicas: int) -> Iterator[LaunchedCluster]:
+def started(
+    directory: Path, command: NodeCommand, shards: int, replicas: int, durability: str = "async"
+) -> Iterator[LaunchedCluster]:
     """Yield a running cluster, and destroy it afterwards."""
     ports = [free_port() for _ in range(shards * (1 + replicas))]
-    local = prepare(directory, ports, "127.0.0.1", [("appendonly", "yes"), ("enable-debug-command", "local")], command)
+    settings = [("appendonly", "yes"), ("enable-debug-command", "local"), ("cluster-durability", durability)]
+    local = prepare(directory, ports, "127.0.0.1", settings, command, first_gateway_port=free_port())
     try:
         local.lay_out(plan_layout(local.addresses, replicas))
         local.start(local.nodes, Access())
@@ -82,6 +89,86 @@ def test_rolling_restart_fails_no_write_and_loses_no_key(tmp_path: Path, shards:
         with arena.connect() as driver:
             driver.read_all(load.final_reads())
         assert check_history(arena.history).violations == []
+
+
+def read_counters(nodes: RunningNodes, name: str) -> list[int]:
+    """Return a field of CLUSTER INFO from each node, or 0 where it is missing."""
+    texts = (nodes.call(port, "CLUSTER", "INFO").decode() for port in nodes.ports)
+    return [int(dict(line.split(":") for line in text.splitlines()).get(name, 0)) for text in texts]
+
+
+def use_every_link(nodes: RunningNodes, gateway_port: int) -> None:
+    """Make the nodes talk to each other for the catalog, the gateway, a cluster-wide command and a migration."""
+    for port in nodes.ports:
+        nodes.call(port, "CATALOG", "SET", "slowlog-max-len", port)
+    keys = ["book:a", "book:b", "book:c", "book:d"]
+    for key in keys:
+        nodes.call(gateway_port, "HSET", key, "n", 1)
+    for port in nodes.primaries():
+        assert nodes.call(port, "FT.SEARCH", "books", "*", "NOCONTENT")[0] == len(keys)
+    slot = nodes.call(nodes.port, "CLUSTER", "KEYSLOT", keys[0])
+    for _ in range(2):
+        move_to_other_shard(nodes, slot)
+    assert nodes.call(gateway_port, "EXISTS", *keys) == len(keys)
+
+
+def move_to_other_shard(nodes: RunningNodes, slot: int) -> None:
+    source = nodes.owners(nodes.port)[slot]
+    [target] = {*nodes.primaries()} - {source}
+    nodes.call(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", nodes.node_id(target))
+    wait_until(lambda: all(nodes.owners(port).get(slot) == target for port in nodes.ports), "the slot has moved")
+    wait_until(lambda: not nodes.call(source, "CLUSTER", "COUNTKEYSINSLOT", slot), "the source has purged it")
+
+
+def roll_out(cluster: LaunchedCluster, command: NodeCommand, version: int) -> None:
+    """Restart every node with a build of that protocol version, and check the cluster after each."""
+    nodes, had_mixed_primaries = RunningNodes(cluster), False
+
+    def check(step: str) -> None:
+        nonlocal had_mixed_primaries
+        if not step.endswith("restarted"):
+            return
+        versions = dict(zip(nodes.ports, read_counters(nodes, "cluster_my_protocol_version"), strict=True))
+        oldest = min(versions.values())
+        wait_until(lambda: {*read_counters(nodes, "cluster_protocol_version")} == {oldest}, "all know the versions")
+        greetings = read_counters(nodes, GREETINGS)
+        assert oldest == NEXT_VERSION or version < NEXT_VERSION or not any(greetings), "the feature was on too early"
+        if len({versions[port] for port in nodes.primaries()}) == 2:
+            had_mixed_primaries, hints = True, read_counters(nodes, HINTS)
+            use_every_link(nodes, cluster.nodes[0].gateway_port)
+            wait_until(lambda: read_counters(nodes, HINTS) != hints, "the feature has had a chance")
+            assert read_counters(nodes, GREETINGS) == greetings
+        for reason in ("malformed", "version", "tag"):
+            assert not any(read_counters(nodes, f"cluster_stats_messages_dropped_{reason}"))
+
+    cluster.command = command
+    rolling_restart(cluster, Access(), check)
+    assert had_mixed_primaries
+    assert {*read_counters(nodes, "cluster_my_protocol_version")} == {version}
+
+
+def test_upgrade_to_the_next_protocol_and_rollback_lose_no_write(tmp_path: Path) -> None:
+    write_next_release(tmp_path / "next" / "pyredis_cluster")
+    with started(tmp_path / "cluster", NodeCommand(), 2, 1, "sync") as cluster:
+        nodes, arena = RunningNodes(cluster), Arena(cluster, Access())
+        nodes.call(nodes.port, "FT.CREATE", "books", "PREFIX", 1, "book:", "SCHEMA", "n", "NUMERIC")
+        with read_topology(cluster.addresses, Access()) as topology:
+            loaded = list_shards(topology)
+        with OutageLoad(arena, loaded, RATE_PER_S) as load:
+            roll_out(cluster, command_for(tmp_path / "next"), NEXT_VERSION)
+            wait_until(lambda: all(read_counters(nodes, GREETINGS)), "the feature is on")
+            nodes.call(nodes.port, "CATALOG", "SET", "next-setting", "yes")
+            roll_out(cluster, NodeCommand(), PROTOCOL_VERSION)
+            load.wait_until_writable()
+        assert [operation.error for operation in arena.history.select(Operation) if operation.error] == []
+        with arena.connect() as driver:
+            driver.read_all(load.final_reads())
+        assert check_history(arena.history, strict=True).violations == []
+
+        assert nodes.call(nodes.port, "CONFIG", "GET", "cluster-durability")[1] == b"sync"
+        assert b"cannot apply next-setting" in nodes.call(nodes.port, "CATALOG", "STATUS")[1][0]
+        nodes.call(nodes.port, "CATALOG", "UNSET", "next-setting")
+        assert nodes.call(nodes.port, "CATALOG", "STATUS")[1] == []
 
 
 @pytest.mark.requires("earlier-build")

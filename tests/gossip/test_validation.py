@@ -12,7 +12,8 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.deltas import STEPS_MAX, apply_delta
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import COUNTER_MAX, TEXT_MAX_BYTES, unpack_record
-from pyredis_cluster.gossip.model.messages import PROTOCOL_VERSION, Keyring, Kind, RumorKind, decode
+from pyredis_cluster.gossip.model.messages import Keyring, Kind, RumorKind, decode
+from pyredis_cluster.gossip.model.protocol import PROTOCOL_VERSION
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.gossip.model.sync_set import MEMBERS_MAX, SyncSet, unpack_sync_set
 
@@ -34,9 +35,7 @@ def check_fields(unpack: Callable[[bytes], object], valid: list[object], invalid
     changed = [
         [*valid[:at], value, *valid[at + 1 :]] for at in range(len(valid)) for value in (None, *invalid.get(at, ()))
     ]
-    check_decoder(
-        unpack, msgpack.packb(valid), [b"\xc1", *map(msgpack.packb, [1, valid[:-2], [*valid, 0, 0], *changed])]
-    )
+    check_decoder(unpack, msgpack.packb(valid), [b"\xc1", *map(msgpack.packb, [1, valid[:-1], *changed])])
 
 
 def test_datagram_with_one_invalid_field_is_dropped() -> None:
@@ -46,12 +45,12 @@ def test_datagram_with_one_invalid_field_is_dropped() -> None:
         lambda payload: decode(bytes([PROTOCOL_VERSION]) + ring.tag(payload, b"datagram") + payload, ring),
         [Kind.PONG, ID, 5, 6, 1, 7, [1, 2, 2, 3, 0], [1, 0], [[RumorKind.FAIL, ID, 1]]],
         {
-            0: [255],
+            0: [-1],
             1: [ID[1:]],
             **{at: [-1, True] for at in (2, 3, 5)},
             4: [-1, TOO_HIGH],
             6: [7, [1, 2, 3], [1, 2, 2, -3, 0], [1, b"", 2, 3, 0]],
-            7: [[1], [1, 0, 0], [1, b""], [1, -1], b"ab"],
+            7: [[1], [1, b""], [1, -1], b"ab"],
             8: [[rumor] for rumor in rumors],
         },
     )

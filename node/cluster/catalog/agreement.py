@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import trio
 from pyredis_cluster.gossip.model.member import CatalogStamp, ClusterNode, is_up_to_date
+from pyredis_cluster.gossip.model.protocol import PROTOCOL_VERSION, is_compatible
 
 from ...protocol.errors import CommandError
 from ..bus import Bus
@@ -209,7 +210,7 @@ class Agreement:
         # 1. A and B choose a change, and fail. 2. D and E have joined, and form a majority with C, which missed it.
         if not accepted and core.view.find_later_catalogs(catalog.stamp):
             return False
-        change = Change(*accepted) if accepted else propose()
+        change = Change.decode(accepted) if accepted else propose()
         if not await self._collect_votes(subject, ballot, change):
             return False
         if catalog is self.catalog:
@@ -229,7 +230,7 @@ class Agreement:
             async with limiter:
                 reply = self._vote(*request) if node is core.myself else await self._call(node, _VOTE, *request)
             if reply is not None:
-                promised, *accepted = reply
+                promised, *accepted = reply[:3]
                 self._highest_ballot = max(self._highest_ballot, promised)
                 votes.extend([accepted] * (promised == ballot))
                 if len(votes) >= needed or promised > ballot:
@@ -249,7 +250,7 @@ class Agreement:
         if subject != self._describe_subject() or saved.catalog.stamp != self.catalog.stamp:
             return None
         if ballot >= saved.promised:
-            voted = saved._replace(accepted_ballot=ballot, accepted=Change(*change)) if change else saved
+            voted = saved._replace(accepted_ballot=ballot, accepted=Change.decode(change)) if change else saved
             try:
                 self._store.save(voted._replace(promised=ballot))
             except OSError:
@@ -271,7 +272,7 @@ class Agreement:
                 with suppress(OSError, ChannelError, trio.BrokenResourceError):
                     async with await self._bus.streams.connect(node.address) as stream:
                         channel = Channel(stream, [key], node.boot)
-                        await channel.send((self._core.myself.id, *request))
+                        await channel.send((PROTOCOL_VERSION, self._core.myself.id, *request))
                         return await channel.receive(await channel.authenticate())
         return None
 
@@ -282,6 +283,11 @@ class Agreement:
         with suppress(ChannelError):
             size = await channel.authenticate()
             on_proved()
-            sender, kind, *args = await channel.receive(size)
-            if sender in self._core.nodes and (kind == _FETCH or channel.secret in keys):
-                await channel.send(self.catalog if kind == _FETCH else self._vote(*args))
+            protocol, sender, *request = await channel.receive(size)
+            if sender not in self._core.nodes or not is_compatible(protocol):
+                return
+            kind, *args = request
+            if kind == _FETCH:
+                await channel.send(self.catalog)
+            elif kind == _VOTE and channel.secret in keys:
+                await channel.send(self._vote(*args[:3]))

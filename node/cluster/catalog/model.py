@@ -1,4 +1,7 @@
-"""The catalog as an immutable value. Each change makes the next version."""
+"""The catalog as an immutable value. Each change makes the next version.
+
+A later release adds state under new keys, which this one stores and passes on. Fields that it appends are ignored.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +40,10 @@ class Change(NamedTuple):
     writes: Writes
     removals: int = 0
 
+    @classmethod
+    def decode(cls, fields: Any) -> Change:
+        return cls(*fields[: len(cls._fields)])
+
 
 class Catalog(NamedTuple):
     """`history` has the summaries of the latest changes by their IDs, the oldest first."""
@@ -47,8 +54,8 @@ class Catalog(NamedTuple):
 
     @classmethod
     def decode(cls, fields: Any) -> Catalog:
-        stamp, entries, history = fields
-        return cls(CatalogStamp(*stamp), {key: Entry(*each) for key, each in entries.items()}, history)
+        stamp, entries, history, *_ = fields
+        return cls(CatalogStamp(*stamp), {key: Entry(*each[:2]) for key, each in entries.items()}, history)
 
     def apply(self, change: Change) -> Catalog:
         origin, removals, version, _ = self.stamp

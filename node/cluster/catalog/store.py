@@ -40,8 +40,9 @@ def read_saved(path: PurePath) -> Saved:
     header, _, data = HOST.read_file(path).partition(b"\n")
     if header != _checksum(data):
         raise ValueError("wrong checksum")
-    catalog, old_passwords, promised, accepted_ballot, accepted = unpack(data)
-    return Saved(Catalog.decode(catalog), old_passwords, promised, accepted_ballot, accepted and Change(*accepted))
+    catalog, old_passwords, promised, accepted_ballot, accepted, *_ = unpack(data)
+    change = Change.decode(accepted) if accepted else None
+    return Saved(Catalog.decode(catalog), old_passwords, promised, accepted_ballot, change)
 
 
 class CatalogStore:

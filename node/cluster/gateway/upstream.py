@@ -125,7 +125,7 @@ class Upstream:
 
     def _finish_handshake(self, reply: bytes) -> None:
         if reply.startswith(b"+"):
-            remote_id, boundary = reply[1:].split()
+            remote_id, boundary, *_ = reply[1:].split()
             self.remote_id, self._parser = int(remote_id), FrameParser(bytes.fromhex(boundary.decode()))
             self.send_controls([*self._owner.initial_state(), control(b"RESTORED")])
             if self.batch is not None:
@@ -143,7 +143,7 @@ class Upstream:
         assert batch is not None
         batch.outcome = Outcome.ANSWERED
         if kind == Frame.REJECTED:
-            batch.rejection = Rejection(*msgpack.unpackb(payload))
+            batch.rejection = Rejection(*msgpack.unpackb(payload)[: len(Rejection._fields)])
         elif payload:
             batch.covered_slots = slot_set.decode(payload)
         self._owner.on_batch_ended()

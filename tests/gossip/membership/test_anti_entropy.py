@@ -13,6 +13,7 @@ from pyredis_cluster.gossip.membership.replay_protection import CHALLENGE_TTL_MS
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import COUNTER_MAX
 from pyredis_cluster.gossip.model.messages import TAG_BYTES, Keyring, Kind
+from pyredis_cluster.gossip.model.protocol import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from pyredis_cluster.gossip.model.sync_set import SyncSet
 
 from tests.support.cores import Bench, record
@@ -20,7 +21,7 @@ from tests.support.cores import Bench, record
 RING = Keyring([b"secret"])
 ID = b"\x22" * 20
 SUMMARY, ANSWER, RECORDS = FRAMES = range(3)
-SENDER, EPOCH, NONCE, ECHOED_NONCE, UNSHARDED_EPOCH, UNSHARDED, BODY, DURABILITY, REMOVALS = range(9)
+SENDER, EPOCH, NONCE, ECHOED_NONCE, UNSHARDED_EPOCH, UNSHARDED, BODY, DURABILITY, REMOVALS, PROTOCOL = range(10)
 
 
 def exchange(one: Bench, other: Bench, chunk: int = 1 << 20) -> None:
@@ -142,9 +143,10 @@ def sign(payload: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("frame", FRAMES)
-def test_intercepted_frame_is_accepted_unchanged(frame: int) -> None:
+@pytest.mark.parametrize("extras", [[], ["later", {}]])
+def test_intercepted_frame_is_accepted_with_any_appended_fields(frame: int, extras: list[object]) -> None:
     recipient, fields = intercept(frame)
-    assert recipient.feed(sign(msgpack.packb(fields)), 1000.0) or recipient.done
+    assert recipient.feed(sign(msgpack.packb(fields + extras)), 1000.0) or recipient.done
 
 
 @given(st.binary(min_size=1, max_size=120), st.sampled_from(FRAMES))
@@ -176,6 +178,7 @@ BAD_DURABILITY = [1, [0, 0, []], [-1, False, []], [COUNTER_MAX + 1, False, []], 
         ([RECORDS], BODY, [[records] for records in BAD_RECORDS], "malformed"),
         ([ANSWER, RECORDS], DURABILITY, BAD_DURABILITY, "malformed"),
         (FRAMES, REMOVALS, BAD_REMOVALS, "malformed"),
+        (FRAMES, PROTOCOL, [PROTOCOL_VERSION_MIN - 1, PROTOCOL_VERSION + 2], "version"),
     ],
 )
 def test_frame_with_one_invalid_field_is_dropped(

@@ -16,7 +16,6 @@ from pyredis_cluster.gossip.model.messages import (
     DATAGRAM_MAX_BYTES,
     KIND_NAMES,
     PING_PADDING,
-    PROTOCOL_VERSION,
     TAG_BYTES,
     Keyring,
     Kind,
@@ -26,6 +25,7 @@ from pyredis_cluster.gossip.model.messages import (
     encode,
 )
 from pyredis_cluster.gossip.model.position import CopyStatus
+from pyredis_cluster.gossip.model.protocol import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 
 from tests.support.cores import Bench, address, record
 
@@ -93,8 +93,9 @@ def test_lengths_are_checked_first() -> None:
     assert reason(b"") == "truncated"
 
 
-def test_another_version_is_dropped_by_its_first_byte() -> None:
-    assert reason(bytes([PROTOCOL_VERSION + 1]) + encode(PING, RING)[1:]) == "version"
+@pytest.mark.parametrize("version", [PROTOCOL_VERSION_MIN - 1, PROTOCOL_VERSION + 2])
+def test_incompatible_version_is_dropped_by_its_first_byte(version: int) -> None:
+    assert reason(bytes([version]) + encode(PING, RING)[1:]) == "version"
 
 
 @given(st.binary(min_size=1, max_size=200))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import ssl
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -79,6 +80,7 @@ def shake_hands(client: Any, server: ssl.SSLContext) -> None:
 def check_loaded(node: Any, volume: Volume, name: str, days: int) -> None:
     for client in (volume.access(name).context, volume.access().context, node.server.tls.connecting):
         shake_hands(client, node.server.tls.accepting)
+    node.server.clock.unix_ms = int(time.time() * 1000)
     assert days_left(node.ask("INFO")) == days
 
 
@@ -138,7 +140,10 @@ def test_no_file_is_checked_without_tls_or_with_an_interval_of_zero(
 
 @pytest.mark.parametrize("kind", ["node", "sentinel"])
 def test_running_server_reloads_and_keeps_its_connections(processes: Any, volume: Volume, kind: str) -> None:
-    getattr(processes, kind)(**volume.directives)
+    if kind == "node":
+        processes.node(**volume.directives)
+    else:
+        processes.sentinel("".join(f"{name.replace('_', '-')} {value}\n" for name, value in volume.directives.items()))
     address = Address("127.0.0.1", int(volume.directives["tls_port"]))
     with AdminConnection(address, volume.access("old")) as before:
         assert days_left(before.call("INFO", "tls")) == OLD_DAYS
