@@ -359,6 +359,7 @@ OBSERVABILITY: tuple[Directive, ...] = (
     Int("commandlog-large-request-max-len", 128, 0, LONG_MAX, HIDDEN),
     Int("commandlog-reply-larger-than", 1 << 20, -1, LONG_MAX, HIDDEN),
     Int("commandlog-large-reply-max-len", 128, 0, LONG_MAX, HIDDEN),
+    Int("cluster-backup-max-age", 2 * 86400, 0, LONG_MAX, HIDDEN),
     Int("metrics-port", 0, 0, PORT_MAX, IMMUTABLE | HIDDEN),
     Int("latency-monitor-threshold", 0, 0, LONG_MAX),
     Bool("latency-tracking", True),

@@ -15,6 +15,8 @@ import click
 from rich.progress import BarColumn, DownloadColumn, Progress, TaskID, TextColumn, TransferSpeedColumn
 
 from ..._util.terminal import counted
+from ...admin.catalog import change_catalog
+from ...admin.topology import read_topology
 from ...backup.create import list_backups, read_manifest, take_backup
 from ...backup.restore import ProgressCallback, newest_backup, read_saved_entries
 from ...backup.restore import restore as restore_backup
@@ -86,6 +88,7 @@ def backup(
 
 
 def _back_up(operator: Operator, target: Target, directory: Location, *, diskless: bool) -> None:
+    started_s = time.monotonic()
     with _bar(operator, "saving") as (bar, task):
         manifest = take_backup(
             target.running_seeds(),
@@ -99,6 +102,18 @@ def _back_up(operator: Operator, target: Target, directory: Location, *, diskles
     operator.console.print(f"{directory}: {counted(len(manifest.shards), 'shard')}, {size:,} bytes", soft_wrap=True)
     if manifest.catalog_error:
         operator.console.print(f"It lacks users and settings: {manifest.catalog_error}", style="yellow", markup=False)
+    try:
+        _record_backup(target, started_s)
+    except OperatorError as error:
+        message = f"The backup is complete, but was not recorded for monitoring: {error}"
+        operator.console.print(message, style="yellow", markup=False)
+
+
+def _record_backup(target: Target, started_s: float) -> None:
+    """Send an age rather than a time, so that this machine's clock does not matter."""
+    with read_topology(target.running_seeds(), target.access, target.identity, allow_standalone=True) as topology:
+        if members := [member for member in topology.members.values() if member.has_catalog]:
+            change_catalog(members, "RECORDBACKUP", [str(int(time.monotonic() - started_s))])
 
 
 def delete_old(directory: Location, keep: int) -> None:

@@ -20,6 +20,8 @@ SETTING: Final = "setting"
 """`(SETTING, directive)` has the value as CONFIG GET shows it."""
 METADATA: Final = "metadata"
 """`(METADATA, database, module, name)` has a module's entry. Each change of one also writes `(METADATA, database)`."""
+BACKUP: Final = "backup"
+"""`(BACKUP,)` has the Unix time of the last backup, in seconds."""
 
 Key = tuple[Any, ...]
 Writes = dict[Key, bytes | None]

@@ -21,7 +21,7 @@ from ..bus import Bus
 from .agreement import Agreement, Plan
 from .catching_up import CatchingUp
 from .metadata import SharedMetadata, plan_adoption, read_metadata, to_writes
-from .model import Catalog, Writes
+from .model import BACKUP, Catalog, Writes
 from .settings import SharedSettings, SharedUsers
 from .store import CatalogStore
 
@@ -188,6 +188,14 @@ class CatalogService:
                 metadata.replace(database, metadata.Metadata(), context.journal)
 
     # Reports
+
+    def backup_fields(self) -> dict[str, int]:
+        """Return the fields for INFO cluster. The age is missing until a backup has been recorded."""
+        context = self._bus.context
+        fields = {"cluster_backup_max_age_seconds": context.config.cluster_backup_max_age}
+        if entry := self.catalog.entries.get((BACKUP,)):
+            fields["cluster_last_backup_age_seconds"] = max(0, context.clock.real_unix_ms // 1000 - int(entry.value))
+        return fields
 
     def list_problems(self) -> Iterator[str]:
         """Say why the catalog is not in effect here, in phrases whose subject is the node."""

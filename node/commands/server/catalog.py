@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from ...cluster.catalog.agreement import Plan
-from ...cluster.catalog.model import SETTING, USERS, Catalog, Writes
+from ...cluster.catalog.model import BACKUP, SETTING, USERS, Catalog, Writes
 from ...cluster.catalog.service import CatalogService
 from ...cluster.catalog.settings import check_limits
 from ...config.table import SECRET_LINES
 from ...execution.client import Client
 from ...execution.command import command
+from ...protocol.arguments.numbers import parse_integer_between
 from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.reply import NO_REPLY, array, bulk, integer
 from ...server.data_node import DataNode
@@ -102,6 +103,18 @@ def catalog_unset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         return {(SETTING, name): None for name in names}
 
     return _change(server, client, args, f"unset {', '.join(names)}", plan)
+
+
+@node_command("catalog|recordbackup", arity=3, flags=_CHANGE, since="9.0.0", group="server")
+def catalog_recordbackup(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """CATALOG RECORDBACKUP age -> integer
+
+    Records that the last backup has the data of `age` seconds ago, and returns the catalog's version.
+    Complexity: O(N) where N is the size of the catalog
+    """
+    now_s = client.clock.real_unix_ms // 1000
+    age_s = parse_integer_between(args[2], 0, now_s)
+    return _change(server, client, args, "recorded a backup", lambda catalog: {(BACKUP,): b"%d" % (now_s - age_s)})
 
 
 @node_command("catalog|get", arity=2, flags=_READ, since="9.0.0", group="server")

@@ -135,9 +135,10 @@ def _persistence(server: DataNode) -> Fields:
 
 def _cluster(server: DataNode) -> Fields:
     fields = {"cluster_enabled": int(server.config.cluster_enabled), **server.observation.cluster_fields()}
-    if server.config.cluster_enabled:
+    if server.catalog is not None:
         bus = server.cluster.bus
         fields |= bus.durability.info_fields() | health_fields(bus) | peer_fields(bus)
+        fields |= server.catalog.backup_fields()
         fields["cluster_moved_keys_files"] = ",".join(map(str, server.migrations.moved_keys.kept_paths()))
         fields["cluster_has_persistence"] = int(server.append_only.is_node_persistent)
         fields["cluster_import_in_progress"] = int(server.context.expiry_rule.is_importing)
