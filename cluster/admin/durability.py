@@ -6,7 +6,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Literal
 
-from .._util.terminal import counted
+from pyredis_cluster.node.findings.reports import find_replica_shortage
+
 from ..errors import OperatorError
 from .connections import AdminConnection
 from .topology import Member, parse_info
@@ -48,26 +49,8 @@ def wait_for_aof(connection: AdminConnection) -> None:
 
 def describe_replica_shortage(primary: Member) -> str | None:
     """Return a message with a remedy if a leader has too few in-sync replicas to accept writes, otherwise None."""
-    count = len(primary.sync_members) - 1
-    if primary.sync_state != "leader" or count >= primary.min_sync_replicas:
-        return None
-    return (
-        f"{primary.address} rejects writes: it has {counted(count, 'replica')} in sync, and {MIN_REPLICAS} is "
-        f"{primary.min_sync_replicas}. Start or add a replica (`add-node --replica-of`), or lower the setting."
-    )
-
-
-def describe_write_error(member: Member) -> str | None:
-    """Return a message with a remedy if a node rejects the writes to its slots, otherwise None."""
-    if (code := member.write_error) is None:
-        return describe_replica_shortage(member) if member.myself.slot_count else None
-    causes = {
-        "MISCONF": f"it cannot write to its disk. Free some space, or replace it with `failover {member.address}`",
-        "OOM": "it has reached its maxmemory and cannot evict. Raise the limit, delete keys or add shards",
-        "NOREPLICAS": "too few replicas follow it. Start or add one, or lower min-replicas-to-write",
-    }
-    cause = causes.get(code, "it cannot lead its shard. See its log")
-    return describe_replica_shortage(member) or f"{member.address} rejects writes with {code}, because {cause}."
+    shortage = find_replica_shortage(str(primary.address), primary.info)
+    return str(shortage) if shortage else None
 
 
 def override_needed(reason: str) -> OperatorError:

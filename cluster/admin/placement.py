@@ -7,11 +7,11 @@ without a zone count as one zone.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import product
-from math import ceil
 from typing import NamedTuple, Protocol, TypeVar
+
+from pyredis_cluster.node.findings.members import count_domains
 
 from ..errors import PlanError
 
@@ -21,10 +21,6 @@ class Location(NamedTuple):
 
     zone: str
     host: str
-
-
-_Domain = tuple[str, ...]
-"""A prefix of a Location: (zone, host), (zone,), or () for the whole cluster."""
 
 
 class Located(Protocol):
@@ -131,10 +127,6 @@ def _list_chains(shards: Sequence[Sequence[T]], start: Location) -> Iterator[tup
                 yield length, replica
 
 
-def _count_domains(locations: Iterable[Location]) -> Counter[_Domain]:
-    return Counter(location[:depth] for location in locations for depth in (1, 2))
-
-
 def place_replica(shards: Mapping[str, Sequence[Location]], location: Location) -> str:
     """Choose the shard for a new replica: the smallest, then the one with the fewest nodes in its zone and on its host.
 
@@ -149,39 +141,7 @@ def place_replica(shards: Mapping[str, Sequence[Location]], location: Location) 
         raise PlanError("the cluster has no primary that a replica could follow")
 
     def rank(primary_id: str) -> tuple[int, int, int, str]:
-        counts = _count_domains(shards[primary_id])
+        counts = count_domains(shards[primary_id])
         return len(shards[primary_id]), counts[location[:1]], counts[location], primary_id
 
     return min(shards, key=rank)
-
-
-def find_placement_warnings(shards: Mapping[str, Sequence[Location]]) -> list[str]:
-    """Describe the shards that depend too much on one zone or host.
-
-    A shard is reported if a domain holds all of its nodes although the cluster has other domains, or more of them
-    than in an optimal layout.
-
-    Args:
-        shards: The locations of each shard's nodes, by the name to show for the shard.
-    """
-    totals = _count_domains(location for shard in shards.values() for location in shard)
-    node_count = sum(map(len, shards.values()))
-    warnings = []
-    for name, shard in shards.items():
-        reported: dict[_Domain, int] = {}
-        for domain, count in _count_domains(shard).items():  # each zone comes before its hosts
-            is_only_domain = totals[domain] == node_count
-            if count < 2 or is_only_domain or domain == ("",) or reported.get(domain[:1]) == count:
-                continue
-            where = f"on host {domain[1]}" if len(domain) == 2 else f"in zone {domain[0]}"
-            if count == len(shard):
-                warnings.append(f"all {count} nodes of shard {name} are {where}: add a replica elsewhere")
-            elif count > ceil(totals[domain] / len(shards)):
-                warnings.append(
-                    f"{count} of the {len(shard)} nodes of shard {name} are {where}: "
-                    "swap a replica with another shard (CLUSTER REPLICATE)"
-                )
-            else:
-                continue
-            reported[domain] = count
-    return warnings

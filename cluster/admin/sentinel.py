@@ -7,11 +7,12 @@ from dataclasses import dataclass
 from functools import partial
 
 from pyredis_cluster.client.core.slot_map import parse_fields
+from pyredis_cluster.node.findings.reports import find_write_error
 
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .connections import Access, AdminConnection, in_parallel
 from .plan import Address
-from .topology import find_write_error, parse_info
+from .topology import parse_info
 from .waiting import READY_TIMEOUT_S, wait_for
 
 SERVICE_NAME = "mymaster"

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import re
 import sys
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from math import inf
 from typing import TypeVar
 
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -17,6 +19,7 @@ from pyredis_cluster.gossip.model.member import DEFAULT_PRIORITY
 from pyredis_cluster.gossip.model.position import Position, parse_position
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.gossip.recovery.rule import Copy
+from pyredis_cluster.node.findings.reports import find_write_error
 
 from .._util.closeable import Closeable
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
@@ -120,13 +123,6 @@ def parse_info(text: str) -> dict[str, str]:
     return dict(line.split(":", 1) for line in re.split("\r?\n", text) if ":" in line and not line.startswith("#"))
 
 
-def find_write_error(info: Mapping[str, str]) -> str | None:
-    """Return the error code with which a primary rejects writes, if any. Redis shows only that its disk has failed."""
-    has_disk_error = "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status"))
-    code = info.get("write_error", "MISCONF" if has_disk_error else "none")
-    return None if code == "none" else code
-
-
 @dataclass(frozen=True, slots=True)
 class MemoryUse:
     """A node's memory use against a `limit`: its data against "maxmemory", or its RSS against the "container limit"."""
@@ -146,6 +142,8 @@ class Member:
     info: Mapping[str, str]
     modules: Mapping[str, str] = field(default_factory=dict)
     """The version of each loaded module, by name."""
+    read_between_s: tuple[float, float] = (-inf, inf)
+    """Our monotonic clock before the request and after the reply."""
 
     @cached_property
     def myself(self) -> NodeView:
@@ -501,6 +499,7 @@ def read_member(connection: AdminConnection, *, allow_standalone: bool = False) 
         NodeRefused: If it rejects a command, is a gateway, or is a standalone server where none is allowed.
     """
     commands = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), ("INFO",))
+    started_s = time.monotonic()
     replies = connection.pipeline(commands)
     for command, reply in zip(commands, replies, strict=True):
         if isinstance(reply, ResponseError):
@@ -512,7 +511,7 @@ def read_member(connection: AdminConnection, *, allow_standalone: bool = False) 
     nodes, cluster_info, info = (reply.decode(errors="replace") for reply in replies)
     views = {view.node_id: view for view in parse_cluster_nodes(nodes)}
     modules = dict(re.findall(r"^module:name=([^,]+),ver=(-?\d+)", info, re.MULTILINE))
-    return Member(connection, views, parse_info(cluster_info), parse_info(info), modules)
+    return Member(connection, views, parse_info(cluster_info), parse_info(info), modules, (started_s, time.monotonic()))
 
 
 def read_topology(

@@ -8,10 +8,9 @@ from typing import Any
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 
-from .._util.invocation import format_command
 from ..admin.topology import Member, Topology, on_each
 from ..diagnostics.big_keys import find_big_keys
-from ..diagnostics.check import Findings, check_cluster
+from ..diagnostics.check import check_cluster
 from ..diagnostics.hot_keys import find_hot_keys
 from ..diagnostics.slot_memory import read_slot_stats
 from ..diagnostics.slow_commands import read_slow_commands
@@ -30,7 +29,7 @@ def describe_cluster(topology: Topology, readings: Mapping[str, Reading], target
     """Return what `status` and the quick part of `check` report, and each node's last known figures. No I/O."""
     return {
         "status": gather_status(topology).to_json(),
-        "findings": _describe_findings(check_cluster(topology, with_repairs=False), topology, target),
+        "findings": [group._asdict() for group in check_cluster(topology, with_repairs=False).group(target)],
         "last_seen": {
             node_id: {
                 "age_s": reading.age_s,
@@ -57,18 +56,7 @@ def describe_cluster(topology: Topology, readings: Mapping[str, Reading], target
 
 def check_all_slots(topology: Topology, target: Target) -> Json:
     """Run all of `check`."""
-    return _describe_findings(check_cluster(topology), topology, target)
-
-
-def _describe_findings(findings: Findings, topology: Topology, target: Target) -> Json:
-    remedies = []
-    if topology.unreachable:
-        start = f"Run `{format_command('start', *target.where)}` to start" if target.local else "Start"
-        what = "the server" if topology.is_standalone else "the stopped nodes, or remove them with `del-node`"
-        remedies.append(f"{start} {what}.")
-    if findings.repairs or len(topology.owners) < SLOT_COUNT:
-        remedies.append(f"Run `{format_command('fix', *target.where)}` to repair the slots.")
-    return {"problems": findings.problems, "warnings": findings.warnings, "remedies": remedies}
+    return {"findings": [group._asdict() for group in check_cluster(topology).group(target)]}
 
 
 def _collect(

@@ -1,147 +1,173 @@
-"""Find cluster problems: failing or disagreeing nodes, slots without a single owner, and stray keys."""
+"""Apply the rules of `node/findings` to all nodes, and add the findings that need a comparison of nodes."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
+from pyredis_cluster.node.findings.kinds import Finding, Kind
+from pyredis_cluster.node.findings.members import MemberState, examine_members
+from pyredis_cluster.node.findings.reports import Info, examine_backup, examine_catalog, examine_node
 
+from .._util.invocation import format_command
+from .._util.terminal import counted
 from ..admin.acl import describe_differences, list_users
 from ..admin.catalog import read_catalog, read_status
 from ..admin.connections import in_parallel
-from ..admin.durability import ALLOW_DATA_LOSS, MIN_REPLICAS, describe_write_error
-from ..admin.placement import find_placement_warnings
+from ..admin.durability import MIN_REPLICAS
 from ..admin.recovery import describe_outages
-from ..admin.topology import Member, Topology, on_each
+from ..admin.topology import Member, NodeView, Topology, on_each
 from ..admin.waiting import describe_disagreement
 from ..errors import OperatorError
+from ..local.target import Target
 from ..resharding.fix_plan import PrimaryState, SlotRepair, plan_fix
 from ..resharding.slot_keys import count_keys
+
+CLOCK_SKEW_MAX_S = 1
+
+
+class FindingGroup(NamedTuple):
+    """The findings of one kind, as `check` and the dashboard show them."""
+
+    kind: str
+    severity: str
+    details: list[str]
+    remedy: str
 
 
 @dataclass(slots=True)
 class Findings:
-    """The result of a check. `repairs` is what `fix` would do. Warnings do not fail the check."""
+    """The result of a check. `repairs` is what `fix` would do."""
 
-    problems: list[str] = field(default_factory=list)
-    warnings: list[str] = field(default_factory=list)
+    found: list[Finding] = field(default_factory=list)
     repairs: list[SlotRepair] = field(default_factory=list)
+
+    @property
+    def problems(self) -> list[str]:
+        return [detail for kind, detail in self.found if kind.severity == "problem"]
 
     @property
     def ok(self) -> bool:
         return not self.problems
 
+    def group(self, target: Target) -> list[FindingGroup]:
+        """Group the findings by kind, the most severe first, with remedies that apply to `target`."""
+        return [
+            FindingGroup(str(kind), kind.severity, [*details], _format_remedy(kind, target))
+            for kind in Kind
+            if (details := dict.fromkeys(each.detail for each in self.found if each.kind is kind))
+        ]
+
+
+def _format_remedy(kind: Kind, target: Target) -> str:
+    if kind is Kind.NODE_UNREACHABLE and target.local:
+        return f"Run `{format_command('start', *target.where)}` to start the stopped nodes."
+    return kind.remedy.replace("pyredis-cluster fix", format_command("fix", *target.where))
+
 
 def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
     """Check a cluster. `with_repairs` counts each slot's keys and reads the catalog. Without it, there is no I/O."""
-    findings = Findings()
-    for unreachable_node in topology.unreachable.values():
-        view = unreachable_node.view
-        findings.problems.append(f"{view.address or view.node_id} is unreachable: {unreachable_node.reason}")
+    found = [Finding(Kind.NODE_UNREACHABLE, str(node)) for node in topology.unreachable.values()]
     members = sorted(topology.members.values(), key=lambda member: str(member.address))
     for member in members:
-        if not member.state_ok:
-            state = member.cluster_info.get("cluster_state", "unknown")
-            findings.problems.append(f"{member.address} reports cluster_state:{state}")
-        if len(member.views) == 1 < len(members) and member.myself.slot_count:
-            findings.problems.append(
-                f"{member.address} serves slots as a cluster of its own, probably because its files are from before it "
-                "met any other node. Stop it, then run `check` again. To add it back, start it in an empty directory."
-            )
-        if error := member.info.get("cluster_set_aside_error"):
-            findings.problems.append(
-                f"{member.address} may have writes that no other node has, and does not sync until it has saved them: "
-                f"{error}. Repair its disk, and do not stop or reset it."
-            )
-        elif not member.link_up:
-            findings.problems.append(f"replica {member.address} is not in sync with its primary")
-        if "damaged" in member.info.get("cluster_data_flags", ""):
-            findings.problems.append(
-                f"{member.address} has damaged data files, and waits for a good copy. If there is none, stop it and "
-                "run `pyredis-cluster inspect --repair` on its directory."
-            )
-        elif problem := describe_write_error(member):
-            findings.problems.append(problem)
-        elif not member.copy.is_healthy:
-            findings.problems.append(
-                f"{member.myself.role} {member.address} cannot write to its disk, or has failed to apply a command. "
-                "See its log."
-            )
-        if paths := member.info.get("cluster_set_aside_files"):
-            findings.warnings.append(
-                f"{member.address} may have had writes that no other node had when it was overwritten. "
-                f"Its data of that time is in {paths}. Delete that when you no longer need it."
-            )
-        if paths := member.info.get("cluster_moved_keys_files"):
-            findings.warnings.append(
-                f"{member.address} moved keys with MIGRATE that their target may have lost. Copies are in {paths}. "
-                "To restore missing keys, send a file to the slot's owner with `redis-cli --pipe`. Then delete it."
-            )
-        if errors := int(member.info.get("internal_errors", 0)):
-            findings.problems.append(
-                f"{member.address} reports internal_errors:{errors}, which indicates a bug in the node or a module. "
-                "Its log has the tracebacks. CONFIG RESETSTAT clears the count."
-            )
-        failing = sum(1 for view in member.views.values() if view.failed or "pfail" in view.flags)
-        if failing:
-            findings.problems.append(f"{member.address} sees {failing} failing node{'s' * (failing != 1)}")
-    if disagreement := describe_disagreement(members):
-        findings.problems.append(disagreement)
-    for primary in () if topology.is_standalone else topology.primaries:
-        if primary.myself.slot_count and not topology.replicas_of(primary.node_id):
-            findings.warnings.append(f"{primary.address} has no replica: its slots become unavailable if it fails")
-    if any(primary.is_importing for primary in topology.primaries):
-        findings.warnings.append(
-            "an import is unfinished, so keys neither expire nor are evicted. "
-            "Finish it with `import SOURCE --cutover`, or end it with `import --abandon`."
-        )
+        info, has_slots = {**member.info, **member.cluster_info}, bool(member.myself.slot_count)
+        found += examine_node(str(member.address), info, has_slots=has_slots, is_replica=not member.is_primary)
     if topology.is_standalone:
-        return findings
-    findings.warnings += find_placement_warnings(
-        {str(topology.members[node_id].address): shard for node_id, shard in topology.locate_shards().items()}
-    )
-    findings.warnings += _find_module_differences(members)
-    findings.problems += describe_outages(topology)
-    if topology.is_sync:
-        findings.warnings += _find_sync_warnings(members)
-    if with_repairs:
-        _check_catalog([member for member in members if member.has_catalog], findings)
-        findings.repairs = plan_repairs(topology)
-    findings.problems += _describe_repairs(findings.repairs)
-    unowned = SLOT_COUNT - len(topology.owners)
-    if unowned:
-        findings.problems.append(f"{unowned} of {SLOT_COUNT} slots are not covered")
-    return findings
+        return Findings(found)
+    found += examine_members(_describe_members(topology), len(topology.owners))
+    found += (Finding(Kind.NO_LEADER, outage) for outage in describe_outages(topology))
+    found += examine_backup(min((member.info for member in members), key=_rank_backup_report, default={}))
+    for compare in (_compare_views, _compare_clocks, _compare_modules, _compare_durability):
+        found += compare(members)
+    if not with_repairs:
+        return Findings(found)
+    found += _check_catalog([member for member in members if member.has_catalog])
+    if any(each.kind is Kind.SYNC_WITHOUT_AOF for each in found) and not _is_aof_off_by_choice(members):
+        found.append(Finding(Kind.AOF_OFF_UNCONFIRMED, "the AOF is off in sync mode, but the catalog does not say so"))
+    repairs = plan_repairs(topology)
+    found += (Finding(Kind.BROKEN_SLOTS, detail) for detail in _describe_repairs(repairs))
+    return Findings(found, repairs)
 
 
-def _check_catalog(members: Sequence[Member], findings: Findings) -> None:
+def _describe_members(topology: Topology) -> dict[str, MemberState]:
+    is_redis = any(not member.is_pyredis for member in topology.members.values())
+
+    def describe(view: NodeView) -> MemberState:
+        member = topology.members.get(view.node_id)
+        return MemberState(
+            name=topology.name_of(view.node_id),
+            primary_id=view.primary_id,
+            has_slots=bool(view.slot_count),
+            is_voter=bool(view.slot_count) if is_redis else "learner" not in view.flags,
+            is_up=member is not None,
+            location=member.location if member else (),
+        )
+
+    views = [each.myself for each in topology.members.values()] + [each.view for each in topology.unreachable.values()]
+    return {view.node_id: describe(view) for view in views}
+
+
+def _rank_backup_report(info: Info) -> tuple[float, int]:
+    """Prefer the latest backup, which a node may have missed, and then the node that has needed one the longest."""
+    needed_s = int(info["uptime_in_seconds"]) if info.get("cluster_has_persistence") == "1" else 0
+    return float(info.get("cluster_last_backup_age_seconds", inf)), -needed_s
+
+
+def _compare_views(members: Sequence[Member]) -> Iterator[Finding]:
+    for member in members:
+        if len(member.views) == 1 < len(members) and member.myself.slot_count:
+            yield Finding(
+                Kind.SEPARATE_CLUSTER,
+                f"{member.address} serves slots as a cluster of its own, probably because its files are from before it "
+                "met any other node",
+            )
+        if failing := sum(view.failed or "pfail" in view.flags for view in member.views.values()):
+            yield Finding(Kind.PEERS_FAILING, f"{member.address} sees {counted(failing, 'failing node')}")
+    if disagreement := describe_disagreement(members):
+        yield Finding(Kind.SLOT_MAPS_DIFFER, disagreement)
+
+
+def _compare_clocks(members: Sequence[Member]) -> Iterator[Finding]:
+    """Bound each clock's offset from ours by the round trip, so that a slow reply never counts as skew."""
+    lower_bounds, upper_bounds = [], []
+    for member in members:
+        if time_us := member.info.get("server_time_usec"):
+            asked_s, answered_s = member.read_between_s
+            lower_bounds.append((int(time_us) / 1e6 - answered_s, member.address))
+            upper_bounds.append((int(time_us) / 1e6 - asked_s, member.address))
+    if lower_bounds:
+        (ahead_s, ahead), (behind_s, behind) = max(lower_bounds), min(upper_bounds)
+        if (skew_s := ahead_s - behind_s) > CLOCK_SKEW_MAX_S:
+            yield Finding(Kind.CLOCK_SKEW, f"the clock of {ahead} is {skew_s:.1f} s ahead of that of {behind}")
+
+
+def _check_catalog(members: Sequence[Member]) -> Iterator[Finding]:
     """Compare the nodes' users and settings with the catalog, and with each other."""
-    statuses, users, catalog = {}, {}, {}
+    statuses, users = {}, {}
     results = on_each(lambda member: (read_status(member.connection), list_users(member.connection)), members)
     for member, result in zip(members, results, strict=True):
         if isinstance(result, OperatorError):
-            findings.warnings.append(f"cannot check users and settings: {result}")
+            yield Finding(Kind.CATALOG_UNREADABLE, f"cannot check users and settings: {result}")
         else:
             statuses[member.address], users[str(member.address)] = result
     latest = max((status.version for status in statuses.values()), default=0)
     for address, status in statuses.items():
-        findings.problems += (f"{address} {problem}" for problem in status.list_problems(latest))
-        if status.differences:
-            findings.warnings.append(f"{address} differs from the catalog in {', '.join(status.differences)}")
-    findings.problems += (f"the nodes differ in user {each}. Run `acl apply`." for each in describe_differences(users))
-    data_nodes = [member for member in members if member.is_sync and not member.myself.is_witness]
-    if volatile := ", ".join(str(member.address) for member in data_nodes if member.info["aof_enabled"] == "0"):
-        with suppress(OperatorError):
-            catalog = read_catalog(members)
-        (findings.warnings if catalog.get("appendonly") == "no" else findings.problems).append(
-            f"the AOF is off on {volatile}, so a crash of a whole shard loses acknowledged writes despite sync mode. "
-            "Run `config set appendonly yes appendfsync always`."
-        )
+        yield from examine_catalog(str(address), status.list_problems(latest), status.differences)
+    for difference in describe_differences(users):
+        yield Finding(Kind.USERS_DIFFER, f"the nodes differ in user {difference}")
 
 
-def _find_module_differences(members: Sequence[Member]) -> Iterator[str]:
+def _is_aof_off_by_choice(members: Sequence[Member]) -> bool:
+    with suppress(OperatorError):
+        return read_catalog(members).get("appendonly") == "no"
+    return False
+
+
+def _compare_modules(members: Sequence[Member]) -> Iterator[Finding]:
     """Describe each module that differs between data nodes. That is no failure, as every rolling upgrade causes it."""
     data_nodes = [member for member in members if not member.myself.is_witness]
     for name in sorted({name for member in data_nodes for name in member.modules}):
@@ -151,32 +177,21 @@ def _find_module_differences(members: Sequence[Member]) -> Iterator[str]:
             addresses.setdefault(state, []).append(str(member.address))
         if len(addresses) > 1:
             states = "; ".join(f"{state} on {', '.join(nodes)}" for state, nodes in sorted(addresses.items()))
-            yield (
-                f"the nodes differ in the module {name}: {states}. "
-                "Load the same version on all nodes, or its data may fail to replicate or migrate."
-            )
+            yield Finding(Kind.MODULES_DIFFER, f"the nodes differ in the module {name}: {states}")
 
 
-def _find_sync_warnings(members: Sequence[Member]) -> Iterator[str]:
-    if lagging := [str(member.address) for member in members if not member.is_sync]:
-        yield (
-            f"the nodes disagree on cluster-durability: it is async on {', '.join(lagging)}. "
-            "The mode spreads by gossip, so check their bus connections."
+def _compare_durability(members: Sequence[Member]) -> Iterator[Finding]:
+    lagging = [str(member.address) for member in members if not member.is_sync]
+    if 0 < len(lagging) < len(members):
+        yield Finding(
+            Kind.DURABILITY_DIFFERS, f"the nodes disagree on cluster-durability: it is async on {', '.join(lagging)}"
         )
     minimums = {member.min_sync_replicas for member in members if member.is_sync and not member.myself.is_witness}
     if len(minimums) > 1:
-        yield (
-            f"the nodes disagree on {MIN_REPLICAS} ({', '.join(map(str, sorted(minimums)))}), so a failover can "
-            "change it. Use `config set` to give all the same."
+        values = ", ".join(map(str, sorted(minimums)))
+        yield Finding(
+            Kind.DURABILITY_DIFFERS, f"the nodes disagree on {MIN_REPLICAS} ({values}), so a failover can change it"
         )
-    for member in members:
-        if member.sync_state == "out_of_sync":
-            yield (
-                f"replica {member.address} is not in the in-sync set, so it cannot take over. "
-                "It rejoins once it has caught up. If it does not, see its log."
-            )
-        if member.allows_data_loss:
-            yield f"{member.address} has `{ALLOW_DATA_LOSS} yes`. Run `CONFIG SET {ALLOW_DATA_LOSS} no` on it."
 
 
 def find_outage(topology: Topology) -> str | None:

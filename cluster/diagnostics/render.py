@@ -13,7 +13,7 @@ from rich.text import Text
 from .._util.terminal import counted
 from ..admin.plan import ShardLayout
 from .bus_status import BusStatus, FailoverStatus
-from .check import Findings
+from .check import FindingGroup
 from .events import Event
 from .status import ClusterStatus, NodeStatus, ShardStatus
 
@@ -230,17 +230,19 @@ def render_event(event: Event) -> Text:
     return Text.assemble((_format_time(event.at_ms), "dim"), (f"  {nodes:<15}  ", "cyan"), (text, style))
 
 
-def render_findings(findings: Findings) -> Text:
-    """Render one line per problem or warning."""
+def render_findings(groups: list[FindingGroup]) -> Text:
+    """Render one line per finding, and one with the name and the remedy of each kind."""
     text = Text()
-    for problem in findings.problems:
-        text.append("problem  ", "bold red").append(problem + "\n")
-    for warning in findings.warnings:
-        text.append("warning  ", "yellow").append(warning + "\n")
-    if findings.ok:
-        text.append("ok  ", "green").append(
+    if all(group.severity != "problem" for group in groups):
+        text.append("ok       ", "green").append(
             "all slots covered, all nodes agree, no open slot, every key on the owner of its slot\n"
         )
+    for kind, severity, details, remedy in groups:
+        style = {"problem": "bold red", "warning": "yellow"}.get(severity, "dim")
+        for detail in details:
+            text.append(f"{severity:<9}", style).append(f"{detail}\n")
+        if remedy:
+            text.append("  remedy ", "cyan").append(remedy).append(f" [{kind}]\n", "dim")
     text.rstrip()
     return text
 

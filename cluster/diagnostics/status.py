@@ -7,9 +7,10 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.findings.reports import find_write_rejection
 
 from .._util.terminal import counted
-from ..admin.durability import Durability, describe_replica_shortage, describe_write_error
+from ..admin.durability import Durability, describe_replica_shortage
 from ..admin.topology import Member, MemoryUse, Topology, UnreachableNode
 from .bus_status import BusStatus, gather_bus
 from .hot_keys import HotKey
@@ -129,7 +130,9 @@ def gather_status(
     epochs = [int(member.cluster_info.get("cluster_current_epoch", 0)) for member in topology.members.values()]
     bus = None if topology.is_standalone else gather_bus(topology.members.values())
     reasons = tuple(_reasons(topology, shards)) if state == "fail" and not topology.is_standalone else ()
-    reasons += tuple(filter(None, map(describe_write_error, topology.primaries)))
+    for primary in topology.primaries:
+        if primary.myself.slot_count and (rejection := find_write_rejection(str(primary.address), primary.info)):
+            reasons += (str(rejection),)
     return ClusterStatus(
         state,
         covered,

@@ -8,6 +8,7 @@ import time
 from dataclasses import asdict
 
 import click
+from pyredis_cluster.node.findings.kinds import Finding, Kind
 from rich.console import RenderableType
 from rich.live import Live
 from rich.text import Text
@@ -108,14 +109,12 @@ def check(operator: Operator, target: Target, with_data: bool) -> None:
     with target.read() as topology, operator.console.status("checking all slots"):
         findings = check_cluster(topology)
         equal, differences = compare_replicas(topology) if with_data else (0, [])
-    findings.problems += differences
+    findings.found += (Finding(Kind.REPLICA_DIFFERS, difference) for difference in differences)
     if target.local is not None and (problem := target.local.describe_lost_directories()):
-        findings.problems.append(problem)
-    operator.console.print(render_findings(findings))
+        findings.found.append(Finding(Kind.DIRECTORY_LOST, problem))
+    operator.console.print(render_findings(findings.group(target)), soft_wrap=True)
     if with_data:
         operator.console.print(f"{counted(equal, 'replica')} with the same data as the primary")
-    if findings.repairs:
-        operator.console.print(f"Run `{format_command('fix', *target.where)}` to repair the slots.", soft_wrap=True)
     if not findings.ok:
         sys.exit(1)
 

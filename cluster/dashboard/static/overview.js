@@ -8,13 +8,14 @@ import {
 } from "./ui.js";
 
 const FINDINGS_SHOWN = 3;
+const FINDING_TONES = { ok: "ok", problem: "bad", warning: "warn" };
 
 export function overview(root) {
   let fullCheck = null;
 
   async function checkAllSlots() {
     fullCheck = {};
-    const found = await api("check").catch((error) => ({ problems: [error.message], warnings: [], remedies: [] }));
+    const found = await api("check").catch((error) => ({ findings: [{ severity: "problem", details: [error.message] }] }));
     fullCheck = { ...found, atMs: Date.now() };
   }
 
@@ -29,7 +30,7 @@ export function overview(root) {
       button("Rebalance…", proposeRebalance),
     ];
     const checked = fullCheck?.atMs
-      ? [h("p.muted.small", `All slots, as of ${clock(fullCheck.atMs)}`), findings(fullCheck, "Every key is on the owner of its slot.")]
+      ? [h("p.muted.small", `All slots, as of ${clock(fullCheck.atMs)}`), findings(fullCheck.findings, "Every key is on the owner of its slot.")]
       : fullCheck && h("p.muted", "Checking all slots…");
     patch(
       root,
@@ -66,15 +67,20 @@ function combine(texts) {
   return [...groups.values()].map(([first, ...others]) => (others.length ? `${first} (likewise ${counted(others.length, "other node")})` : first));
 }
 
-function findings({ problems, warnings, remedies }, allClear) {
-  const line = (tone, label) => (text) => h(".finding", badge(tone, label), h("span", withCode(text)));
-  const lines = [...combine(problems).map(line("bad", "problem")), ...combine(warnings).map(line("warn", "warning"))];
-  const more = lines.splice(FINDINGS_SHOWN);
+function findings(groups, allClear) {
+  const line = (label, text) => h(".finding", badge(FINDING_TONES[label] ?? "info", label), h("span", withCode(text)));
+  const shown = groups.map(({ kind, severity, details, remedy }) =>
+    h(
+      "div",
+      combine(details).map((text) => line(severity, text)),
+      Boolean(remedy) && line("remedy", `${remedy} [${kind}]`),
+    ),
+  );
+  const more = shown.splice(FINDINGS_SHOWN);
   return h(
     "div",
-    !problems.length && line("ok", "ok")(allClear),
-    lines,
-    remedies.map(line("info", "remedy")),
+    groups.every(({ severity }) => severity !== "problem") && line("ok", allClear),
+    shown,
     more.length > 0 && h("details", h("summary", `${more.length} more`), more),
   );
 }

@@ -5,6 +5,7 @@ Each step takes well under a millisecond, so rendering can yield often. Imported
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from prometheus_client.metrics_core import Metric
@@ -13,9 +14,12 @@ from prometheus_client.openmetrics.exposition import CONTENT_TYPE_LATEST, genera
 from ...cluster.bus_report import info_fields
 from ...execution.command import Command
 from ...execution.histogram import cumulative_us, percentiles_us
+from ...findings.kinds import Kind
+from ...findings.members import count_survivable_failures
 from ..base import Server
 from ..data_node import DataNode
-from ..info.info import section_fields
+from ..info.info import Fields, section_fields
+from .findings import describe_members, examine_server
 from .names import COUNTERS, GAUGES, SYNC_GAUGES, SYNC_STATES, WORDS
 
 CONTENT_TYPE: str = CONTENT_TYPE_LATEST
@@ -27,7 +31,7 @@ COMMANDS_AT_ONCE = 8
 _HEADER_LINES = 2
 Samples = Iterable[tuple[Mapping[str, str], float]]
 
-_SECTIONS = ("server", "clients", "memory", "persistence", "stats", "replication", "cpu")
+_SECTIONS = ("server", "clients", "memory", "persistence", "stats", "replication", "cpu", "tls", "cluster")
 _INSTANCE = (
     *("role", "redis_version", "redis_build_id", "redis_mode", "os", "maxmemory_policy", "tcp_port", "run_id"),
     *("process_id", "master_replid"),
@@ -76,9 +80,8 @@ def _pairs(value: object) -> dict[str, str]:
     return dict(part.split("=", 1) for part in str(value).split(",") if "=" in part)
 
 
-def _info(server: Server) -> Iterator[Metric]:
-    """Yield the INFO fields that have a metric name."""
-    fields: dict[str, object] = {}
+def _info(server: Server, fields: Fields) -> Iterator[Metric]:
+    """Yield the INFO fields that have a metric name, and add all of them to `fields`."""
     for section in _SECTIONS:
         found = section_fields(server, section)
         fields |= found
@@ -90,6 +93,7 @@ def _info(server: Server) -> Iterator[Metric]:
     labels = {name: str(fields.get(name, "")) for name in _INSTANCE}
     yield _family("instance_info", "Server identity and version", [(labels, 1)])
     yield _family("start_time_seconds", "Server start time as a Unix timestamp", [({}, server.started.unix_ms // 1000)])
+    yield _family("time_seconds", "The clock as a Unix timestamp", [({}, server.clock.uncached_unix_us() / 1e6)])
     fork_seconds = (_number(fields.get("latest_fork_usec", 0)) or 0) / 1e6
     yield _family("latest_fork_seconds", "Duration of the last fork", [({}, fork_seconds)])
     yield from _replication(fields)
@@ -190,9 +194,9 @@ def _events(server: Server) -> Iterator[Metric]:
     yield _family("latency_spike_duration_seconds", "Duration of the event's last latency spike", took)
 
 
-def _cluster(server: DataNode) -> Iterator[Metric]:
+def _cluster(server: DataNode, cluster_info: Fields) -> Iterator[Metric]:
     """Yield CLUSTER INFO, this node's elections and failovers, and its slot migrations by state."""
-    for field, value in info_fields(server.cluster).items():
+    for field, value in cluster_info.items():
         number = _number(value)
         if number is not None:
             yield _family(COUNTERS.get(field, field), f"CLUSTER INFO field {field}", [({}, number)])
@@ -203,9 +207,8 @@ def _cluster(server: DataNode) -> Iterator[Metric]:
     yield _family("cluster_slot_migrations", "Number of slot migrations by state", samples)
 
 
-def _durability(server: DataNode) -> Iterator[Metric]:
+def _durability(fields: Fields) -> Iterator[Metric]:
     """Yield the durability mode and, in sync mode, this node's state, the in-sync set and the commit lag."""
-    fields = section_fields(server, "cluster")
     is_sync = fields["cluster_durability"] == "sync"
     yield _family("cluster_durability_sync", "Whether replication is synchronous", [({}, is_sync)])
     if not is_sync:
@@ -220,18 +223,34 @@ def _durability(server: DataNode) -> Iterator[Metric]:
     yield _family("cluster_commit_lag_seconds", "How long the oldest held reply has been waiting", [({}, lag_s)])
 
 
+def _findings(server: Server, fields: Fields) -> Iterator[Metric]:
+    """Yield the number of findings of each kind that a node can make, and the margin of the majority."""
+    members = describe_members(server)
+    info = {name: str(value) for name, value in fields.items()}
+    counts = Counter(finding.kind for finding in examine_server(server, info, members))
+    samples = [({"kind": str(kind), "severity": kind.severity}, counts[kind]) for kind in Kind if kind.scope != "tools"]
+    yield _family("findings", "Number of findings by kind", samples)
+    if members:
+        margin = count_survivable_failures(members.values())
+        yield _family("cluster_survivable_failures", "How many more failures the majority survives", [({}, margin)])
+
+
 def families(server: Server) -> Iterator[Metric]:
     """Yield all metric families. A large family comes in several consecutive parts."""
     yield _family("up", "Whether the server is up", [({}, 1)])
-    yield from _info(server)
+    fields: Fields = {}
+    yield from _info(server, fields)
     for name in ("maxmemory", "maxclients"):
         yield _family(f"config_{name}", f"Configured {name}", [({}, getattr(server.config, name))])
     yield from _databases(server)
     yield from _commands(server)
     yield from _events(server)
     if isinstance(server, DataNode) and server.config.cluster_enabled:
-        yield from _cluster(server)
-        yield from _durability(server)
+        cluster_info = info_fields(server.cluster)
+        fields |= cluster_info
+        yield from _cluster(server, cluster_info)
+        yield from _durability(fields)
+    yield from _findings(server, fields)
 
 
 def text(server: Server) -> Iterator[bytes]:

@@ -67,6 +67,7 @@ GAUGES = {
     "sync_full": "replica_resyncs_full",
     "sync_partial_ok": "replica_partial_resync_accepted",
     "sync_partial_err": "replica_partial_resync_denied",
+    **{name: name for name in ("tls_server_cert_expires_in_seconds", "cluster_last_backup_age_seconds")},
     # These are counters, but OpenMetrics requires a `_total` suffix, which redis_exporter's names lack.
     **{name: name for name in ("unexpected_error_replies", "total_error_replies", "dump_payload_sanitizations")},
     "total_reads_processed": "total_reads_processed",

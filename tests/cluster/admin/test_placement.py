@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 from pyredis_cluster import testing
 from pyredis_cluster.admin.connections import Access
-from pyredis_cluster.admin.placement import Location, find_placement_warnings, place_replica
+from pyredis_cluster.admin.placement import Location, place_replica
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.diagnostics.check import check_cluster
+from pyredis_cluster.node.findings.members import examine_placement
 
 from tests.support.processes import Processes, wait_until
 
@@ -26,13 +27,18 @@ def test_new_replica_joins_the_smallest_shard_then_avoids_its_zone_and_host() ->
     assert place_replica({"x": at("b1", "a1"), "y": at("b1", "a2")}, new) == "y"
 
 
+def find_placement_warnings(shards: dict[str, list[Location]]) -> list[str]:
+    return [finding.detail for finding in examine_placement(shards)]
+
+
 def test_warnings_name_the_crowded_host_or_zone() -> None:
     assert find_placement_warnings({"x": at("1", "2", "2"), "y": at("1", "3", "4")}) == [
-        "2 of the 3 nodes of shard x are on host 2: swap a replica with another shard (CLUSTER REPLICATE)"
+        "2 of the 3 nodes of shard x are on host 2",
+        "all 2 primaries are on host 1",
     ]
     assert find_placement_warnings({"x": at("a1", "a2"), "y": at("b1", "b1")}) == [
-        "all 2 nodes of shard x are in zone a: add a replica elsewhere",
-        "all 2 nodes of shard y are in zone b: add a replica elsewhere",
+        "all 2 nodes of shard x are in zone a",
+        "all 2 nodes of shard y are in zone b",
     ]
 
 
@@ -55,8 +61,8 @@ def test_zones_are_shown_to_clients_and_checked() -> None:
             assert first.connection.call("CLUSTER", "SLOTS")[1][2][3] == [b"availability-zone", b"b"]
             assert first.connection.call("HELLO", 2)[-2:] == [b"availability_zone", b"a"]
         with read_topology(addresses, Access()) as topology:
-            assert check_cluster(topology).warnings == [
-                f"all 2 nodes of shard {first.address} are in zone a: add a replica elsewhere"
+            assert [detail for kind, detail in check_cluster(topology).found if kind.severity == "warning"] == [
+                f"all 2 nodes of shard {first.address} are in zone a"
             ]
 
 

@@ -115,7 +115,8 @@ def test_keys_ttls_and_stream_groups_are_compared(cluster: LocalCluster) -> None
     }
     for text in changes:
         write_unreplicated(cluster, *text.split())
-    assert f": {'; '.join(changes.values())} 0 replicas" in command("check", cluster, "--data", exit_code=1)
+    output = command("check", cluster, "--data", exit_code=1)
+    assert f": {'; '.join(changes.values())} remedy " in output and " 0 replicas" in output
 
 
 def test_snapshots_at_different_offsets_are_not_compared(

@@ -40,7 +40,7 @@ def test_dashboard_shows_and_restarts_a_standalone_server() -> None:
     with serve_dashboard("--dir", DEFAULT_DIRECTORY.absolute(), has_timeouts=False) as api:
         assert api.call("command", line="MSET a 1 b 2", database=0)["text"] == "OK"
         assert api.call("scan", cursor="0", pattern="*", database=0)["keys"] == ['"a"', '"b"']
-        assert api.call("cluster")["findings"] == api.call("check") == {"problems": [], "warnings": [], "remedies": []}
+        assert api.call("cluster")["findings"] == api.call("check")["findings"] == []
         for name in ("slow-commands", "hot-keys", "big-keys", "indexes"):
             assert not api.call(name, database=0)["missing"]
         (node,) = api.nodes().values()

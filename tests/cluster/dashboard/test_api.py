@@ -143,7 +143,7 @@ def test_reports_cover_the_cluster(api: Api, cluster: LocalCluster) -> None:
     assert '"ECHO" "slow"' in [row["command"] for row in api.call("slow-commands")["rows"]]
     assert api.call("hot-keys")["missing"] == []
     assert None not in api.call("slots")["memory"]
-    assert api.call("check")["problems"] == []
+    assert "problem" not in {group["severity"] for group in api.call("check")["findings"]}
 
 
 def test_read_only_is_enforced_by_the_server(cluster: LocalCluster) -> None:

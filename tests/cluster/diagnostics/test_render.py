@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.topology import Member, Topology, UnreachableNode, parse_cluster_nodes
-from pyredis_cluster.diagnostics.check import Findings, format_slots
+from pyredis_cluster.diagnostics.check import FindingGroup, format_slots
 from pyredis_cluster.diagnostics.render import (
     format_bytes,
     format_count,
@@ -93,13 +93,18 @@ def test_the_status_fits_eighty_columns_without_wrapping_an_address() -> None:
 
 
 def test_findings_name_problems_and_warnings() -> None:
-    text = printed(render_findings(Findings(["slot 1 is open"], ["no replica"])))
+    groups = [
+        FindingGroup("a", "problem", ["slot 1 is open"], "Fix it."),
+        FindingGroup("b", "warning", ["no replica"], ""),
+    ]
+    text = printed(render_findings(groups))
+    assert "remedy Fix it. [a]" in text
     assert "problem  slot 1 is open" in text
     assert "warning  no replica" in text
 
 
 def test_healthy_cluster_is_reported_as_ok() -> None:
-    assert "all slots covered" in printed(render_findings(Findings()))
+    assert "all slots covered" in printed(render_findings([]))
 
 
 def test_long_slot_lists_are_truncated() -> None:

@@ -356,7 +356,7 @@ def test_replica_of_a_drained_primary_saves_only_a_last_copy(processes: Simulate
 
 def follow_remedy(node: ServerHandle, *options: str) -> None:
     """Run the command that `check` suggests for a shard without a leader."""
-    if remedy := re.search("has no leader[^`]*`(.*?)`", run_tool(node, "check")):
+    if remedy := re.search("has no leader(?:(?! remedy )[^`])*`(.*?)`", run_tool(node, "check")):
         print(remedy[0], run_tool(node, *remedy[1].split(), *options))
 
 
