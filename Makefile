@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 unexport PYTHONPATH
 
 .PHONY: help cluster stop test test-fast test-system test-interop test-long coverage check format sanitize docs
-.PHONY: redis-8 valkey-9 seaweedfs lock bench pictures profile soak simulate simulate-coverage simulate-cores measure release pythons clean
+.PHONY: redis-8 valkey-9 seaweedfs lock bench pictures alerts profile soak simulate simulate-coverage simulate-cores measure release pythons clean
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -83,6 +83,9 @@ bench: $(BIN)/.runtime valkey-9 build/traffic/.recorded ## Regenerate docs/refer
 
 pictures: $(BIN)/.interop ## Regenerate the pictures of `status` and the dashboard
 	$(BIN)/python scripts/take_pictures.py
+
+alerts: $(BIN)/.test ## Regenerate the Prometheus alert rules
+	$(BIN)/python scripts/alert_rules.py > deploy/prometheus/alerts.yml
 
 profile: $(BIN)/.runtime ## Profile a node [ARGS="--tests get,set --cprofile"]
 	$(BIN)/python -m tests.bench.profile $(ARGS)

@@ -49,6 +49,7 @@ nav:
       - guides/importing.md
       - guides/operating.md
       - guides/apply.md
+      - guides/monitoring.md
       - guides/dashboard.md
       - guides/consistency.md
       - guides/recovery.md

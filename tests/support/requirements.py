@@ -55,6 +55,8 @@ _DEBIAN_PACKAGES = {
     "mount": "mount",
     "nsenter": "util-linux",
     "openssl": "openssl",
+    "prometheus": "prometheus",
+    "promtool": "prometheus",
     "redis-benchmark": "redis-tools",
     "redis-check-rdb": "redis-tools",
     "redis-cli": "redis-tools",
