@@ -83,10 +83,11 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
     found += examine_backup(min((member.info for member in members), key=_rank_backup_report, default={}))
     for compare in (_compare_views, _compare_clocks, _compare_modules, _compare_durability):
         found += compare(members)
-    if not with_repairs:
+    kinds = {finding.kind for finding in found}
+    if not with_repairs or Kind.NOT_JOINED in kinds:  # `fix` would turn a wiped node into a second cluster.
         return Findings(found)
     found += _check_catalog([member for member in members if member.has_catalog])
-    if any(each.kind is Kind.SYNC_WITHOUT_AOF for each in found) and not _is_aof_off_by_choice(members):
+    if Kind.SYNC_WITHOUT_AOF in kinds and not _is_aof_off_by_choice(members):
         found.append(Finding(Kind.AOF_OFF_UNCONFIRMED, "the AOF is off in sync mode, but the catalog does not say so"))
     repairs = plan_repairs(topology)
     found += (Finding(Kind.BROKEN_SLOTS, detail) for detail in _describe_repairs(repairs))

@@ -19,6 +19,7 @@ from pyredis_cluster.testing import LocalCluster
 from tests.cluster.importer.support import command
 from tests.simulator.nodes.script import run_inside, settle
 from tests.simulator.nodes.world import Node, World
+from tests.support.processes import Processes
 from tests.support.simulated import simulated
 
 in_cluster = simulated(topology="cluster", shards=2, replicas=1, persistence="always")
@@ -98,6 +99,11 @@ def test_age_of_the_last_backup_survives_a_failover_and_a_power_cut(world: World
     settle(world)
     assert check(world)[Kind.BACKUP_AGE] == "the last backup is 3 h old"
     assert all("\nredis_cluster_last_backup_age_seconds 108" in scrape(world, node) for node in world.data_nodes)
+
+
+def test_fix_is_not_suggested_for_a_node_that_belongs_to_no_cluster(processes: Processes) -> None:
+    result = CliRunner().invoke(cli, ["check", f"127.0.0.1:{processes.node(cluster_enabled='yes').port}"])
+    assert result.exit_code == 1 and "[not_joined]" in result.output and "[broken_slots]" not in result.output
 
 
 @pytest.mark.system
