@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+import urllib.request
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -19,7 +21,7 @@ from pyredis_cluster.testing import LocalCluster
 from tests.cluster.importer.support import command
 from tests.simulator.nodes.script import run_inside, settle
 from tests.simulator.nodes.world import Node, World
-from tests.support.processes import Processes
+from tests.support.processes import Certificates, Processes, free_port
 from tests.support.simulated import simulated
 
 in_cluster = simulated(topology="cluster", shards=2, replicas=1, persistence="always")
@@ -114,3 +116,12 @@ def test_backup_is_recorded_but_succeeds_without_that(tmp_path: Path) -> None:
         assert "last backup" not in command("check", cluster)
         assert "was not recorded" not in command("backup", cluster, str(tmp_path / "b"))
         assert "note the last backup is" in command("check", cluster)
+
+
+def test_expiring_certificate_is_reported_and_exported(processes: Processes, tmp_path: Path) -> None:
+    certificates, port = Certificates(tmp_path), free_port()
+    certificates.server = certificates.authority.issue("short", ["127.0.0.1"], valid=timedelta(days=5))
+    node = processes.node(**certificates.directives(cluster_enabled="yes", metrics_port=str(port)))
+    assert "[certificate_expiring]" in CliRunner().invoke(cli, ["check", f"127.0.0.1:{node.port}"]).output
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as page:
+        assert b'{kind="certificate_expiring",severity="warning"} 1' in page.read()
