@@ -16,6 +16,10 @@ from .topology import Member
 NODE_LOGIN = ("masteruser", "masterauth")
 LOGIN_ENTRIES = (USERS, "requirepass", *NODE_LOGIN)
 """The entries that decide who can log in."""
+RECEIPT = "cluster-apply-receipt"
+"""The entry in which `apply` records the latest file."""
+REBALANCING = "cluster-rebalancing"
+"""The entry by which `apply` tells an unfinished change of the number of shards from a deliberate imbalance."""
 CHANGE_TIMEOUT_MS = 35_000.0
 """Longer than the node's own limit, whose error says more."""
 

@@ -7,7 +7,7 @@ without a zone count as one zone.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import product
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -104,27 +104,32 @@ def choose_promotion(shards: Sequence[Sequence[T]]) -> T | None:
     Args:
         shards: Each primary, followed by the replicas that may replace it.
     """
-    primaries = [shard[0] for shard in shards]
-    chains = {
-        (_cost_of_exchange(primaries, primary, replica), length): replica
-        for primary in primaries
-        for length, replica in _list_chains(shards, primary.location)
-    }
-    return chains[min(chains)] if chains and min(chains)[0] < (0, 0) else None
+
+    def rank(chain: Mapping[int, T]) -> tuple[int, ...]:
+        counts = count_domains(chain.get(index, shard[0]).location for index, shard in enumerate(shards))
+        crowding = (sum(count**2 for domain, count in counts.items() if len(domain) == depth) for depth in (1, 2))
+        return *crowding, len(chain)
+
+    crowded = [domain for domain, count in count_domains(shard[0].location for shard in shards).items() if count > 1]
+    best = min((chain for start in crowded for chain in _list_chains(shards, start)), key=rank, default=None)
+    return [*best.values()][-1] if best else None
 
 
-def _list_chains(shards: Sequence[Sequence[T]], start: Location) -> Iterator[tuple[int, T]]:
-    """Yield each host to which failovers can pass a primary from `start`, as their number and the last replica.
+def _list_chains(shards: Sequence[Sequence[T]], start: tuple[str, ...]) -> list[dict[int, T]]:
+    """Return the shortest series of failovers that passes a primary from one zone or host to each other.
 
-    If A has too many and shares no shard with C, B hands one to C, and then takes one from A.
+    If A has too many and shares no shard with C, B hands one to C, and then takes one from A. A series has the new
+    primaries by the index of their shard.
     """
-    queue, seen = [(start, 1)], {start}
-    for host, length in queue:
-        for replica in (each for shard in shards if shard[0].location == host for each in shard[1:]):
-            if replica.location not in seen:
-                seen.add(replica.location)
-                queue.append((replica.location, length + 1))
-                yield length, replica
+    chains: dict[tuple[str, ...], dict[int, T]] = {start: {}}
+    queue, depth = [start], len(start)
+    for domain in queue:
+        for index, (primary, *replicas) in enumerate(shards):
+            for replica in replicas if primary.location[:depth] == domain else ():
+                if (end := replica.location[:depth]) not in chains:
+                    chains[end] = chains[domain] | {index: replica}
+                    queue.append(end)
+    return [*chains.values()]
 
 
 def place_replica(shards: Mapping[str, Sequence[Location]], location: Location) -> str:

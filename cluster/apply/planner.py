@@ -9,10 +9,11 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
+from ..admin.catalog import REBALANCING
 from ..admin.placement import arrange_shards, choose_promotion, count_neighbors
 from ..admin.plan import allocate_slots, rebalance_plan
 from ..errors import ClusterUnready, PlanError
-from .spec import REBALANCING, ClusterSpec
+from .spec import ClusterSpec
 from .state import ClusterState, Node, Receipt, fingerprint
 from .steps import ApplyFile, AssignSlots, Join, MoveSlots, Promote, Remove, Replicate, SetDurability, SetEntries, Step
 

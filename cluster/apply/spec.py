@@ -17,15 +17,11 @@ from pyredis_cluster.node.cluster.catalog.settings import check_limits
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.protocol.errors import CommandError
 
+from ..admin.catalog import REBALANCING, RECEIPT
 from ..admin.durability import DURABILITIES, MIN_REPLICAS, Durability, sync_settings
 from ..admin.plan import Address
 from ..admin.settings import canonical_name
 from ..errors import PlanError
-
-RECEIPT = "cluster-apply-receipt"
-"""The catalog's entry with the `Receipt` of the latest file."""
-REBALANCING = "cluster-rebalancing"
-"""The catalog's entry that tells an unfinished change of the number of shards from a deliberate imbalance."""
 
 _T = TypeVar("_T")
 _TYPE_NAMES = {int: "an integer", str: "a string", list: "an array", dict: "a table"}

@@ -7,9 +7,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, Self
 
+from ..admin.catalog import RECEIPT
 from ..admin.placement import Location
 from ..admin.plan import Address
-from .spec import RECEIPT, digest_of
+from .spec import digest_of
 
 
 @dataclass(frozen=True)

@@ -45,6 +45,13 @@ def test_more_seeds_pass_and_have_the_same_traces_in_another_process() -> None:
     assert again.items() <= traces.items()
 
 
+@pytest.mark.parametrize(
+    "seeds", [pytest.param("7,8", marks=pytest.mark.system), pytest.param("0-99", marks=pytest.mark.long)]
+)
+def test_planner_converges_under_faults(seeds: str) -> None:
+    assert re.search(r" [1-9]\d* apply", simulate(seeds, "--fault", "apply", "--fault", "lose-volume"))
+
+
 @pytest.mark.system
 def test_failure_is_reduced_to_a_command_that_replays_it() -> None:
     [seed] = re.findall(r"by seed (\d+)", simulate("0-999", "--find", "skipped-fsync"))

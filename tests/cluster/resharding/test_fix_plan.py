@@ -41,6 +41,11 @@ def test_a_slot_with_one_owner_that_has_its_keys_needs_nothing() -> None:
     assert repair_of(primary("a", owns=True, keys=7), primary("b")) is None
 
 
+def test_empty_slots_are_assigned_in_one_run_per_primary() -> None:
+    repairs = plan_fix([primary("a"), primary("b", rest=frozenset(range(192)))], frozenset())
+    assert [repair.owner for repair in repairs] == ["a"] * 8192 + ["b"] * 8000
+
+
 def test_an_interrupted_move_is_finished_towards_its_target() -> None:
     repair = repair_of(
         primary("a", owns=True, migrating="b", keys=3), primary("b", importing="a", keys=4), primary("c")
