@@ -13,6 +13,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from math import copysign
 from pathlib import Path
 from typing import Any, Protocol
 from weakref import WeakMethod
@@ -106,14 +107,14 @@ class ScriptError(Exception):
 
 
 def format_number(value: float) -> bytes:
-    """Format a Lua number as Redis does.
+    """Format a Lua number as an argument of a command. As in Redis, NaN has a sign there, unlike in a reply.
 
     Raises:
         TypeError: If the value is not a number.
     """
     if type(value) is bool:
         raise TypeError("expected a number, not bool")
-    return format_double(float(value))
+    return b"-nan" if value != value and copysign(1, value) < 0 else format_double(float(value))
 
 
 def _extension_path() -> bytes | None:
@@ -174,6 +175,7 @@ class Engine:
             "seed": lambda: int.from_bytes(HOST.random_bytes(4)),
             "sha1hex": lambda text: hashlib.sha1(text, usedforsecurity=False).hexdigest().encode(),
             "format_number": format_number,
+            "format_double": lambda value: format_double(float(value)),
             "pack_int64": packing.pack_int64,
             "unpack_int64": packing.unpack_int64,
             "pack_float": packing.pack_float,

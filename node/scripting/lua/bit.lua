@@ -13,7 +13,9 @@ for name, arity in pairs(ARITIES) do
     local compute = host["bit_" .. name]
     library[name] = function(...)
         local values, count = {...}, min(select("#", ...), arity[2])
-        for at = 1, max(count, arity[1]) do
+        for step = 1, max(count, arity[1]) do
+            -- Redis reads the first of a list, and then the others backwards. Its error names the first bad one.
+            local at = arity == ALL and step > 1 and count + 2 - step or step
             local number = tonumber(values[at])
             if not number then
                 local kind = at > count and "no value" or type(values[at])

@@ -142,7 +142,7 @@ local function encode_field(table, client_resp)
     if type(table.ok) == "string" then return "+" .. on_one_line(table.ok) .. "\r\n" end
     if type(table.double) == "number" then
         -- lupa passes whole numbers to Python as integers, which drops the sign of zero.
-        local text = table.double == 0 and 1 / table.double < 0 and "-0" or host.format_number(table.double)
+        local text = table.double == 0 and 1 / table.double < 0 and "-0" or host.format_double(table.double)
         return client_resp == 3 and "," .. text .. "\r\n" or bulk(text)
     end
     if type(table.big_number) == "string" then

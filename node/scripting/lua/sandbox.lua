@@ -129,12 +129,17 @@ function base.ipairs(object)
     return ipairs(object)
 end
 
+-- Return the `err` of a raised table if that is a string or a number.
+local function find_message(problem)
+    local message = type(problem) == "table" and rawget(problem, "err")
+    return (type(message) == "string" or type(message) == "number") and message
+end
+
 -- As in Redis, pcall returns the message of an error table.
 local function unwrap_error(ok, first, ...)
     if ok then return ok, first, ... end
     first = relocate(first, 2)
-    if type(first) == "table" and type(rawget(first, "err")) == "string" then return false, first.err end
-    return ok, first, ...
+    return ok, find_message(first) or first, ...
 end
 
 function base.pcall(...) return unwrap_error(pcall(...)) end
@@ -551,9 +556,8 @@ end
 
 local function error_message(problem)
     if type(problem) ~= "table" then return "ERR " .. sub(tostring(problem), 1, ERROR_TEXT_MAX), false end
-    local text = rawget(problem, "err")
     local counted = rawget(problem, "ignore_error_stats_update") == true
-    return type(text) == "string" and sub(text, 1, ERROR_TEXT_MAX) or "ERR unknown error", counted
+    return sub(find_message(problem) or "ERR unknown error", 1, ERROR_TEXT_MAX), counted
 end
 
 local RETURNED_ERROR = 2 -- a returned error table is treated like a raised one

@@ -76,3 +76,25 @@ redis.setresp(2); return redis.call('zrange', 'z', 0, -1, 'withscores')
 redis.setresp(4)
 redis.setresp()
 redis.setresp('3'); return redis.call('hgetall', 'h').map.f
+error({err=1})
+error({err=1.5})
+error({err=true})
+error({err={}})
+error({err=''})
+error({err='one'})
+error({err='-ERR one'})
+error({})
+return {err=1}
+return {pcall(error, {err=1})}
+return type(select(2, pcall(error, {err=1})))
+return -(0/0)
+return {0/0, -(0/0), 1/0, -1/0, 2^63, -2^63, 1e300}
+return {{0/0}, true}
+return {double=0/0}
+return {double=-(0/0)}
+return {map={a=0/0}}
+return {tostring(0/0), tostring(-(0/0))}
+return redis.call('echo', 0/0)
+return redis.call('echo', -(0/0))
+return 1/0
+return 2^63

@@ -44,6 +44,10 @@ static PyObject *arguments_of(lua_State *L, int count) {
             double number = lua.tonumber(L, i + 1);
             size = (size_t)native_put_double(digits, number == 0 ? 0 : number); /* Redis drops the sign of -0. */
             text = digits;
+            if (isnan(number) && signbit(number)) { /* It keeps that of NaN. */
+                text = "-nan";
+                size = strlen(text);
+            }
         }
         PyObject *argument = text == NULL                     ? NULL
             : type == TYPE_STRING && size <= CACHED_MAX_BYTES ? cached_bytes(text, size)
