@@ -154,29 +154,25 @@ class InPlaceKey(Key[V]):
 
     __slots__ = ()
 
+    _is_writable: ClassVar[bool] = False
+
     def get(self) -> V | None:
-        stored = self._client.db.lookup_read(self.name)
+        database = self._client.db
+        stored = database.lookup_write(self.name) if self._is_writable else database.lookup_read(self.name)
         if type(stored) is not self._box:
             return self._unbox(stored)
         value: V = stored.value
         if value._is_packable:
-            self._client.db.unpacked.recent[self.name] = None
+            database.unpacked.recent[self.name] = None
         return value
 
 
-class InPlaceWritableKey(WritableKey[V]):
+class InPlaceWritableKey(InPlaceKey[V], WritableKey[V]):
     """The `WritableKey` of an in-place command, which is itself replicated in place of its changes."""
 
     __slots__ = ()
 
-    def get(self) -> V | None:
-        stored = self._client.db.lookup_write(self.name)
-        if type(stored) is not self._box:
-            return self._unbox(stored)
-        value: V = stored.value
-        if value._is_packable:
-            self._client.db.unpacked.recent[self.name] = None
-        return value
+    _is_writable = True
 
     def set(self, value: V) -> None:
         check_is_running(self._client, self._call_number)
