@@ -4,7 +4,7 @@ import re
 import unicodedata
 from collections.abc import Iterator
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from pyredis_cluster.node.modules.api import decode_text
 
@@ -22,12 +22,8 @@ LANGUAGES: Final = frozenset({
 })
 # fmt: on
 
-FOLDINGS: Final = {
-    "english": {},
-    "greek": str.maketrans("ΆΈΉΊΌΎΏΪΫάέήίόύώϊϋΐΰ", "αεηιουωιυαεηιουωιυιυ"),  # Words in capitals have no accents.
-    "turkish": str.maketrans("I", "\N{LATIN SMALL LETTER DOTLESS I}"),
-}
-"""What a language replaces before Unicode's case folding. The other languages are like English."""
+FOLDINGS: Final = ("english", "greek", "turkish")
+"""The languages that `fold_word` tells apart. The others are like English."""
 
 
 def _list_separators() -> str:
@@ -38,21 +34,28 @@ def _list_separators() -> str:
     return "".join(rf"\u{run.start():04x}-\u{run.end() - 1:04x}" for run in re.finditer(b"\1+", flags))
 
 
-_EMOJI: Final = r"\u2600-\u27bf\u2b00-\u2bff\U0001f000-\U0001faff"
+_EMOJI: Final = r"\u231a\u231b\u23e9-\u23fa\u24b6-\u24e9\u25fd\u25fe\u2600-\u27bf\u2b00-\u2bff\U0001f000-\U0001faff"
+_SELECTED_EMOJI: Final = r"[\xa9\xae\u203c\u2049\u2122\u2194-\u25fc\u2934\u2935\u3030\u303d\u3297\u3299]\ufe0f"
+"""Symbols such as the trademark sign, which only a variation selector turns into emoji."""
+_ACCENT: Final = r"[\u0300-\u036f]"
+"""No word begins with one, since it belongs to the preceding symbol: `=` with a combining slash is `≠`."""
 _IGNORED: Final = r"[\xad\u055b\u055c\u055e\u061c\u0640\u200c-\u200f\u202a-\u202e\u2060-\u2069\ufe00-\ufe0f\ufeff]"
 """Soft hyphens, Armenian intonation marks, the Arabic tatweel, joiners, direction marks and variation selectors."""
 _CATALAN_DOT: Final = "·(?<=[lL]·)(?=[lL])"
 LETTER: Final = f"[^{_list_separators()}{_EMOJI}]"
-WORD: Final = rf"(?:(?!{_IGNORED})(?:{LETTER}+(?:{_CATALAN_DOT}|)|\\[\t-~]|{_IGNORED})++|[{_EMOJI}])"
+_WORD_PART: Final = rf"{LETTER}+(?:{_CATALAN_DOT}|)|\\[\t-~]|{_IGNORED}"
+WORD: Final = rf"(?:(?!{_IGNORED}|{_ACCENT})(?:{_WORD_PART})++|[{_EMOJI}]|{_SELECTED_EMOJI})"
 """A word never has a character below the tab, so those can serve as markers."""
 STEM_MARK: Final = "\x02"
 """Precedes a stem, to keep it apart from the word with the same spelling."""
 
 _STEMMED_LENGTHS: Final = range(4, 128)
-_COMPOSED_LENGTH_MAX: Final = 256
-"""Composing a run of accents takes quadratic time."""
+_MARKS_MAX: Final = 32
+_LONG_MARKS: Final = re.compile(rf"\W{{{_MARKS_MAX}}}")
+"""Normalizing a run of accents takes quadratic time."""
 _WORD: Final = re.compile(WORD)
 _IGNORED_CHARACTER: Final = re.compile(_IGNORED)
+_GREEK_ACCENTS: Final = re.compile(rf"(?<=[\u03b1-\u03c9]){_ACCENT}+")
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 
 
@@ -65,14 +68,17 @@ def fold_word(word: str, language: str) -> str:
     """Return the form that a word has in any case, and however its accents are encoded."""
     if word.isascii() and language != "turkish":
         return word.lower()
-    word = _compose(_IGNORED_CHARACTER.sub("", word))
-    if replacements := FOLDINGS.get(language):
-        word = word.translate(replacements)
-    return _compose(word.casefold().replace("i\N{COMBINING DOT ABOVE}", "i"))
+    word = _IGNORED_CHARACTER.sub("", word)
+    if language == "turkish":
+        word = _normalize("NFC", word).replace("I", "\N{LATIN SMALL LETTER DOTLESS I}")
+    word = _normalize("NFD", word).casefold().replace("i\N{COMBINING DOT ABOVE}", "i")
+    if language == "greek":  # Words in capitals have no accents.
+        word = _GREEK_ACCENTS.sub("", word)
+    return _normalize("NFC", word)
 
 
-def _compose(word: str) -> str:
-    return unicodedata.normalize("NFC", word) if len(word) <= _COMPOSED_LENGTH_MAX else word
+def _normalize(form: Literal["NFC", "NFD"], word: str) -> str:
+    return word if len(word) > _MARKS_MAX and _LONG_MARKS.search(word) else unicodedata.normalize(form, word)
 
 
 def decode_word(data: bytes) -> str:

@@ -32,7 +32,7 @@ SPELLINGS = {
 WORDS = [
     *" ".join(SPELLINGS.values()).split(),
     *["3.11", "-5", "1.2.3", "3.11rc1", "v2.0", "1,000", "2024-01-15", "covid-19"],
-    *["baker’s", "the", "running", "a_b", "İzmir", "🍕", "❤️", "m²", "c++"],
+    *["baker’s", "the", "running", "a_b", "İzmir", "🍕", "❤️", "m²", "c++", "x≠y", "Ⓜ️", "ταΐζω"],
 ]
 SEPARATORS = " \n,.!?/&#“”„«»‘’—–…¿¡،؟।։־、，€™°\xa0\u2009\u200b\u3000"
 
@@ -45,11 +45,30 @@ def test_plain_text_finds_itself(language: str) -> None:
         noise = "".join(chr(rng.randrange(0x80, 0x3100)) for _ in range(4))
         text = "".join(word + rng.choice(SEPARATORS) for word in rng.sample([noise, "larch", *rng.sample(WORDS, 4)], 6))
         node.ask("HSET", "k", "t", text, "l", language)
-        for query in text, f'"{text}"', "$text", "larch":
+        for query in text, f'"{unicodedata.normalize("NFD", text)}"', f'"{text}"', "$text", "larch":
             assert find(node, query, "PARAMS", 2, "text", text) == "k", text
         assert find(node, text, "DIALECT", 1, "SLOP", 0, "INORDER") == "k", text
         assert find(node, f"{text} 3.12") == "", text
         assert b"larch" in ask(node, "FT.EXPLAIN", "idx", text)
+
+
+@pytest.mark.parametrize("language", analysis.FOLDINGS)
+def test_words_depend_on_neither_encoding_nor_case(language: str) -> None:
+    for character in map(chr, range(0x80, 0x3100)):
+        forms = {character, unicodedata.normalize("NFD", character), unicodedata.normalize("NFC", character)}
+        is_turkish_i = character == "ı" or (language == "turkish" and "I" in character.upper())
+        if not is_turkish_i:
+            forms |= {character.upper(), character.lower(), character.title()}
+        if len(forms) > 1:
+            assert len({(*analysis.fold_words(f"x{each}y", language),) for each in forms}) == 1, ascii(character)
+
+
+def test_emoji_finds_itself() -> None:
+    node = Node()
+    ask(node, "FT.CREATE", "idx", "SCHEMA", "t", "TEXT")
+    for emoji in [*"⌚⏰◾⭐", *(f"{each}\ufe0f" for each in "©‼™ℹ↔⌨⏏Ⓜ▶☀⤴〰㊗🅰"), "#\ufe0f\u20e3"]:
+        node.ask("HSET", "k", "t", f"go {emoji}!")
+        assert find(node, emoji) == find(node, f'"go {emoji}"') == "k", emoji
 
 
 @pytest.mark.parametrize("language", SPELLINGS)
