@@ -1,4 +1,4 @@
-"""Pauses of all commands or of writes, for CLIENT PAUSE, shutdown, failover and slot migration.
+"""Pauses of all commands or of writes, for CLIENT PAUSE, shutdown, failover, slot migration and indexing.
 
 Each purpose has its own pause, so CLIENT UNPAUSE cannot end a failover's. No key expires during a pause.
 """
@@ -20,6 +20,7 @@ class PausePurpose(enum.Enum):
     FAILOVER = "failover_in_progress"
     SLOT_MIGRATION = "slot_migration_in_progress"
     MIGRATION_THROTTLE = "slot_migration_catching_up"
+    INDEXING = "index_catching_up"
 
 
 class Pauses:

@@ -8,8 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
+from ..execution.blocking import Blocking
+from ..execution.pausing import PausePurpose
 from ..host.internal_errors import report
 from ..storage.keyspace import database as stored
 from ..storage.keyspace.keyspace import Keyspace
@@ -20,6 +22,9 @@ from .values import Value
 
 if TYPE_CHECKING:
     from .context import Context
+
+_PAUSE_MS: Final = 2000
+"""How long an overrun observer pauses writes, unless a tick renews or ends the pause."""
 
 
 class Observer:
@@ -36,6 +41,10 @@ class Observer:
 
     def on_tick(self) -> None:
         """Do a little periodic work, such as checking timeouts. It is called between commands, ten times a second."""
+
+    def is_overrun(self) -> bool:
+        """Return whether the node must pause its clients' writes so that this catches up. It is asked at each tick."""
+        return False
 
     def close(self) -> None:
         """Release resources. The observer gets no more calls, and its tasks have ended."""
@@ -141,11 +150,13 @@ class Observers:
         self,
         keyspace: Keyspace,
         tasks: Tasks,
+        blocking: Blocking,
         types: Callable[[], Iterable[ObserverType[Any]]],
         is_out_of_memory: Callable[[], bool],
     ) -> None:
         self._keyspace = keyspace
         self._tasks = tasks
+        self._blocking = blocking
         self._types = types
         self._is_out_of_memory = is_out_of_memory
         keyspace.on_metadata_changed.append(self.on_metadata_changed)
@@ -198,12 +209,19 @@ class Observers:
                 self._on_exception(database, kind, error)
 
     def cron(self) -> None:
+        """Tick the observers, and pause writes while one of them is overrun."""
+        is_overrun = False
         for database, observers in self._open.items():
             for kind, observer in observers.items():
                 try:
                     observer.on_tick()
+                    is_overrun |= observer.is_overrun()
                 except BaseException as error:
                     self._on_exception(database, kind, error)
+        if is_overrun:
+            self._blocking.pause(PausePurpose.INDEXING, self._keyspace.clock.monotonic_ms + _PAUSE_MS, writes_only=True)
+        elif self._blocking.pauses.has(PausePurpose.INDEXING):
+            self._blocking.unpause(PausePurpose.INDEXING)
 
     def close_module(self, module: str) -> None:
         """Close the observers of a module that is being unloaded."""

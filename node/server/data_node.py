@@ -102,7 +102,7 @@ class DataNode(Server):
         self.keyspace_events = KeyspaceEvents(context, self.dispatcher, self.pubsub)
         self.module_tasks: Tasks = Tasks(self.reactor, self.journal)
         self.observers: Observers = Observers(
-            self.keyspace, self.module_tasks, modules.observer_types, lambda: self.eviction.is_overrun()
+            self.keyspace, self.module_tasks, self.blocking, modules.observer_types, lambda: self.eviction.is_overrun()
         )
         self.keyspace_listeners = KeyspaceListeners(context, self.blocking, self.dispatcher, modules, self)
         modules.on_change += [

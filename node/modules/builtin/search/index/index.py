@@ -3,7 +3,7 @@
 import math
 from array import array
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import takewhile
 from typing import Any, TypeVar, cast
 
@@ -32,6 +32,7 @@ class Index:
         scores: The score that each document has regardless of the query.
         top_frequencies: The weighted frequency of each document's most frequent word, if there are TEXT fields.
         failures: The reason for each key that cannot be indexed, from the oldest.
+        unbuilt: The fields that `extend` has added, until `finish_extension`. They make no document invalid yet.
     """
 
     def __init__(self, database: Database, schema: Schema) -> None:
@@ -42,6 +43,8 @@ class Index:
         self.top_frequencies = Column(np.float64)
         self.failures: dict[bytes, str] = {}
         self.fields: dict[bytes, FieldIndex] = {}
+        self.unbuilt: list[bytes] = []
+        self._deferred_failures: set[bytes] = set()
         self._database = database
         self._filter = None if schema.filter is None else compile_expression(schema.filter)
         self._keys: list[bytes] = []
@@ -50,7 +53,7 @@ class Index:
         self._slot_sizes: Counter[int] = Counter()
         self._used_slots = 0
         self._memory = NativeMemory()
-        self.extend(schema)
+        self._adopt(schema)
 
     def can_extend(self, schema: Schema) -> bool:
         """Return whether the fields that a schema adds leave the meaning of the FILTER as it is."""
@@ -58,6 +61,16 @@ class Index:
 
     def extend(self, schema: Schema) -> None:
         """Adopt a schema that adds fields. They are empty in each document until its next `update`."""
+        self.unbuilt += [name for name in schema.fields if name not in self.fields]
+        self._adopt(schema)
+
+    def finish_extension(self) -> set[bytes]:
+        """Treat all fields as built. Return the keys that this makes invalid, which need another `update`."""
+        keys = self._deferred_failures
+        self.unbuilt, self._deferred_failures = [], set()
+        return keys
+
+    def _adopt(self, schema: Schema) -> None:
         self.schema = schema
         for name, field in schema.fields.items():
             if name not in self.fields:
@@ -122,13 +135,14 @@ class Index:
         """Return the keys in a bitmap of slots that cannot be indexed."""
         return [key for key in self.failures if slots >> self._database.slot_of(key) & 1]
 
-    def update(self, key: bytes, names: Collection[bytes] | None = None) -> None:
-        """Index a key as it is now, or only some fields if it has the others. Call `finish_updates` afterwards."""
+    def update(self, key: bytes, *, only_unbuilt: bool = False) -> None:
+        """Index a key as it is now. A new document always gets all fields. Call `finish_updates` afterwards."""
         self.failures.pop(key, None)
+        self._deferred_failures.discard(key)
         document = read_document(self._database, self.schema, key)
         try:
             if document is not None and self._passes_filter(key, document):
-                self._put(key, document, names if names and key in self.ids else self.fields)
+                self._put(key, document, self.unbuilt if only_unbuilt and key in self.ids else self.fields)
                 return
         except CommandError as error:
             self.failures[key] = error.message
@@ -173,8 +187,15 @@ class Index:
         store(self.scores, doc_id, score)
         for each in map(self.fields.__getitem__, names):
             field = each.field
-            values = document.find(field.path)
-            each.set(doc_id, each.parse(values, language))
+            try:
+                values = document.find(field.path)
+                each.set(doc_id, each.parse(values, language))
+            except CommandError:
+                if field.name not in self.unbuilt:
+                    raise
+                self._deferred_failures.add(key)
+                values = []
+                each.set(doc_id, ())
             if "INDEXMISSING" in field.flags:
                 (each.missing.add if all(value is None for value in values) else each.missing.discard)(doc_id)
             if "SORTABLE" in field.flags and field.type != NUMERIC:

@@ -37,11 +37,11 @@ class _Build:
     """The progress of a scan of all keys.
 
     Attributes:
-        fields: Those that FT.ALTER has added to a complete index, or None if the whole index is new.
+        is_extension: Whether the index is complete but for the fields that FT.ALTER has added.
         cursor: None once `keys` has the last keys.
     """
 
-    fields: list[bytes] | None = None
+    is_extension: bool = False
     cursor: int | None = 0
     keys: list[bytes] = field(default_factory=list)
     scanned_count: int = 0
@@ -57,7 +57,10 @@ class Indexer:
         self._changed: set[bytes] = set()
         self._backlog = 0
         """The number of changed keys that the last time slice has left."""
+        self._debt = 0
+        """How many of those must be indexed to keep pace with the writers."""
         self._is_lagging = False
+        self._was_overrun = False
         self._awaited_until_ms = 0
         self._expiries: dict[bytes, int] = {}
         self._expiry_queue: SortedList[tuple[int, bytes]] = SortedList()
@@ -68,9 +71,7 @@ class Indexer:
 
     def extend(self, schema: Schema) -> None:
         """Begin to build the fields that a schema adds."""
-        unbuilt = [] if self._build is None else self._build.fields
-        added = [name for name in schema.fields if name not in self.index.fields]
-        self._build = _Build(None if unbuilt is None else unbuilt + added)
+        self._build = _Build(self._build is None or self._build.is_extension)
         self.index.extend(schema)
 
     def open(self, fields: Iterable[bytes | None], *, can_wait: bool) -> Index:
@@ -81,7 +82,7 @@ class Indexer:
             CommandError: If memory is short, or if the caller cannot wait and it takes longer than a query may.
         """
         duration_ms = _CATCH_UP_MS if can_wait else TIMEOUT_MS.value
-        if self._build and (self._build.fields is None or not {*self._build.fields}.isdisjoint(fields)):
+        if self._build and not (self._build.is_extension and {*self.index.unbuilt}.isdisjoint(fields)):
             self.build(duration_ms)
             if self.is_paused():
                 problem = "cannot be built within 'maxmemory': free memory, raise the limit or drop the index"
@@ -95,7 +96,7 @@ class Indexer:
                 self._awaited_until_ms = self._database.monotonic_ms + _RETRY_MAX_MS
                 message = self._describe("has not caught up with a burst of writes: retry later")
                 raise UnfinishedError(message) if can_wait else CommandError(message)
-        self._awaited_until_ms = 0
+        self._awaited_until_ms, self._was_overrun = 0, False
         return self.index
 
     def estimate_progress(self) -> float:
@@ -105,6 +106,10 @@ class Indexer:
     def is_paused(self) -> bool:
         """Return whether the build waits for memory."""
         return self._build is not None and bool(self._build.keys) and self._database.is_out_of_memory()
+
+    def is_overrun(self) -> bool:
+        """Return whether writers must wait, until the index has kept pace with them and a waiting query has run."""
+        return self._debt > 0 or (self._was_overrun and self._is_awaited())
 
     def has_work(self) -> bool:
         return self._has_stale_keys() or bool(self.index.deleted) or (self._build is not None and not self.is_paused())
@@ -123,11 +128,12 @@ class Indexer:
         index, deadline = self.index, Deadline(duration_ms)
         while (build := self._build) and not self.is_paused():
             if build.keys:
-                index.update(key := build.keys.pop(), build.fields)
+                index.update(key := build.keys.pop(), only_unbuilt=build.is_extension)
                 if key not in self._expiries:  # An entry that is due must remain for the other fields.
                     self._track_expiry(key)
             elif build.cursor is None or not len(self._database):
                 self._build = None
+                self._changed |= index.finish_extension()
             else:
                 index.finish_updates()  # Its memory must count before it grows further.
                 cursor, keys = self._database.scan(build.cursor, _SCAN_COUNT)
@@ -155,15 +161,16 @@ class Indexer:
 
         A burst of writes is spread over many slices. So that writers cannot outrun an index that lags, it first takes
         as many keys as they have added. While a query waits it takes twice as many, which soon leaves none.
+        If that would stall the node, the rest is spread over more slices, during which the index `is_overrun`.
         """
         added_count = len(self._changed) - self._backlog
-        if self._database.monotonic_ms < self._awaited_until_ms:
-            self._update_stale_keys(_STALL_MAX_MS, 2 * added_count)
-        elif self._is_lagging:
-            self._update_stale_keys(_STALL_MAX_MS, added_count)
-        keys_per_ms = self._update_stale_keys(duration_ms, len(self._changed) + len(self._expiries)) / duration_ms
+        due_count = added_count * (2 if self._is_awaited() else 1 if self._is_lagging else 0)
+        self._debt += due_count - self._update_stale_keys(_STALL_MAX_MS, due_count)
+        count = self._update_stale_keys(duration_ms, len(self._changed) + len(self._expiries))
         self._backlog = len(self._changed)
-        self._is_lagging = self._backlog > keys_per_ms * _LAG_MAX_MS
+        self._debt = min(max(0, self._debt - count), self._backlog)
+        self._was_overrun = self.is_overrun()
+        self._is_lagging = self._backlog > count / duration_ms * _LAG_MAX_MS
         if not self._backlog:
             self._changed.clear()  # This releases its table.
         self.index.finish_updates()
@@ -177,6 +184,9 @@ class Indexer:
             self._track_expiry(key)
             count += 1
         return count
+
+    def _is_awaited(self) -> bool:
+        return self._database.monotonic_ms < self._awaited_until_ms
 
     def _has_stale_keys(self) -> bool:
         return bool(self._changed) or (bool(self._expiries) and self._expiry_queue[0][0] <= self._database.now_ms)

@@ -56,6 +56,9 @@ class Indexes(Observer):
             elif indexer.index.vectors:
                 indexer.index.finish_updates()
 
+    def is_overrun(self) -> bool:
+        return any(each.is_overrun() for each in self._indexers.values())
+
     def close(self) -> None:
         self._indexers.clear()
 

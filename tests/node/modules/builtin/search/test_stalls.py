@@ -85,6 +85,51 @@ def test_writers_cannot_starve_a_query(node: Node, batch_size: int) -> None:
     pytest.fail("The query is still waiting")
 
 
+@pytest.mark.parametrize("has_query", [False, True])
+def test_writers_wait_for_an_index_that_they_outrun(
+    node: Node, monkeypatch: pytest.MonkeyPatch, has_query: bool
+) -> None:
+    monkeypatch.setattr(indexer, "_STALL_MAX_MS", 20)
+    monkeypatch.setattr(indexer, "_LAG_MAX_MS", 10)
+    end, answers, pauses = 300, 0, node.server.blocking.pauses
+    for iteration in range(100):
+        if not pauses.active:
+            write(node, range(end, end := end + 100))
+        if has_query and iteration % 7 == 0:
+            with suppress(NotReadyError):
+                assert len(get_indexer(node).open((), can_wait=True).ids) == end
+                answers += 1
+        node.server.module_tasks.on_time_slice()
+        node.server.observers.cron()
+        assert end - len(get_indexer(node).index.ids) <= 200
+        assert node.ask("FT.SEARCH", "other", "*") == [0]
+    assert end > 800 and (answers > 2 or not has_query)
+    run_tasks(node)
+    node.advance(indexer._RETRY_MAX_MS)  # The last query never returns.
+    node.server.observers.cron()
+    assert not pauses.active
+
+
+def test_altered_index_keeps_its_documents_until_the_build_ends(node: Node) -> None:
+    rng = Random(0)
+    for each in range(0, 300, 9):
+        node.ask("HSET", f"d{each}", rng.choice("nv"), "invalid")
+    ask(node, "FT.CREATE", "before", "SCHEMA", "t", "TEXT")
+    ask(node, "FT.CREATE", "after", "SCHEMA", "t", "TEXT", *ADDED.split())
+    run_tasks(node)
+    ask(node, "FT.ALTER", "idx", "SCHEMA", "ADD", *ADDED.split())
+    oracle = "before"
+    while oracle == "before":
+        command, *args = rng.choice(["DEL", "PEXPIRE 3", "HSET n 1", "HSET n invalid", "HDEL v"]).split()
+        node.ask(command, f"d{rng.randrange(330)}", *args)
+        node.advance(1)
+        node.ask("CONFIG", "SET", "maxmemory", rng.choice([0, 1000]))
+        get_indexer(node).build()
+        node.ask("CONFIG", "SET", "maxmemory", 0)
+        oracle = "before" if get_indexer(node).estimate_progress() < 1 else "after"
+        assert ask(node, "FT.SEARCH", "idx", "*")[0] == ask(node, "FT.SEARCH", oracle, "*")[0]
+
+
 def test_altered_index_answers_for_old_fields_and_ends_like_a_new_one(node: Node) -> None:
     rng = Random(0)
     ask(node, "FT.ALTER", "idx", "SCHEMA", "ADD", *ADDED.split())
