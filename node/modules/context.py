@@ -191,7 +191,7 @@ class Context:
 
     async def pause(self) -> None:
         """Let other clients run between the steps of a long command, if it `can_wait`, and restart its time limit."""
-        raise RuntimeError("Only a cluster-wide command can pause")
+        raise RuntimeError("Only an async command can pause")
 
     async def update_metadata(self, changes: Mapping[bytes, bytes | None]) -> None:
         """Atomically set entries of the module's metadata on all shards. None deletes one. Await nothing after this.

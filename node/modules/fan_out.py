@@ -3,6 +3,8 @@
 The node that receives the command coordinates it. Each request names the slots that are still missing, and each answer
 those that it covers, so a slot counts exactly once however slots move. Each request also carries the version of the
 coordinator's metadata. If a shard has another, the command starts again.
+
+A long read of local keys is a coroutine too, but can only pause.
 """
 
 from __future__ import annotations
@@ -111,6 +113,31 @@ class _RecordedEntries(Mapping[bytes, bytes]):
         return {name: self._entries if name is None else self._entries.get(name) for name in names}
 
 
+class ReadContext(Context):
+    """The context of an in-place read that may pause. Its reply describes the keys as they were before any pause."""
+
+    __slots__ = ()
+
+    async def pause(self) -> None:
+        caller = self._caller
+        # An invalidation that overtook the reply would leave that in the client's cache.
+        if caller.tracking is None:
+            was_replica = caller.context.state.is_replica
+            await _let_others_run(self._services, caller)
+            if caller.context.state.is_replica and not was_replica:  # What it has read may never be committed.
+                raise _GiveUp
+
+    def explain_failure(self) -> CommandError:
+        """Return the error for a command that ends unfinished."""
+        return CommandError("This node has stalled or become a replica during a long read", "TRYAGAIN")
+
+
+async def _let_others_run(services: Services, caller: Client) -> None:
+    caller.blocking.extend_timeout(caller, caller.config.fan_out_timeout_ms)
+    if caller.may_block:
+        await _Wait([partial(services.reactor.sleep, 1)])
+
+
 class Coordinator(Context):
     """The context of a cluster-wide command."""
 
@@ -193,10 +220,8 @@ class Coordinator(Context):
         await self.apply_changes({self._command.module: dict(changes)})
 
     async def pause(self) -> None:
-        self._caller.blocking.extend_timeout(self._caller, self._caller.config.fan_out_timeout_ms)
-        if self.can_wait:
-            await _Wait([partial(self._services.reactor.sleep, 1)])
-            self._check_role()
+        await _let_others_run(self._services, self._caller)
+        self._check_role()
 
     async def apply_changes(self, changes: Changes) -> None:
         """Change the metadata of any modules, and wait until every reachable node has it."""
@@ -329,31 +354,48 @@ def run_cluster_wide(
     services: Services, client: Client, args: list[bytes], start: Callable[[Coordinator], Coroutine[Any, Any, Any]]
 ) -> bytes:
     """Run a cluster-wide command and return its reply, or block the client. `start` begins one attempt."""
-    coordinator, dirty = Coordinator(services, client, args), client.db.keyspace.dirty
+    coordinator = Coordinator(services, client, args)
     if client.config.cluster_witness:
         raise CommandError("This node is a witness, which has no data. Send the command to another node.")
     if not (client.may_block or serves_database(client)):
         raise CommandError(SPANS_SHARDS.message)
-    execution = _Execution(client, coordinator, coordinator.run(start))
-    outcome = execution.advance(None)
-    if client.db.keyspace.dirty != dirty:
-        client.propagate_as()
-    if not isinstance(outcome, _Wait):
-        return outcome
-    task = services.reactor.start_task(execution, partial(execution.finish, outcome))
-    client.blocking.defer(client, args, client.config.fan_out_timeout_ms, task.cancel, execution.give_up)
-    return NO_REPLY
+    return _Execution(client, coordinator, coordinator.run(start)).start(services, args)
+
+
+def run_long_read(
+    services: Services, client: Client, args: list[bytes], start: Callable[[Context], Coroutine[Any, Any, Any]]
+) -> bytes:
+    """Run an `async` in-place read and return its reply, or block the client."""
+    client.module_calls += 1
+    context = ReadContext(services, client, args)
+
+    async def run() -> Any:
+        return await start(context)  # Parsing the arguments may fail too.
+
+    return _Execution(client, context, run()).start(services, args)
 
 
 class _Execution:
     """A running command. Trio cannot own its coroutine, because that must start at once, even in a transaction."""
 
-    def __init__(self, client: Client, coordinator: Coordinator, steps: Coroutine[Any, Any, Any]) -> None:
+    def __init__(self, client: Client, context: Coordinator | ReadContext, steps: Coroutine[Any, Any, Any]) -> None:
         self._client = client
-        self._coordinator = coordinator
+        self._context = context
         self._steps = steps
-        self._command = coordinator._command
+        self._command = context._command
         self._spent_ns = 0
+
+    def start(self, services: Services, args: list[bytes]) -> bytes:
+        """Return the reply, or block the client and continue in a task."""
+        client, dirty = self._client, self._client.db.keyspace.dirty
+        outcome = self.advance(None)
+        if client.db.keyspace.dirty != dirty:
+            client.propagate_as()
+        if not isinstance(outcome, _Wait):
+            return outcome
+        task = services.reactor.start_task(self, partial(self.finish, outcome))
+        client.blocking.defer(client, args, client.config.fan_out_timeout_ms, task.cancel, self.give_up)
+        return NO_REPLY
 
     def advance(self, results: list[object] | None) -> bytes | _Wait:
         """Run the coroutine until it has a reply or must wait."""
@@ -394,4 +436,4 @@ class _Execution:
             client.blocking.serve_ready()
 
     def give_up(self, client: Client) -> bytes:
-        return client.dispatcher.fail(self._command, self._coordinator.explain_failure())
+        return client.dispatcher.fail(self._command, self._context.explain_failure())

@@ -15,7 +15,7 @@ from ..storage.types.module import GROUP, ModuleType
 from .context import Context
 from .execution import in_place as run_in_place
 from .execution import replicating_effects
-from .fan_out import run_cluster_wide
+from .fan_out import run_cluster_wide, run_long_read
 from .observers import Database, Observer, ObserverType
 from .replies import encode_text
 from .services import ModuleHandler
@@ -117,7 +117,8 @@ class Module:
 
         Its signature defines the arguments, and its docstring is the summary in COMMAND DOCS. A line of the docstring
         that starts with `Complexity:` is reported as such. An `async` function is a cluster-wide command, which has no
-        keys and can await `Context.fan_out` and `Context.update_metadata`.
+        keys and can await `Context.fan_out` and `Context.update_metadata`. With `in_place`, it is instead a read that
+        can await `Context.pause`, and must copy what it needs from its keys before that.
 
         Args:
             name: A name such as "counter.add", or "counter.debug help" for a subcommand.
@@ -149,15 +150,15 @@ class Module:
                 _check_name(name.partition(" ")[0], _DOTTED_NAME, "in-place command", "a name with a dot")
             try:
                 signature = Signature(function, full_name, is_in_place=in_place, precheck=precheck)
-                handler = _create_handler(function, signature, in_place=in_place)
+                key_flags = {flag for spec in signature.key_specs for flag in spec.flags.split()}
+                is_write = write or not key_flags.isdisjoint(WRITING_KEY_FLAGS)
+                handler = _create_handler(function, signature, in_place=in_place, is_write=is_write)
             except TypeError as error:
                 raise TypeError(f"Invalid command {name!r}: {error}") from None
-            key_flags = {flag for spec in signature.key_specs for flag in spec.flags.split()}
-            is_write = write or not key_flags.isdisjoint(WRITING_KEY_FLAGS)
             flags = {"write": is_write, "readonly": not is_write, "denyoom": is_write and not allow_oom}
             flags |= {"fast": fast, "admin": admin, "module": True}
             arguments = signature.arguments if syntax is None else parse_syntax(syntax, 0)
-            is_cluster_wide = inspect.iscoroutinefunction(function)
+            is_cluster_wide = inspect.iscoroutinefunction(function) and not in_place
             handler.__doc__ = f"{format_syntax(name.upper(), arguments)}\n\n{function.__doc__ or ''}"
             self._has_in_place_commands |= in_place
             self._commands.append(
@@ -296,16 +297,19 @@ class Module:
         return register
 
 
-def _create_handler(function: Callable[..., Any], signature: Signature, *, in_place: bool) -> ModuleHandler:
+def _create_handler(
+    function: Callable[..., Any], signature: Signature, *, in_place: bool, is_write: bool
+) -> ModuleHandler:
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError("commands cannot yield")
     if not inspect.iscoroutinefunction(function):
         return (run_in_place if in_place else replicating_effects)(signature)
-    if in_place or signature.key_specs or not signature.takes_context:
-        raise TypeError("only a cluster-wide command can await: it takes a Context and no keys, and is not in-place")
-    return lambda services, client, args: run_cluster_wide(
-        services, client, args, partial(signature.convert_and_call, client, args)
-    )
+    if in_place and is_write:
+        raise TypeError("an in-place write cannot await")
+    if in_place != bool(signature.key_specs) or not signature.takes_context:
+        raise TypeError("a command that can await takes a Context, and either is in-place or has no keys")
+    run = run_long_read if in_place else run_cluster_wide
+    return lambda services, client, args: run(services, client, args, partial(signature.convert_and_call, client, args))
 
 
 def _check_name(name: str, pattern: re.Pattern[str], noun: str, expected: str) -> str:

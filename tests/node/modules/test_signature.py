@@ -199,3 +199,10 @@ async def asynchronous() -> None: ...
 def test_invalid_signature_is_rejected(function: Callable[..., Any]) -> None:
     with pytest.raises(TypeError, match="Invalid command 'invalid'"):
         Module("invalid").command("invalid")(function)
+
+
+def test_in_place_write_cannot_await() -> None:
+    async def write(context: Context, key: WritableKey) -> None: ...
+
+    with pytest.raises(TypeError, match="cannot await"):
+        Module("invalid").command("invalid.write", in_place=True)(write)

@@ -92,9 +92,14 @@ def madd(context: Context, samples: list[tuple[WritableKey[TimeSeries], bytes, b
         except CommandError as error:
             return CommandError(error.message, error.code)  # The original's traceback would form a reference cycle.
 
-    replies = [add_one(*sample) for sample in samples]
-    writer.flush()
-    return replies
+    replies = [add_one(*sample) for sample in writer.watch(samples)]
+    dropped = writer.flush()
+    if not dropped and len(replies) == len(samples):
+        return replies
+    return [
+        replies[at] if at < dropped.get(key.name, len(replies)) else writes.TIMED_OUT
+        for at, (key, _, _) in enumerate(samples)
+    ]
 
 
 @module.command("ts.incrby", in_place=True)
@@ -212,18 +217,20 @@ def info(context: Context, key: Key[TimeSeries], *, debug: bool = False) -> Any:
 
 
 @module.command("ts.range", in_place=True)
-def range_(context: Context, key: Key[TimeSeries], from_timestamp: bytes, to_timestamp: bytes, *options: bytes) -> Any:
+async def range_(
+    context: Context, key: Key[TimeSeries], from_timestamp: bytes, to_timestamp: bytes, *options: bytes
+) -> Any:
     """Returns or aggregates the samples in a range.
 
     Complexity: O(N) in the samples of the range
     """
     from .engine import reads
 
-    return reads.read_range(context, key, (from_timestamp, to_timestamp, *options), reverse=False)
+    return await reads.read_range(context, key, (from_timestamp, to_timestamp, *options), reverse=False)
 
 
 @module.command("ts.revrange", in_place=True)
-def revrange(
+async def revrange(
     context: Context, key: Key[TimeSeries], from_timestamp: bytes, to_timestamp: bytes, *options: bytes
 ) -> Any:
     """Returns or aggregates the samples in a range, the latest first.
@@ -232,7 +239,7 @@ def revrange(
     """
     from .engine import reads
 
-    return reads.read_range(context, key, (from_timestamp, to_timestamp, *options), reverse=True)
+    return await reads.read_range(context, key, (from_timestamp, to_timestamp, *options), reverse=True)
 
 
 @module.shard_function()
@@ -244,11 +251,11 @@ def select_on_shard(context: Context, request: tuple[bytes, str, list[bytes]]) -
 
 
 async def _select(context: Context, command: str, args: list[bytes]) -> Any:
-    from .engine import arguments, selection
+    from .engine import arguments, selection, slices
 
     request = arguments.parse_selection(command, args)
     answers = await context.fan_out(select_on_shard, (create_random().randbytes(16), command, args))
-    return await selection.Merger(context, request).merge(answers)
+    return await slices.run_in_slices(context, selection.Merger(context, request).merge(answers))
 
 
 @module.command("ts.queryindex")

@@ -4,7 +4,7 @@
 | --- | --- |
 | Commands | `writes`, `reads`, and `selection` with its `index` |
 | Rules and syntax | `compaction`, `arguments`, `payload` |
-| Queries | `query`, `aggregation` |
+| Queries | `query`, `aggregation`, `slices` |
 | Storage | `series`, `samples`, `chunks` |
 """
 

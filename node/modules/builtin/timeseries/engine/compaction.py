@@ -23,6 +23,7 @@ from .chunks import TIME
 from .payload import deserialize_links, serialize_links
 from .query import Query, View, run
 from .series import Rule, Series
+from .slices import finish
 
 # New rules are journaled as TS._LINK, but earlier AOFs have the `ts.createrule` events.
 _EVENTS: Final = frozenset(
@@ -220,7 +221,7 @@ def _find_neighbors(source: View, rule: Rule, changed: list[int]) -> Iterator[in
         return
     for group in source.samples.group_nearby(changed):
         for edge_ms, before in (group[0], True), (group[-1], False):
-            if sample := source.find_neighbor(Query(), edge_ms, before=before):
+            if sample := source.find_number(edge_ms, before=before):
                 yield sample[0]
         if group[1:] and (blocks := [*source.scan(Query(), group[0], group[-1])]):
             numbers = np.concatenate([times[~np.isnan(values)] for times, values in blocks])
@@ -234,7 +235,7 @@ def _aggregate(view: View, rule: Rule, due: list[int]) -> list[Sample]:
     for starts in view.samples.group_nearby(sorted({*map(rule.bucket_start, due)})):
         span = max(rule.first_ms, starts[0]), rule.bucket_last(starts[-1])
         query = Query(*span, (rule.aggregator,), rule.bucket_ms, rule.align_ms)
-        times, [values] = run(view, query, twa_to_ms=TIME_MAX_MS)
+        times, [values] = finish(run(view, query, twa_to_ms=TIME_MAX_MS))
         wanted = np.array(starts, TIME)
         is_due = wanted[wanted.searchsorted(times)] == times
         buckets += zip(times[is_due].tolist(), values[is_due].tolist(), strict=True)

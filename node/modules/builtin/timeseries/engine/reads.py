@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -14,8 +14,9 @@ from .arguments import parse_range
 from .chunks import Chunk
 from .compaction import find_rules, find_source, open_view
 from .query import Query, Rows, View, run
+from .slices import Steps, run_in_slices
 
-_ROWS_PER_STEP: Final = 4096
+_ROWS_PER_STEP: Final = 1024
 _VALUE_FORMATS: Final = {2: b"+%b\r\n", 3: b",%b\r\n"}
 _NANS: Final = {2: b"NaN", 3: b"nan"}
 
@@ -34,20 +35,23 @@ class Budget:
                 "Narrow the query, use COUNT or larger buckets, or raise ts.max-results."
             )
 
-    def run(self, view: View, query: Query) -> Rows:
-        rows = run(view, query, self._remaining // query.width + 1)
+    def run(self, view: View, query: Query) -> Steps[Rows]:
+        """Run a query on the samples as they are at the first step."""
+        snapshot = View(view.samples.copy(), view.from_ms, view.extra)
+        rows = yield from run(snapshot, query, self._remaining // query.width + 1)
         self.spend(len(rows.times) * query.width)
         return rows
 
 
-def encode_rows(rows: Rows, protocol: int) -> Iterator[bytes]:
-    """Yield the pieces of an encoded array."""
+def encode_rows(rows: Rows, protocol: int) -> Steps[EncodedReply]:
     template = b"*%d\r\n:%%d\r\n" % (1 + len(rows.columns)) + _VALUE_FORMATS[protocol] * len(rows.columns)
-    yield b"*%d\r\n" % len(rows.times)
+    pieces = [b"*%d\r\n" % len(rows.times)]
     for start in range(0, len(rows.times), _ROWS_PER_STEP):
         span = slice(start, start + _ROWS_PER_STEP)
         texts = [_format_values(column[span].tolist(), protocol) for column in rows.columns]
-        yield b"".join([template % row for row in zip(rows.times[span].tolist(), *texts, strict=True)])
+        pieces.append(b"".join([template % row for row in zip(rows.times[span].tolist(), *texts, strict=True)]))
+        yield
+    return EncodedReply(b"".join(pieces))
 
 
 def encode_sample(sample: Sample | None, protocol: int) -> list[object]:
@@ -68,10 +72,14 @@ def get(context: Context, key: Key[TimeSeries], *, latest: bool) -> object:
     return encode_sample(open_view(context, key.name, require_value(key).series, latest=latest).last, context.protocol)
 
 
-def read_range(context: Context, key: Key[TimeSeries], args: Sequence[bytes], *, reverse: bool) -> EncodedReply:
+async def read_range(context: Context, key: Key[TimeSeries], args: Sequence[bytes], *, reverse: bool) -> EncodedReply:
     series, query = require_value(key).series, parse_range(args, reverse=reverse)
-    rows = Budget().run(open_view(context, key.name, series, latest=query.latest), query)
-    return EncodedReply(b"".join(encode_rows(rows, context.protocol)))
+
+    def read() -> Steps[EncodedReply]:
+        rows = yield from Budget().run(open_view(context, key.name, series, latest=query.latest), query)
+        return (yield from encode_rows(rows, context.protocol))
+
+    return await run_in_slices(context, read())
 
 
 def describe(context: Context, key: Key[TimeSeries], *, debug: bool) -> dict[Status, Any]:

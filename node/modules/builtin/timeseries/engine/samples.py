@@ -42,6 +42,13 @@ class Samples:
         self._tail_max = min(chunk_bytes // SAMPLE_BYTES, SAMPLES_MAX // _MERGED_CHUNKS)
         self._compress = compress
 
+    def copy(self) -> Samples:
+        """Return a copy, which shares the immutable chunks."""
+        copy = Samples()
+        copy.chunks, copy.times, copy.values = self.chunks[:], self.times[:], self.values[:]
+        copy.last_ms, copy._tail_max, copy._compress = self.last_ms, self._tail_max, self._compress
+        return copy
+
     def export_chunks(self) -> list[Chunk]:
         """Return the chunks, and the tail as one more."""
         return [*self.chunks, Chunk.encode(*self._copy_tail(), compress=False)] if self.times else []

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from ..base import TIME_MAX_MS
-from .query import Query, View
+from .query import View
 from .samples import Samples
 
 POLICIES: Final = ("block", "first", "last", "min", "max", "sum")
@@ -82,7 +82,7 @@ class Series:
 
     def copy_without_links(self) -> Series:
         copy = Series(self.settings)
-        copy.samples.import_chunks(self.samples.export_chunks())
+        copy.samples = self.samples.copy()
         return copy
 
     @property
@@ -101,14 +101,14 @@ class Series:
         if (last_ms := self._find_expired_twa_ms()) is None:
             return self._buckets_from_ms
         from_ms = min(rule.bucket_start(last_ms) for rule in self.rules.values() if rule.aggregator == "twa")
-        previous = View(self.samples, 0).find_neighbor(Query(), from_ms, before=True)
+        previous = View(self.samples, 0).find_number(from_ms, before=True)
         return from_ms if previous is None else previous[0]
 
     def _find_expired_twa_ms(self) -> int | None:
         """Return the time of the last number in an expired bucket, whose `twa` still depends on the next number."""
         if not any(rule.aggregator == "twa" for rule in self.rules.values()):
             return None
-        last = View(self.samples, 0).find_neighbor(Query(), self._buckets_from_ms, before=True)
+        last = View(self.samples, 0).find_number(self._buckets_from_ms, before=True)
         return None if last is None else last[0]
 
     @property

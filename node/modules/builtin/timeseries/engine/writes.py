@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Sequence
-from math import isfinite, isinf, isnan, nan
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from math import inf, isfinite, isinf, isnan, nan
+from typing import Final, TypeVar
 
-from pyredis_cluster.node.modules.api import CommandError, Context, WritableKey, WrongTypeError, parse_float
+from pyredis_cluster.node.modules.api import CommandError, Context, WritableKey, WrongTypeError, monotonic, parse_float
 
-from ..base import INVALID_TIMESTAMP, TimeSeries, require_value
+from ..base import INVALID_TIMESTAMP, TIMEOUT_MS, TimeSeries, require_value
 from . import compaction
 from .aggregation import Sample
 from .arguments import AddOptions, AlterOptions, CreateOptions, IncrementOptions, parse_natural, parse_span
 from .series import Series, Settings
 
+T = TypeVar("T")
+
+TIMED_OUT: Final = CommandError("TSDB: the sample was not added within ts.timeout. Send it again, in a smaller batch.")
 _DEFAULTS: Final = Settings()
 _COMBINE: Final[dict[str, Callable[[float, float], float]]] = {"min": min, "max": max, "sum": operator.add}
 _INVALID_INCREMENT: Final = "TSDB: invalid increase/decrease value"
@@ -108,6 +111,21 @@ class Writer:
         self._context = context
         self._event = event
         self._batches: dict[bytes, _Batch] = {}
+        self._position = 0
+        self._ends_s = inf
+
+    def watch(self, samples: Iterable[T]) -> Iterator[T]:
+        """Start the time limit, and yield the command's samples until it is reached.
+
+        A write cannot pause, and a primary that it blocked for `cluster-busy-timeout` would be replaced.
+        """
+        if not self._context.is_replaying:
+            self._ends_s = monotonic() + TIMEOUT_MS.value / 1000
+        for sample in samples:
+            yield sample
+            self._position += 1
+            if monotonic() > self._ends_s:
+                return
 
     def write(
         self, stored: TimeSeries, request: Sequence[bytes], time_ms: int, value: float, policy: str | None = None
@@ -123,17 +141,32 @@ class Writer:
                 self._context.replicate_as(*request)
                 return time_ms
             batches[name] = _Batch(self._context, name, series, self._event)
-        return batches[name].add(time_ms, value, policy or series.settings.policy)
+        return batches[name].add(time_ms, value, policy or series.settings.policy, self._position)
 
-    def flush(self) -> None:
-        for batch in self._batches.values():
-            batch.flush()
+    def flush(self) -> dict[bytes, int]:
+        """Store one batch, and others until the time limit.
+
+        Returns:
+            For each series whose batch is dropped, the position in `watch` from which its samples have had no effect.
+        """
+        dropped, has_time = {}, True
+        for name, batch in self._batches.items():
+            if batch.position is None:
+                continue
+            if has_time:
+                batch.flush()
+                has_time = monotonic() <= self._ends_s
+            else:
+                dropped[name] = batch.position
+        return dropped
 
 
 class _Batch:
     """The samples that one series has accepted, but not stored yet."""
 
     def __init__(self, context: Context, name: bytes, series: Series, event: bytes) -> None:
+        self.position: int | None = None
+        """Where the first of them is among the command's samples."""
         self._context = context
         self._name = name
         self._series = series
@@ -145,7 +178,7 @@ class _Batch:
         self._destinations: dict[bytes, Series] | None = None
         """None until a sample needs a compaction."""
 
-    def add(self, time_ms: int, value: float, policy: str) -> int:
+    def add(self, time_ms: int, value: float, policy: str, position: int) -> int:
         series = self._series
         _check_timestamp(time_ms)
         if 0 < series.settings.retention_ms < self._last_ms - time_ms:
@@ -160,6 +193,8 @@ class _Batch:
         if time_ms >= self._last_ms and self._destinations is None and not self._samples:
             self._store([(time_ms, value)])  # Whether the next sample needs a compaction may depend on this one.
         else:
+            if self.position is None:
+                self.position = position
             self._samples.append((time_ms, value))
             self._values[time_ms] = value
         if time_ms >= self._last_ms:

@@ -65,6 +65,16 @@ def test_any_node_answers_for_the_whole_cluster(cluster: LocalCluster) -> None:
                 assert_rows(rows, [[t, reduce(reducer, [v for u, v in pairs if u == t])] for t in times], request)
 
 
+def test_long_range_keeps_its_place_in_a_pipeline(cluster: LocalCluster) -> None:
+    with connect(cluster) as gateway:
+        pipeline = gateway.pipeline(transaction=False)
+        for time in 1, 60_000, 60_001:
+            pipeline.execute_command("TS.ADD", "long", time, 1)
+            pipeline.execute_command("TS.RANGE", "long", "-", "+", "AGGREGATION", "count", 1, "EMPTY")
+        replies = pipeline.execute()
+    assert [*map(len, replies[1::2])] == replies[::2] == [1, 60_000, 60_001]
+
+
 def test_query_of_many_time_slices_counts_each_series_once(cluster: LocalCluster) -> None:
     with connect(cluster) as gateway:
         pipeline = gateway.pipeline(transaction=False)

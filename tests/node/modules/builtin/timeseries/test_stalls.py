@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 import trio
-from pyredis_cluster.node.modules.builtin.timeseries.engine import chunks, compaction, selection
+from pyredis_cluster.node.modules.builtin.timeseries.engine import chunks, compaction, slices, writes
 from pyredis_cluster.node.modules.shard_functions import ShardContext
 
 from tests.support.node import Node, next_iteration, served, wait
@@ -65,10 +65,31 @@ def test_late_samples_share_their_work(monkeypatch: pytest.MonkeyPatch, value: s
     assert compress.call_count + aggregate.call_count + len(node.propagated()) < 150
 
 
+@pytest.mark.parametrize("limit_ms", [1, 25, 61, 63])
+def test_madd_reports_the_samples_that_miss_its_time_limit(monkeypatch: pytest.MonkeyPatch, limit_ms: int) -> None:
+    monkeypatch.setattr(writes, "monotonic", count(step=0.001).__next__)
+    rng, keys = Random(limit_ms), ["max", *"abcdefk"]
+    single, batched, replica = nodes = [create_source({"max": 7}, "DUPLICATE_POLICY", "sum") for _ in range(3)]
+    for node in nodes:
+        for key in keys:
+            node.ask("TS.ADD", key, 10, 1)
+        node.propagated()
+    batched.ask("CONFIG", "SET", "ts.timeout", limit_ms)
+    samples = [(rng.choice(keys), rng.randrange(30), value) for value in range(60)]
+    replies = [*map(str, batched.ask("TS.MADD", *chain(*samples)))]
+    assert 0 < sum("ts.timeout" in reply for reply in replies) < len(samples)
+    for sample, reply in zip(samples, replies, strict=True):
+        assert "ts.timeout" in reply or reply == str(single.ask("TS.ADD", *sample))
+    for args in batched.propagated():
+        replica.ask(*args)
+    for key in keys:
+        assert len({str(node.ask("TS.RANGE", key, "-", "+")) for node in nodes}) == 1
+
+
 @pytest.fixture
 async def node(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> Node:
     """A node with 60 series, on which each step of a query takes a millisecond."""
-    monkeypatch.setattr(selection, "monotonic", count(step=0.001).__next__)
+    monkeypatch.setattr(slices, "monotonic", count(step=0.001).__next__)
     node = Node()
     for number in range(60):
         node.ask("TS.ADD", number, 1, number, "LABELS", "a", 1, "g", number % 3)
@@ -105,3 +126,46 @@ async def test_long_query_ends_at_the_time_limit(node: Node) -> None:
     while client.blocked:
         await next_iteration(node)
     assert "raise ts.timeout" in served(client)
+
+
+@pytest.fixture
+def long_series(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Add the series `k`, which is read in more than 60 blocks."""
+    monkeypatch.setattr(f"{chunks.__package__}.samples._BLOCK_CHUNKS_MAX", 1)
+    node.ask("TS.CREATE", "k", "CHUNK_SIZE", 48, "ENCODING", "UNCOMPRESSED", "LABELS", "long", 1)
+    node.ask("TS.MADD", *(word for time in range(1500) for word in ("k", time, 1e308 if time > 1490 else time)))
+
+
+@pytest.mark.parametrize("command", ["TS.RANGE k {}", "TS.REVRANGE k {}", "TS.MRANGE {} FILTER long=1"])
+@pytest.mark.parametrize(
+    "query", ["- +", "- + AGGREGATION avg 700", "- + FILTER_BY_VALUE 5 5", "0 9 FILTER_BY_VALUE 0 9 AGGREGATION twa 5"]
+)
+async def test_long_series_is_read_in_slices_from_a_snapshot(
+    node: Node, long_series: None, command: str, query: str
+) -> None:
+    args, rng, pauses = command.format(query).split(), Random(0), 0
+    node.ask("MULTI")
+    node.ask(*args)
+    [expected] = node.ask("EXEC")
+    client = wait(node, *args)
+    while client.blocked:
+        node.ask("TS.DEL", "k", start := rng.randrange(1500), start + 50)
+        node.ask("TS.ADD", "k", 1499 + pauses, 5, "ON_DUPLICATE", "last")
+        await next_iteration(node)
+        pauses += 1
+    assert served(client) == expected and pauses > 2
+
+
+async def test_long_read_fails_if_the_primary_is_demoted(
+    node: Node, long_series: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = wait(node, "TS.RANGE", "k", "-", "+")
+    monkeypatch.setattr(client.context.state, "is_replica", True)
+    while client.blocked:
+        await next_iteration(node)
+    assert served(client).startswith("TRYAGAIN")
+
+
+async def test_no_invalidation_can_overtake_a_long_read(node: Node, long_series: None) -> None:
+    node.ask("CLIENT", "TRACKING", "ON")
+    assert len(node.ask("TS.RANGE", "k", "-", "+")) == 1500
