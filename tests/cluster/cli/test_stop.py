@@ -213,7 +213,7 @@ def test_restart_that_cannot_stop_one_node_starts_the_others_again(cluster: Laun
     assert all(node.alive for node in LaunchedCluster.load(cluster.directory).nodes)
 
 
-@pytest.mark.parametrize(("step", "size"), [("_copy_functions", 1), ("meet", 2), ("describe_unready", 2)])
+@pytest.mark.parametrize(("step", "size"), [("_complete_catalog", 1), ("invite", 2), ("describe_unready", 2)])
 def test_interrupted_add_node_keeps_only_a_node_that_may_have_joined(
     cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch, step: str, size: int
 ) -> None:
@@ -221,7 +221,7 @@ def test_interrupted_add_node_keeps_only_a_node_that_may_have_joined(
         patch.setattr(membership, step, Mock(side_effect=KeyboardInterrupt))
         assert run("add-node", "--port", port := free_port(), "--dir", cluster.directory).exit_code
     assert [node.alive for node in LaunchedCluster.load(cluster.directory).nodes] == [True] * size
-    if step == "meet":
+    if step == "invite":
         assert run("add-node", f"127.0.0.1:{port}", "--dir", cluster.directory).exit_code == 0
     assert f"cluster_known_nodes:{size}" in str(call(cluster, "CLUSTER", "INFO"))
 

@@ -151,10 +151,10 @@ def test_running_nodes_are_configured_and_keep_it_after_a_restart(tmp_path: Path
     try:
         *founders, later = local.addresses
         output("call", "--cluster", founders[0], "config", "set", "appendonly", "yes")
-        for _ in range(2):
-            text = output("create", *founders, "--replicas", 2, "--durability", "sync")
-            assert "min-sync-replicas is 1" in text
-            assert "lose power: none" in text
+        text, again = (output("create", *founders, "--replicas", 2, "--durability", "sync") for _ in range(2))
+        assert "min-sync-replicas is 1" in text
+        assert "lose power: none" in text
+        assert "nothing was changed" in again
         output("add-node", later, "--replica", "--cluster", founders[0])
         local.stop(local.nodes[2:])
         local.start(local.nodes[2:], Access())
