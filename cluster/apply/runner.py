@@ -90,12 +90,13 @@ class Runner:
         Raises:
             OperatorError: If the spec cannot be applied, or no step becomes possible within `wait_s`.
         """
-        deadline_s = time.monotonic() + wait_s
+        deadline_s, receipt = time.monotonic() + wait_s, Receipt()
         while True:
             steps: list[Step] = []
             try:
                 with self._observe() as cluster:
-                    self._supersede(Receipt.find(cluster.state.catalog))
+                    if not receipt.digest:  # A file that is applied during the wait is a later one.
+                        self._supersede(receipt := Receipt.find(cluster.state.catalog))
                     for step in plan_steps(self._spec, cluster.state):
                         # A new file may raise the limits first.
                         if isinstance(step, MoveSlots) and "maxmemory" not in self._spec.entries:
@@ -123,11 +124,14 @@ class Runner:
             OperatorError: If the spec cannot be applied, or nothing succeeds for `timeout_s`. A full sync gets longer.
         """
         progress_s = busy_s = time.monotonic()
+        slots: list[tuple[int, ...]] = []
         while True:
             started_s = time.monotonic()
             try:
                 with self._observe() as cluster:
-                    if any(each.info.get("master_sync_in_progress") == "1" for each in cluster.nodes.values()):
+                    is_syncing = any(each.info.get("master_sync_in_progress") == "1" for each in cluster.nodes.values())
+                    previous_slots, slots = slots, [node.slots for node in cluster.state.owners]
+                    if is_syncing or slots != previous_slots:  # A watcher may be the one that moves them.
                         busy_s = min(started_s, progress_s + FULL_SYNC_TIMEOUT_S)
                     if not self._advance(cluster):
                         return

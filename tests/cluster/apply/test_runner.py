@@ -5,8 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.apply.observe import Observation
 from pyredis_cluster.apply.runner import MATCHES
 from pyredis_cluster.apply.spec import ClusterSpec, Revision
+from pyredis_cluster.apply.steps import MoveSlots
 from pyredis_cluster.errors import OperatorError
 
 from tests.simulator.nodes.faults.planner import start_runner, watching, wipe
@@ -122,3 +125,36 @@ def test_step_that_is_always_undone_becomes_rare(world: World) -> None:
             for node in {*world.nodes[:2]} & {*world.list_replicas()}:
                 node.call("CLUSTER", "FAILOVER")
     assert 3 <= count_steps(world, "promote") <= 6
+
+
+@in_cluster
+def test_run_that_waits_for_nodes_does_not_override_a_later_file(world: World) -> None:
+    spec = spec_of(world.nodes)
+    larger = replace(spec, nodes=(*spec.nodes, Address(spec.nodes[0].host, 1)), revision=Revision("larger", 1))
+    with pytest.raises(OperatorError, match="connect"):
+        start_runner(world, larger).converge(timeout_s=1)
+
+    def roll_back() -> None:
+        world.scheduler.sleep(1)
+        runner = start_runner(world, replace(spec, revision=Revision("previous", 0)))
+        runner.preview(wait_s=0)
+        runner.converge()
+
+    thread = world.operator.spawn("apply", roll_back)
+    with pytest.raises(OperatorError, match="newer file"):
+        start_runner(world, larger).preview(wait_s=10)
+    thread.join()
+
+
+@in_cluster
+def test_run_keeps_waiting_while_another_process_moves_the_slots(world: World) -> None:
+    move = MoveSlots.run
+
+    def lose_race(step: MoveSlots, cluster: Observation) -> None:
+        move(step, cluster)
+        world.scheduler.sleep(8)
+        raise OperatorError("another process was first")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(MoveSlots, "run", lose_race)
+        start_runner(world, spec_of(world.nodes, 2)).converge(timeout_s=15)
