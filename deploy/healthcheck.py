@@ -3,18 +3,23 @@
 A node is alive if it answers, even while it is loading. It is ready if it has loaded its data and serves it: as a
 primary that the cluster has confirmed, or as a replica that has caught up. With `cluster-durability sync`, a primary
 must also be the leader, and a replica must be in the in-sync set. A rolling restart must wait for that before it stops
-the next node. REDISCLI_AUTH holds the password, if there is one.
+the next node.
+
+An empty cluster node, which may have lost its volume, is not ready until it has joined a cluster. With --files, it then
+counts as a spare only if no shard lacks a replica. Without that, REDISCLI_AUTH holds the password, if there is one.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
-import ssl
 import sys
 import time
+import tomllib
+from pathlib import Path
 
 from pyredis_cluster.admin.connections import Access, TlsFiles
+from pyredis_cluster.admin.topology import parse_cluster_nodes
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.errors import OperatorError
@@ -39,7 +44,22 @@ def primary_offset(link: Connection) -> int:
     return 0
 
 
-def find_unreadiness(link: Connection) -> str | None:
+def find_missing_role(link: Connection, replicas: int) -> str | None:
+    """Return why a cluster node has yet to get its role, or None. Each shard should have this many replicas."""
+    views = parse_cluster_nodes(link.call("CLUSTER", "NODES").decode())
+    myself = next(view for view in views if "myself" in view.flags)
+    owners = [view.node_id for view in views if view.ranges]
+    if not owners or "learner" in myself.flags:
+        return "not a member of a cluster yet"
+    # 1. A replica loses its volume. 2. It joins again, and counts as ready. 3. A rollout stops the shard's only copy.
+    followed = [view.primary_id for view in views if view.flags.isdisjoint(("fail", "pfail"))]
+    is_spare = not (myself.ranges or myself.primary_id or myself.is_witness)
+    if is_spare and any(followed.count(owner) < replicas for owner in owners):
+        return "empty, while a shard lacks a replica"
+    return None
+
+
+def find_unreadiness(link: Connection, replicas: int) -> str | None:
     """Return why the node is not ready, or None if it is."""
     info = read_fields(link, "INFO", "persistence", "replication", "cluster")
     is_replica = info["role"] != "master"
@@ -51,25 +71,25 @@ def find_unreadiness(link: Connection) -> str | None:
         return "not connected to its primary"
     if info["cluster_enabled"] == "0":
         return None
-    cluster = read_fields(link, "CLUSTER", "INFO")
-    # A new node is ready to be joined, although its cluster state is `fail`.
-    if cluster["cluster_state"] != "ok" and cluster["cluster_slots_assigned"] != "0":
+    if problem := find_missing_role(link, replicas):
+        return problem
+    if read_fields(link, "CLUSTER", "INFO")["cluster_state"] != "ok":
         return "the cluster state is fail"
     sync_state = info.get("cluster_sync_state")
     if sync_state == "out_of_sync":
         return "not in its shard's in-sync set"
-    if sync_state in ("starting", "halted") and cluster["cluster_slots_assigned"] != "0":
+    if sync_state in ("starting", "halted"):
         return "not the leader of its shard"
     if is_replica and primary_offset(link) > int(read_fields(link, "INFO", "replication")["master_repl_offset"]):
         return "behind its primary"
     return None
 
 
-def find_problem(port: int, tls: ssl.SSLContext | None, *, must_be_ready: bool) -> str | None:
+def find_problem(port: int, access: Access, replicas: int, *, must_be_ready: bool) -> str | None:
     try:
-        with Connection("127.0.0.1", port, TIMEOUT_MS, password=os.environ.get("REDISCLI_AUTH"), tls=tls) as link:
+        with Connection("127.0.0.1", port, TIMEOUT_MS, password=access.password, tls=access.context) as link:
             if must_be_ready:
-                return find_unreadiness(link)
+                return find_unreadiness(link, replicas)
             link.call("PING")
     except ClientError as error:
         is_alive = isinstance(error, ResponseError) and str(error).startswith(STATE_ERRORS)
@@ -78,25 +98,40 @@ def find_problem(port: int, tls: ssl.SSLContext | None, *, must_be_ready: bool) 
     return None
 
 
+def read_files(directory: Path, *, must_be_ready: bool) -> tuple[Access, int]:
+    """Return the login and the replicas per shard, from the files of docs/guides/deployment.md."""
+    if not must_be_ready:  # An expired certificate or a bad file must not get every node restarted.
+        return Access(tls=TlsFiles(insecure=True)), 0
+    password = (directory / "default.password").read_text().rstrip("\r\n")
+    replicas = tomllib.loads((directory / "cluster.toml").read_text()).get("replicas", 0)
+    return Access(password=password, tls=TlsFiles(str(directory / "ca.crt"))), replicas
+
+
 def main() -> str | None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("check", choices=("alive", "ready"))
     parser.add_argument("port", type=int)
     parser.add_argument("--wait", type=float, default=0, metavar="SECONDS", help="keep trying for this long")
-    parser.add_argument("--tls", action="store_true", help="connect with TLS")
+    login = parser.add_mutually_exclusive_group()
+    login.add_argument("--files", type=Path, metavar="DIR", help="use its cluster.toml, default.password and ca.crt")
+    login.add_argument("--tls", action="store_true", help="connect with TLS")
     for name, text in (("cacert", "CA certificate"), ("cert", "client certificate"), ("key", "private key")):
         parser.add_argument(f"--{name}", metavar="FILE", help=f"the {text} for --tls")
     options = parser.parse_args()
     files = TlsFiles(options.cacert, options.cert, options.key)
     if files != TlsFiles() and not options.tls:
         parser.error("--cacert, --cert and --key require --tls")
-    try:
-        tls = Access(tls=files if options.tls else None).context
-    except OperatorError as error:
-        return str(error)
     must_be_ready, deadline = options.check == "ready", time.monotonic() + options.wait
-    while (problem := find_problem(options.port, tls, must_be_ready=must_be_ready)) and time.monotonic() < deadline:
-        time.sleep(POLL_INTERVAL_S)
+    access, replicas = Access(password=os.environ.get("REDISCLI_AUTH"), tls=files if options.tls else None), 0
+    try:
+        if options.files:
+            access, replicas = read_files(options.files, must_be_ready=must_be_ready)
+        while problem := find_problem(options.port, access, replicas, must_be_ready=must_be_ready):
+            if time.monotonic() >= deadline:
+                break
+            time.sleep(POLL_INTERVAL_S)
+    except (OperatorError, OSError, tomllib.TOMLDecodeError) as error:
+        return str(error)
     return problem
 
 

@@ -1,4 +1,4 @@
-"""Restart a cluster under load as Kubernetes would, with the manifest's configuration and readiness probe.
+"""Restart a cluster under load as Kubernetes would, with the readiness probe of deploy/.
 
 python -m tests.chaos.rollout --keys 2000000 --rollouts 5
 """
@@ -16,7 +16,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-import yaml
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import plan_layout
@@ -27,6 +26,9 @@ from redis import RedisError
 from tests.support.processes import free_port
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
+PROBE = (sys.executable, str(DEPLOY / "healthcheck.py"), "ready")
+SETTINGS = [("save", "3600 1 300 100 60 10000"), ("shutdown-on-sigterm", "failover")]
+"""Without the AOF of deploy/, a node that is stopped too early has more to lose."""
 KEYS = ("a", "b", "c")
 """One key in each of three shards."""
 BATCH_KEYS = 10_000
@@ -57,20 +59,9 @@ class Writer:
             expected, last_s = value + 1, now_s
 
 
-def read_manifest() -> tuple[list[tuple[str, str]], list[str]]:
-    """Return the directives that decide how a node stops, and the readiness command without its port."""
-    documents = yaml.safe_load_all((DEPLOY / "kubernetes" / "pyredis-cluster.yaml").read_text())
-    by_kind = {document["kind"]: document for document in documents}
-    directives = dict(line.split(" ", 1) for line in by_kind["ConfigMap"]["data"]["redis.conf"].splitlines())
-    (container,) = by_kind["StatefulSet"]["spec"]["template"]["spec"]["containers"]
-    _, script, *arguments, _ = container["readinessProbe"]["exec"]["command"]
-    probe = [sys.executable, str(DEPLOY / Path(script).name), *arguments]
-    return [(name, directives[name]) for name in ("save", "shutdown-on-sigterm")], probe
-
-
 @contextmanager
-def start_cluster(directory: Path, settings: list[tuple[str, str]]) -> Iterator[LaunchedCluster]:
-    cluster = prepare(directory, [free_port() for _ in range(6)], "127.0.0.1", settings, NodeCommand())
+def start_cluster(directory: Path) -> Iterator[LaunchedCluster]:
+    cluster = prepare(directory, [free_port() for _ in range(6)], "127.0.0.1", SETTINGS, NodeCommand())
     with ForkServer() as cluster.fork_server:
         try:
             cluster.lay_out(plan_layout(cluster.addresses, 1))
@@ -83,9 +74,8 @@ def start_cluster(directory: Path, settings: list[tuple[str, str]]) -> Iterator[
 
 def roll_out(directory: Path, keys: int, rollouts: int) -> list[Writer]:
     """Restart every node `rollouts` times, from the last to the first, and return what the writers saw."""
-    settings, probe = read_manifest()
     writers, stopping = [Writer(key) for key in KEYS], threading.Event()
-    with start_cluster(directory, settings) as cluster, ClusterClient("127.0.0.1", cluster.nodes[0].port) as client:
+    with start_cluster(directory) as cluster, ClusterClient("127.0.0.1", cluster.nodes[0].port) as client:
         for first in range(0, keys, BATCH_KEYS):
             tag = f"{{{first}}}"
             client.mset({f"{tag}{number}": number for number in range(first, min(keys, first + BATCH_KEYS))})
@@ -96,7 +86,7 @@ def roll_out(directory: Path, keys: int, rollouts: int) -> list[Writer]:
             for node in cluster.nodes[::-1] * rollouts:
                 cluster.stop([node])
                 cluster.start([node], Access())
-                subprocess.run([*probe, str(node.port), "--wait", "100"], check=True)
+                subprocess.run([*PROBE, str(node.port), "--wait", "100"], check=True)
         finally:
             stopping.set()
             for thread in threads:
