@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 unexport PYTHONPATH
 
 .PHONY: help cluster stop test test-fast test-system test-interop test-long coverage check format sanitize docs
-.PHONY: redis-8 valkey-9 seaweedfs lock bench pictures alerts profile soak simulate simulate-coverage simulate-cores measure release pythons clean
+.PHONY: redis-8 valkey-9 seaweedfs kubernetes lock bench pictures alerts profile soak simulate simulate-coverage simulate-cores measure release pythons clean
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -73,6 +73,8 @@ redis-8: build/redis-8/bin/redis-server ## Install Redis 8 from conda-forge, for
 valkey-9: build/valkey-9/bin/valkey-server ## Install Valkey 9 from conda-forge, for its fuzzer, `bench` and some long tests
 
 seaweedfs: build/seaweedfs/bin/weed ## Install SeaweedFS from conda-forge, for the tests of backups in S3
+
+kubernetes: build/kubernetes/bin/helm ## Install Helm and Kubernetes's control plane from conda-forge, for the tests of the chart
 
 lock: ## Update the pinned development dependencies in constraints.txt
 	scripts/lock $(PYTHON)
@@ -177,6 +179,10 @@ build/valkey-9/bin/valkey-server:
 
 build/seaweedfs/bin/weed:
 	micromamba create --yes --quiet --prefix "$$PWD/build/seaweedfs" --channel conda-forge 'seaweedfs=4.18'
+
+build/kubernetes/bin/helm:
+	micromamba create --yes --quiet --prefix "$$PWD/build/kubernetes" --channel conda-forge \
+		'kubernetes-server=1.34' 'kubernetes-helm=4.2' etcd
 
 build/pythons/%/bin/python:
 	micromamba create --yes --quiet --prefix "$$PWD/build/pythons/$*" --channel conda-forge 'python=$*' python-gil pip

@@ -48,6 +48,7 @@ nav:
       - guides/sentinel.md
       - guides/importing.md
       - guides/operating.md
+      - guides/deployment.md
       - guides/apply.md
       - guides/monitoring.md
       - guides/dashboard.md

@@ -1,4 +1,5 @@
 # An image with the node and the CLI. Build it with: docker build -f deploy/Dockerfile -t pyredis-cluster .
+# It expects the secrets of docs/guides/deployment.md in /etc/pyredis. For any other node, use --entrypoint pyredis-node.
 # This file is checked statically, and has never run under Docker.
 FROM python:3.12-slim AS build
 # pip builds the C extension if it finds a compiler, and silently skips it otherwise.
@@ -17,15 +18,14 @@ RUN /opt/pyredis/bin/python -c "import pyredis_cluster.node.server.data_node; \
 FROM python:3.12-slim
 RUN useradd --system --uid 10001 --home-dir /data --create-home pyredis
 COPY --from=build /opt/pyredis /opt/pyredis
-COPY deploy/conf/container.conf /etc/pyredis/redis.conf
-COPY deploy/healthcheck.py /opt/pyredis/healthcheck.py
+COPY deploy/conf/cluster-node.conf deploy/healthcheck.py deploy/start-node.sh /opt/pyredis/
 ENV PATH=/opt/pyredis/bin:$PATH PYTHONUNBUFFERED=1
 USER pyredis
 WORKDIR /data
 VOLUME /data
-# The client port, and the cluster bus over TCP and UDP.
-EXPOSE 6379/tcp 16379/tcp 16379/udp
+# The client port, the cluster bus over TCP and UDP, and metrics.
+EXPOSE 6379/tcp 16379/tcp 16379/udp 9121/tcp
 # On SIGTERM, the default stop signal, a primary fails over to a replica before it exits.
-ENTRYPOINT ["pyredis-node"]
-CMD ["/etc/pyredis/redis.conf"]
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["python", "/opt/pyredis/healthcheck.py", "ready", "6379"]
+ENTRYPOINT ["/opt/pyredis/start-node.sh", "6379", "--metrics-port=9121"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
+    CMD ["python", "/opt/pyredis/healthcheck.py", "ready", "6379", "--files=/etc/pyredis"]

@@ -12,8 +12,7 @@ from typing import Any
 
 import pytest
 import yaml
-from pyredis_cluster.cli.commands.create import create
-from pyredis_cluster.cli.options import Operator
+from pyredis_cluster.apply.spec import read_spec
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.native.binding import DISABLED_BY
 
@@ -24,17 +23,10 @@ ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
 CONFIGS = sorted((DEPLOY / "conf").glob("*.conf"))
 UNIT = DEPLOY / "systemd" / "pyredis-node@.service"
-KUBERNETES = DEPLOY / "kubernetes" / "pyredis-cluster.yaml"
-NODES = 6
 
 
 def load_yaml(path: Path) -> list[Any]:
     return [*yaml.safe_load_all(path.read_text())]
-
-
-def by_kind(kind: str) -> Any:
-    (found,) = [document for document in load_yaml(KUBERNETES) if document["kind"] == kind]
-    return found
 
 
 def loaded(text: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> Config:
@@ -54,48 +46,12 @@ def test_sample_configs_are_accepted_by_the_node(path: Path, tmp_path: Path, mon
     assert ("failover" in config.shutdown_on_sigterm) is config.cluster_enabled
 
 
-def test_the_kubernetes_config_is_accepted_by_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    config = loaded(by_kind("ConfigMap")["data"]["redis.conf"], tmp_path, monkeypatch)
-    assert config.cluster_enabled
-    assert "failover" in config.shutdown_on_sigterm
-    assert Path(config.cluster_secret_file).name == "cluster-secret"
-
-
-def test_stateful_set_matches_service_and_create_job() -> None:
-    stateful, service = by_kind("StatefulSet"), by_kind("Service")
-    pod = stateful["spec"]["template"]
-    assert service["spec"]["clusterIP"] == "None"
-    assert stateful["spec"]["serviceName"] == service["metadata"]["name"]
-    assert service["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
-    (node,) = pod["spec"]["containers"]
-    ports = {(port["containerPort"], port["protocol"]) for port in node["ports"]}
-    assert ports == {(port["port"], port["protocol"]) for port in service["spec"]["ports"]}
-    assert ports == {(6379, "TCP"), (16379, "TCP"), (16379, "UDP")}
-    mounted = {mount["name"] for mount in node["volumeMounts"]}
-    claimed = {claim["metadata"]["name"] for claim in stateful["spec"]["volumeClaimTemplates"]}
-    assert mounted == {volume["name"] for volume in pod["spec"]["volumes"]} | claimed
-    (create,) = by_kind("Job")["spec"]["template"]["spec"]["containers"]
-    name = stateful["metadata"]["name"]
-    assert stateful["spec"]["replicas"] == NODES
-    assert create["command"][-NODES:] == [f"{name}-{number}.{name}:6379" for number in range(NODES)]
-
-
-def test_kubernetes_image_matches_documented_build_command() -> None:
-    built = re.findall(r"docker build .* -t (\S+)", KUBERNETES.read_text())
-    assert set(re.findall(r"image: (\S+)", KUBERNETES.read_text())) == set(built)
-
-
-def test_the_compose_file_creates_a_cluster_of_all_its_nodes() -> None:
+def test_each_compose_node_has_its_own_name_and_volume() -> None:
     (compose,) = load_yaml(DEPLOY / "compose.yaml")
-    services = compose["services"]
-    nodes = {name: service for name, service in services.items() if name.startswith("node-")}
-    addresses = [f"{node['networks']['cluster']['ipv4_address']}:6379" for node in nodes.values()]
-    assert len(nodes) == NODES
-    assert services["create"]["command"][-NODES:] == addresses
-    assert set(services["create"]["depends_on"]) == set(nodes)
-    assert {volume for node in nodes.values() for volume in node["volumes"]} == {
-        f"{name}:/data" for name in compose["volumes"]
-    }
+    assert compose["services"].keys() == {"apply", *compose["volumes"]}
+    for name in compose["volumes"]:
+        assert f"{name}:/data" in compose["services"][name]["volumes"]
+        assert f"--cluster-announce-hostname={name}" in compose["services"][name]["command"]
 
 
 def test_one_compose_service_builds_the_shared_image() -> None:
@@ -106,14 +62,24 @@ def test_one_compose_service_builds_the_shared_image() -> None:
     assert (DEPLOY / build["context"] / build["dockerfile"]).resolve() == DEPLOY / "Dockerfile"
 
 
-def test_compose_secret_is_readable_by_nodes_and_ignored_by_git() -> None:
-    (compose,) = load_yaml(DEPLOY / "compose.yaml")
-    for name, service in compose["services"].items():
-        if name.startswith("node-"):
-            (secret,) = service["secrets"]
-            assert secret["mode"] & 0o004, "the node is not root"
-            assert f"/run/secrets/{secret['source']}" in service["command"]
-    assert "deploy/.env" in (ROOT / ".gitignore").read_text().splitlines()
+@pytest.mark.requires("openssl")
+def test_prepare_keeps_its_secrets_private_and_renews_only_the_certificate(tmp_path: Path) -> None:
+    files = tmp_path / "deployment" / "etc"
+
+    def prepare(*nodes: str) -> set[tuple[str, str]]:
+        subprocess.run([DEPLOY / "prepare.sh", "a:7000", "a:7001", *nodes], cwd=tmp_path, check=True)
+        return {(path.name, path.read_text()) for path in files.iterdir()}
+
+    for invalid in ("b", "b:", ":7000", "b:x", 'b":7000'):
+        with pytest.raises(subprocess.CalledProcessError):
+            prepare(invalid)
+    assert {name for name, _ in prepare("b:7000") ^ prepare("192.0.2.1:7000")} == {"tls.crt", "tls.key"}
+    verify = ["openssl", "verify", "-x509_strict", "-CAfile", "ca.crt", "-verify_ip", "192.0.2.1", "tls.crt"]
+    subprocess.run(verify, cwd=files, check=True)
+    assert len(read_spec(files / "cluster.toml").nodes) == 3
+    assert files.parent.stat().st_mode & 0o077 == 0
+    assert all(path.stat().st_mode & 0o004 for path in files.iterdir()), "a container has another user"
+    assert "/deployment/" in (ROOT / ".gitignore").read_text().splitlines()
 
 
 def image_steps(word: str) -> list[str]:
@@ -145,27 +111,6 @@ def test_the_image_is_built_with_a_compiler_and_fails_without_the_c_extension() 
     assert (done.returncode, "AssertionError: C extension disabled" in done.stderr) == (1, True)
 
 
-def test_create_commands_are_accepted_by_the_cli() -> None:
-    (job,) = by_kind("Job")["spec"]["template"]["spec"]["containers"]
-    (compose,) = load_yaml(DEPLOY / "compose.yaml")
-    for words in (job["command"][1:], compose["services"]["create"]["command"]):
-        context = create.make_context("create", words[1:], obj=Operator())
-        assert words[0] == "create"
-        assert len(context.params["addresses"]) == NODES
-        assert context.params["replicas"] == 1
-    assert any(word.startswith("--wait=") for word in job["command"])
-
-
-def test_pods_meet_restricted_pod_security_standard() -> None:
-    for kind in ("StatefulSet", "Job"):
-        pod = by_kind(kind)["spec"]["template"]["spec"]
-        assert pod["securityContext"]["runAsNonRoot"]
-        assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
-        for container in pod["containers"]:
-            assert container["securityContext"]["allowPrivilegeEscalation"] is False
-            assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
-
-
 def test_docs_do_not_install_the_unpublished_pypi_name() -> None:
     pages = [
         ROOT / "README.md",
@@ -182,11 +127,12 @@ def test_relative_links_in_docs_resolve() -> None:
 
 
 @pytest.mark.requires("systemd-analyze")
-@pytest.mark.parametrize("source", sorted(UNIT.parent.iterdir()), ids=lambda path: path.name)
+@pytest.mark.parametrize("source", sorted(UNIT.parent.glob("*.service")), ids=lambda path: path.name)
 def test_the_systemd_unit_verifies(tmp_path: Path, source: Path) -> None:
     analyze = require("systemd-analyze")
     unit = tmp_path / source.name.replace("@", "@7000")
-    unit.write_text(source.read_text().replace("/opt/pyredis/bin", str(Path(sys.executable).parent)))
+    text = source.read_text().replace("/opt/pyredis/start", f"{DEPLOY}/start")
+    unit.write_text(text.replace("/opt/pyredis/bin", str(Path(sys.executable).parent)))
     done = subprocess.run([analyze, "verify", str(unit)], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert str(unit) not in done.stderr

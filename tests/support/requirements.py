@@ -52,6 +52,7 @@ _DEBIAN_PACKAGES = {
     "chromium": "chromium",
     "curl": "curl",
     "gcc": "gcc",
+    "ip": "iproute2",
     "mount": "mount",
     "nsenter": "util-linux",
     "openssl": "openssl",
@@ -73,6 +74,9 @@ REQUIREMENTS = {
     },
     "firewall": Requirement(_find_firewall, "apt install nftables, and allow unprivileged user namespaces"),
     "earlier-build": Requirement(_find_earlier_build, "install git and use a full clone (git fetch --unshallow)"),
+    "kubernetes": Requirement(
+        partial(shutil.which, str(ROOT / "build/kubernetes/bin/helm")), "install micromamba, then make kubernetes"
+    ),
     "redis-8": Requirement(
         partial(shutil.which, str(ROOT / "build/redis-8/bin/redis-server")), "install micromamba, then make redis-8"
     ),

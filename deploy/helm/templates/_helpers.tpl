@@ -1,0 +1,61 @@
+{{/* A failover needs three voters, so a smaller cluster gets spares. */}}
+{{- define "pyredis.podCount" -}}
+{{ max 3 (mul .Values.shards (add1 .Values.replicas)) }}
+{{- end }}
+
+{{- define "pyredis.nodeDomain" -}}
+{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "pyredis.nodeLabels" -}}
+{app.kubernetes.io/name: pyredis-node, app.kubernetes.io/instance: {{ quote .Release.Name }}}
+{{- end }}
+
+{{- define "pyredis.apply" -}}
+exec pyredis-cluster apply /etc/pyredis/cluster.toml --tls --cacert /etc/pyredis/ca.crt
+{{- end }}
+
+{{/* What all pods have in common. */}}
+{{- define "pyredis.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  fsGroup: 10001
+  seccompProfile: {type: RuntimeDefault}
+volumes:
+  - name: files
+    projected:
+      defaultMode: 0440
+      sources:
+        - configMap: {name: {{ .Release.Name }}-file}
+        - secret: {name: {{ .Release.Name }}-auth}
+        - secret: {name: {{ .Release.Name }}-tls}
+{{- end }}
+
+{{- define "pyredis.container" -}}
+image: {{ required "Set `image` to one that you have built from deploy/Dockerfile" .Values.image | quote }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* A pod for `apply`, which can be killed at any point. The caller adds the container's `args`. */}}
+{{- define "pyredis.applyPod" -}}
+{{ include "pyredis.pod" . }}
+terminationGracePeriodSeconds: 1
+containers:
+  - name: apply
+    {{- include "pyredis.container" . | nindent 4 }}
+    resources:
+      requests: {cpu: 100m, memory: 128Mi}
+      limits: {memory: 512Mi}
+    volumeMounts:
+      - {name: files, mountPath: /etc/pyredis, readOnly: true}
+    command: [sh, -ec]
+{{- end }}

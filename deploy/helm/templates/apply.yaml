@@ -1,0 +1,91 @@
+{{- $name := .Release.Name }}
+{{- $pods := include "pyredis.podCount" . | int }}
+# The file is a hook, so that it changes before the drain. A watcher with the previous one would stay idle after a
+# failed drain. If it restarted, its copy would be the newest, and it would refill the pods that are about to go.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-file
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade,pre-rollback", helm.sh/hook-weight: "-1"}
+data:
+  cluster.toml: |
+    shards = {{ .Values.shards }}
+    replicas = {{ .Values.replicas }}
+    durability = {{ quote .Values.durability }}
+    nodes = [
+      {{- range until $pods }}
+      "{{ $name }}-{{ . }}.{{ include "pyredis.nodeDomain" $ }}:6379",
+      {{- end }}
+    ]
+
+    [settings]
+    {{- range $key, $value := .Values.settings }}
+    {{ quote $key }} = {{ toRawJson $value }}
+    {{- end }}
+    {{- range $user, $rules := merge (dict "default" "~* &* +@all") (default dict .Values.users) }}
+
+    [users.{{ $user }}]
+    password = { file = "{{ $user }}.password" }
+    rules = {{ toRawJson $rules }}
+    {{- end }}
+---
+# This changes together with the StatefulSet. A rollback renders nothing, so its hook reads the size when it runs.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-size
+data:
+  pods: {{ quote $pods }}
+---
+# Empties the pods that are about to go. Any other change passes, since it may be the repair of a cluster that is down.
+# An image or a Secret that is missing also stops Helm here, before any node has it.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-drain
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  template:
+    spec:
+      restartPolicy: Never
+      {{- include "pyredis.applyPod" . | nindent 6 }}
+          args:
+            - test "${CURRENT_PODS:-0}" -le {{ $pods }} || {{ include "pyredis.apply" . }} --yes --wait 600
+          env:
+            - name: CURRENT_PODS
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-size, key: pods, optional: true}}
+---
+# Makes Helm wait until the cluster matches the file, and fail if the file is rejected.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-apply
+  annotations:
+    helm.sh/hook: post-install,post-upgrade,post-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  template:
+    spec:
+      restartPolicy: Never
+      {{- include "pyredis.applyPod" . | nindent 6 }}
+          args:
+            - {{ include "pyredis.apply" . }} --yes --wait 600
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}-watch
+spec:
+  selector:
+    matchLabels: &labels {app.kubernetes.io/name: pyredis-watch, app.kubernetes.io/instance: {{ quote $name }}}
+  template:
+    metadata:
+      labels: *labels
+    spec:
+      {{- include "pyredis.applyPod" . | nindent 6 }}
+          args:
+            - {{ include "pyredis.apply" . }} --watch

@@ -1,0 +1,34 @@
+# Build it from deploy/Dockerfile. There is no default, because no image is published.
+image: ""
+imagePullSecrets: []
+
+# These go into cluster.toml, and change without a restart. There are shards * (1 + replicas) pods, and at least three.
+shards: 3
+replicas: 1
+durability: async
+settings:
+  maxmemory: 512mb
+# The ACL rules of each user but `default`. Its password is NAME.password in the Secret RELEASE-auth.
+users:
+  app: "~* &* +@all -@admin -@dangerous +info"
+
+# Whether `helm install` creates the Secrets RELEASE-auth and RELEASE-tls if they are missing.
+# Turn it off with Argo CD or `helm template`, which cannot see them and would replace them.
+generateSecrets: true
+
+# What the copies of a shard are spread over: `host` or `zone`. Zones need Kubernetes 1.35.
+failureDomain: host
+
+# The memory limit must cover `maxmemory` plus the pages that are copied on write during a snapshot.
+resources:
+  requests: {cpu: 250m, memory: 1Gi}
+  limits: {memory: 1Gi}
+# Kubernetes lets no upgrade change these two.
+storage: 4Gi
+storageClass: ""
+
+# More options for each node, such as --loadmodule=NAME.
+nodeArgs: []
+nodeSelector: {}
+tolerations: []
+clusterDomain: cluster.local

@@ -1,0 +1,12 @@
+#!/bin/sh
+# Run a cluster node with the secrets in /etc/pyredis: start-node.sh PORT [--DIRECTIVE VALUE]...
+set -eu
+port=${1:?Usage: start-node.sh PORT [--DIRECTIVE VALUE]...}
+shift
+
+# The password goes through standard input, because every user can read a command line. Each byte is escaped.
+password=$(tr -d '\r\n' </etc/pyredis/default.password | od -An -v -tx1 | tr -d '\n' | sed 's/ /\\x/g')
+: "${password:?/etc/pyredis/default.password is empty or missing}"
+exec /opt/pyredis/bin/pyredis-node /opt/pyredis/cluster-node.conf --tls-port "$port" "$@" - <<END
+requirepass "$password"
+END

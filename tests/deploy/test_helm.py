@@ -1,0 +1,125 @@
+"""The chart, under the real Helm, API server and controllers."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from pyredis_cluster.apply.spec import ClusterSpec, read_spec
+
+from tests.support.processes import Certificates, wait_until
+from tests.support.requirements import ROOT
+
+from .kubernetes import APPS, CORE, ControlPlane, Kubelet
+from .machines import NAMESPACE_PROGRAMS, TIMEOUT_S, Network
+
+pytestmark = pytest.mark.requires("kubernetes")
+
+CHART = str(ROOT / "deploy/helm")
+INSTALL = ("install", "db", CHART, "--set=image=pyredis-cluster:1")
+UPGRADE = ("upgrade", "db", CHART, "--reuse-values")
+
+
+@pytest.fixture
+def api(tmp_path: Path, certificates: Certificates) -> Iterator[ControlPlane]:
+    with ExitStack() as stack:
+        yield ControlPlane(stack, tmp_path, certificates)
+
+
+def wait_for_pods(api: ControlPlane) -> dict[str, str]:
+    """Wait until all nodes are up to date and ready, and return their pods' UIDs by name."""
+
+    def find_pods() -> dict[str, str] | None:
+        time.sleep(0.3)
+        pods = api.get(f"{CORE}/pods?labelSelector=app.kubernetes.io/name=pyredis-node")["items"]
+        nodes = api.get(f"{APPS}/statefulsets/db")
+        ready = {
+            pod["metadata"]["name"]: pod["metadata"]["uid"]
+            for pod in pods
+            if "deletionTimestamp" not in pod["metadata"]
+            and pod["metadata"]["labels"]["controller-revision-hash"] == nodes["status"].get("updateRevision")
+            and any((each["type"], each["status"]) == ("Ready", "True") for each in pod["status"].get("conditions", ()))
+        }
+        is_current = nodes["status"].get("observedGeneration") == nodes["metadata"]["generation"]
+        return ready if is_current and len(ready) == len(pods) == nodes["spec"]["replicas"] else None
+
+    return wait_until(find_pods, "all pods are ready", TIMEOUT_S)
+
+
+def test_upgrades_keep_the_secrets_and_remove_pods_only_after_the_drain(api: ControlPlane, tmp_path: Path) -> None:
+    def read_secrets() -> dict[str, str]:
+        return api.read_files("secret", "db-auth") | api.read_files("secret", "db-tls")
+
+    def read_file() -> ClusterSpec:
+        for name, text in (read_secrets() | api.read_files("configMap", "db-file")).items():
+            (tmp_path / name).write_text(text)
+        return read_spec(tmp_path / "cluster.toml")
+
+    with Kubelet(api).running() as kubelet:
+        api.helm(*INSTALL, "--set=shard=4", error="'shard' not allowed")
+        api.helm(*INSTALL)
+        first_pods = wait_for_pods(api)
+        api.call("PATCH", f"{CORE}/secrets/db-auth", {"stringData": {"app.password": "rotated"}})
+        secrets = read_secrets()
+
+        api.helm(*UPGRADE, "--set=replicas=2", '--set-json=settings={"maxmemory":300000000,"appendonly":true}')
+        pods, spec = wait_for_pods(api), read_file()
+        assert pods.items() > first_pods.items(), "nothing restarts"
+        assert {node.host for node in spec.nodes} == {f"{name}.db-nodes.default.svc.cluster.local" for name in pods}
+        assert (spec.entries["maxmemory"], spec.entries["appendonly"]) == ("300000000", "yes")
+
+        kubelet.job_phase = "Failed"
+        api.helm("rollback", "db", "1", error="db-drain")
+        assert (wait_for_pods(api), api.read_files("configMap", "db-size")) == (pods, {"pods": "9"})
+        kubelet.job_phase = "Succeeded"
+        api.helm("rollback", "db", "1")
+        assert (wait_for_pods(api), read_file().replicas) == (first_pods, 1)
+
+        api.helm("uninstall", "db")
+        api.helm(*INSTALL)
+        assert read_secrets() == secrets
+
+
+@pytest.mark.long
+@pytest.mark.requires(*NAMESPACE_PROGRAMS)
+def test_data_and_redundancy_survive_the_life_of_a_release(api: ControlPlane, tmp_path: Path) -> None:
+    def check(shards: int, replicas: int) -> None:
+        wait_for_pods(api)
+        node = kubelet.containers["db-0"]
+        network.check_application(node.machine, 6379)
+        zones = [{each["availability-zone"] for each in shard} for shard in node.machine.read_shards(6379)]
+        assert [*map(len, zones)] == [1 + replicas] * shards
+        assert node.passes("readinessProbe")
+        assert node.passes("livenessProbe")
+
+    with Network(tmp_path) as network, Kubelet(api, network).running() as kubelet:
+        api.helm(*INSTALL, "--set=shards=2,durability=sync", "--wait")
+        check(2, 1)
+        api.helm(*UPGRADE, "--set=shards=3")
+        check(3, 1)
+
+        # A drain that fails removes no pod. A rollback drains too.
+        api.helm(*UPGRADE, "--set=shards=2,settings.maxmemory=much", error="db-drain")
+        check(3, 1)
+        api.helm("rollback", "db", "1")
+        check(2, 1)
+
+        # New passwords, and then a lost volume.
+        passwords = {"default.password": "a\"b\\c$d'#é", "app.password": "rotated"}
+        api.call("PATCH", f"{CORE}/secrets/db-auth", {"stringData": passwords})
+        api.call("DELETE", f"{CORE}/persistentvolumeclaims/data-db-0")
+        api.call("DELETE", f"{CORE}/pods/db-0")
+        check(2, 1)
+
+        # Two pods return to volumes from before the new passwords, and all others restart.
+        api.helm(*UPGRADE, "--set=replicas=2,failureDomain=zone,image=pyredis-cluster:2")
+        check(2, 2)
+
+        # This leaves a spare. Then every pod gets another IP address at once.
+        api.helm(*UPGRADE, "--set=shards=1,replicas=1")
+        check(1, 1)
+        api.call("DELETE", f"{CORE}/pods")
+        check(1, 1)
