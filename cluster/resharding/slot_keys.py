@@ -11,7 +11,7 @@ from pyredis_cluster.node.config.special import Databases
 
 from .._util.terminal import counted
 from ..admin.connections import AdminConnection
-from ..admin.topology import Member
+from ..admin.topology import Member, read_member
 from ..errors import NodeRefused
 from .migrate_slots import list_jobs, supports_atomic
 
@@ -71,6 +71,7 @@ def describe_stray_keys(primary: Member, slots: Iterable[int]) -> str | None:
     }
     if counts and supports_atomic(primary.connection):
         importing = {slot for job in list_jobs(primary.connection) if job.active for slot in job.slots}
+        importing.update(read_member(primary.connection).myself.slots)  # Another tool's job may have just ended.
         counts = {slot: count for slot, count in counts.items() if slot not in importing}
     if not counts:
         return None
