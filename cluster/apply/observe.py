@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
+from math import inf
 
 from .._util.closeable import Closeable
 from ..admin.catalog import CatalogStatus, read_catalog, read_status
@@ -16,14 +18,17 @@ from ..admin.recovery import describe_outages
 from ..admin.topology import Member, NodeView, Topology, UnreachableNode, read_member
 from ..admin.waiting import describe_disagreement, describe_unsynced
 from ..errors import NodeRefused, OperatorError
+from .spec import ClusterSpec
 from .state import ClusterState, Node
+
+_NAME_PREFIX = "pyredis-apply-"
 
 
 class Observation(Closeable):
     """One reading of a cluster, with the connections over which a step acts on it.
 
     Args:
-        listed: The spec's nodes.
+        spec: Gives the listed nodes, and the name of the connections.
         logins: What to try on each node, in order. A new node does not have the cluster's password yet.
         seeds: Where members have been seen before, in case that none is listed.
 
@@ -32,27 +37,45 @@ class Observation(Closeable):
         topology: The members. Those that are cut off from the majority count as unreachable.
     """
 
-    def __init__(self, listed: Sequence[Address], logins: Sequence[Access], seeds: Sequence[Address] = ()) -> None:
-        self._listed = listed
+    def __init__(self, spec: ClusterSpec, logins: Sequence[Access], seeds: Sequence[Address] = ()) -> None:
+        self.user = logins[0].username
+        self._listed = spec.nodes
+        self._name = _NAME_PREFIX + spec.revision.digest if spec.revision else ""
         self._logins = logins
         self._answers: dict[Address, Member] = {}
         self._errors: dict[Address, str] = {}
         self.nodes: dict[str, Member] = {}
         self.topology = Topology()
-        self._read(listed)
+        self._read(spec.nodes)
         if not any(map(describe_occupied, self.nodes.values())):
             self._read(seeds)
         if self.nodes:
             self._read(_list_addresses(self._choose_reference().views, self.nodes))
             self._find_members(self._choose_reference().views)
+            self._ignore_former_primaries()
 
     def close(self) -> None:
         for member in self._answers.values():
             member.connection.close()
 
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether the cluster does not have `user` yet, and has let this run in without a login."""
+        return all(each.connection.access.username != self.user for each in self.topology.members.values())
+
+    def fence_other_files(self) -> None:
+        """Close the connections of the runs that have another file, so that they must read the cluster again."""
+        # 1. A run decides to remove X, or to set a password, and freezes. 2. A newer file makes X the only replica, or
+        # revokes that password. 3. The first run resumes.
+        for node in self.nodes.values():
+            clients = node.connection.call("CLIENT", "LIST", "TYPE", "normal").decode(errors="replace")
+            runs = re.findall(rf"^id=(\d+) .*? name=({_NAME_PREFIX}\S+)", clients, re.MULTILINE)
+            for client_id in (client_id for client_id, name in runs if name != self._name):
+                node.connection.call("CLIENT", "KILL", "ID", client_id)
+
     def _read(self, addresses: Iterable[Address]) -> None:
         new = [each for each in dict.fromkeys(addresses) if each not in self._answers and each not in self._errors]
-        for address, result in zip(new, in_parallel(partial(_log_in, self._logins), new), strict=True):
+        for address, result in zip(new, in_parallel(partial(_log_in, self._logins, self._name), new), strict=True):
             if isinstance(result, Member):
                 self._answers[address] = result
                 self.nodes.setdefault(result.node_id, result)
@@ -79,6 +102,18 @@ class Observation(Closeable):
             else:
                 reason = "it is not in touch with a majority" if node else "it does not answer"
                 self.topology.unreachable[node_id] = UnreachableNode(view, reason)
+
+    def _ignore_former_primaries(self) -> None:
+        """Treat a removed primary that has returned as silent. It may have later writes, but cannot serve."""
+        known = self.topology.members.keys() | self.topology.unreachable
+        for node_id in self.nodes.keys() - known:
+            node = self.nodes[node_id]
+            if node.myself.ranges and not node.has_quorum and not known.isdisjoint(node.views):
+                del self.nodes[node_id]
+                self._errors[node.address] = (
+                    f"{node.address} has returned with the data of a primary that was replaced. "
+                    "Save its files if you need them, and restart it with an empty directory."
+                )
 
     @cached_property
     def state(self) -> ClusterState:
@@ -107,6 +142,10 @@ class Observation(Closeable):
             problems.append("holds keys but no slots. If that lasts, run `fix`")
         if not member.copy.is_healthy or member.info.get("aof_initial_rewrite_pending") == "1":
             problems.append("has not written its data to disk. If that lasts, see its log")
+        primary = self.nodes.get(member.myself.primary_id or "", member)
+        limit_bytes, primary_limit_bytes = (int(each.info["maxmemory"]) or inf for each in (member, primary))
+        if limit_bytes < min(primary_limit_bytes, int(member.info["used_memory"])):
+            problems.append("has too low a maxmemory for the keys of its shard. Raise it")
         unsynced = describe_unsynced(member, self.topology.members)
         return replace(
             _describe_outsider(member),
@@ -147,7 +186,7 @@ class Observation(Closeable):
     def _find_conflicts(self, nodes: Mapping[str, Node]) -> Iterator[str]:
         members = self.topology.members
         for address, node in self._answers.items():
-            if address not in self._listed:
+            if address not in self._listed or node.node_id not in self.nodes:
                 continue
             if (first := self.nodes[node.node_id]) is not node:
                 yield f"nodes: {first.address} and {address} are the same node"
@@ -174,12 +213,14 @@ def _resolve(address: Address) -> list[Address]:
         return []
 
 
-def _log_in(logins: Sequence[Access], address: Address) -> Member | str:
+def _log_in(logins: Sequence[Access], name: str, address: Address) -> Member | str:
     """Read a node with the first login that it accepts, or return the first error."""
     errors = []
     for access in logins:
         connection = AdminConnection(address, access)
         try:
+            if name:
+                connection.call("CLIENT", "SETNAME", name)
             return read_member(connection)
         except OperatorError as error:
             connection.close()

@@ -8,14 +8,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.config.table import SECRET_LINES
 
 from ..admin.catalog import REBALANCING
+from ..admin.durability import SYNC_SETTINGS
 from ..admin.placement import arrange_shards, choose_promotion, count_neighbors
 from ..admin.plan import allocate_slots, rebalance_plan
 from ..errors import ClusterUnready, PlanError
 from .spec import ClusterSpec
 from .state import ClusterState, Node, Receipt, fingerprint
 from .steps import ApplyFile, AssignSlots, Join, MoveSlots, Promote, Remove, Replicate, SetDurability, SetEntries, Step
+
+_KEPT = (*SECRET_LINES, *SYNC_SETTINGS, "save")
+"""The settings that stay when a file no longer has them, because they protect the data."""
 
 Layout = dict[Node, list[Node]]
 """The nodes that each shard should have, by its current primary."""
@@ -123,7 +128,7 @@ def _configure(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
     if receipt.digest != spec.revision.digest and receipt.changed_s >= spec.revision.changed_s:
         raise PlanError("the cluster follows a newer file. To use this one, run `apply` once without --watch.")
     if (receipt.digest, receipt.result) != (spec.revision.digest, fingerprint(state.catalog, spec.entries)):
-        dropped = tuple(name for name in receipt.names if name in state.catalog and name not in spec.entries)
+        dropped = tuple(name for name in receipt.names if name in state.catalog and name not in (*spec.entries, *_KEPT))
         revision = spec.revision._replace(changed_s=max(spec.revision.changed_s, receipt.changed_s))
         yield ApplyFile(revision, spec.entries, dropped)
 

@@ -16,7 +16,7 @@ from .observe import Observation
 from .planner import choose_step, plan_steps
 from .spec import ClusterSpec
 from .state import ClusterState, Receipt
-from .steps import MoveSlots, Step
+from .steps import FileRejected, Join, MoveSlots, Step
 
 FULL_SYNC_TIMEOUT_S = 3600.0
 POLL_S = 0.1
@@ -49,8 +49,8 @@ class Backoff:
         return now_s >= due_s
 
     def on_failed(self, step: Step, now_s: float) -> None:
-        due_s, pause_s = self._steps[step]
-        self._steps[step] = min(due_s, now_s + RETRY_MAX_S), pause_s
+        _, pause_s = self._steps[step]
+        self._steps[step] = now_s + min(pause_s / 2, RETRY_MAX_S), pause_s
 
 
 class Runner:
@@ -76,7 +76,7 @@ class Runner:
     def _observe(self) -> Iterator[Observation]:
         anonymous = replace(self._access, username=DEFAULT_USER, password=None)
         logins = [*dict.fromkeys([*self._logins, self._access, anonymous])]
-        with Observation(self._spec.nodes, logins, self._seeds) as cluster:
+        with Observation(self._spec, logins, self._seeds) as cluster:
             members = {node.id: node.address for node in cluster.state.nodes if node.is_member}
             if members and self._member_ids and self._member_ids.isdisjoint(members):
                 raise ClusterUnready("no member of the cluster answers. If it is gone for good, restart `apply`.")
@@ -133,7 +133,7 @@ class Runner:
                     previous_slots, slots = slots, [node.slots for node in cluster.state.owners]
                     if is_syncing or slots != previous_slots:  # A watcher may be the one that moves them.
                         busy_s = min(started_s, progress_s + FULL_SYNC_TIMEOUT_S)
-                    if not self._advance(cluster):
+                    if not self._advance(cluster, cluster.state):
                         return
                 progress_s = busy_s = time.monotonic()
             except OperatorError as error:
@@ -142,15 +142,19 @@ class Runner:
                 # Reading a large cluster takes CPU time that its nodes may need in order to get ready.
                 time.sleep(min(max(POLL_S, time.monotonic() - started_s), WATCH_POLL_S))
 
-    def _advance(self, cluster: Observation) -> bool:
+    def _advance(self, cluster: Observation, state: ClusterState) -> bool:
         """Take one step, or return False if none is left. Raise OperatorError if it has to wait, or fails."""
-        if (step := choose_step(self._spec, cluster.state)) is None:
+        if (step := choose_step(self._spec, state)) is None:
             if problem := describe_unready([*cluster.topology.members.values()]):
                 raise ClusterUnready(problem)
             return False
         lines = (step.first_part() if isinstance(step, MoveSlots) else step).describe()
         if not self._backoff.try_start(step, time.monotonic()):
-            raise ClusterUnready(self._failure or f"pausing before the next attempt to {lines[0]}")
+            reason = self._failure or f"pausing before the next attempt to {lines[0]}"
+            if isinstance(step, Join):  # Meanwhile, do without these nodes.
+                members = tuple(node for node in state.nodes if node.is_member)
+                return self._advance(cluster, replace(state, nodes=members, silent=(reason, *state.silent)))
+            raise ClusterUnready(reason)
         self._failure = ""
         for line in lines:
             self._report(line)
@@ -165,25 +169,30 @@ class Runner:
     def watch(self, reload: Callable[[], ClusterSpec]) -> Iterator[str]:
         """Keep repairing, and yield the status after each round, or "" after a change.
 
-        `reload` returns the current spec. While it raises PlanError, the previous one stays in force.
+        `reload` returns the current spec. If that raises PlanError or is rejected, the previous one stays in force.
         """
-        settling = _Settling()
+        settling, latest, accepted, rejection = _Settling(), self._spec, self._spec, ""
         while True:
-            status, note = MATCHES, ""
             try:
-                if (spec := reload()) != self._spec and self._is_complete(spec, reload):
+                if (spec := reload()) != latest and self._is_complete(spec, reload):
+                    latest, accepted, rejection = spec, self._spec, ""
                     self._use(spec)
+                problem = rejection
             except PlanError as error:
-                status, note = "the cluster matches the previous file", f"ignoring {error}\n"
+                problem = str(error)
+            status = MATCHES
             try:
                 with self._observe() as cluster:
                     if not settling.is_over(cluster.state, time.monotonic()) and choose_step(self._spec, cluster.state):
                         raise ClusterUnready("nodes have just come or gone")
-                    if self._advance(cluster):
-                        status = note = ""
+                    if self._advance(cluster, cluster.state):
+                        status = ""
             except OperatorError as error:
                 status = f"waiting: {error}"
-            yield note + status
+                if isinstance(error, FileRejected) and self._spec is not accepted:
+                    rejection = str(error)
+                    self._use(accepted)
+            yield f"{problem}\nWith the previous file: {status}" if problem and status else status
             time.sleep(WATCH_POLL_S if status else POLL_S)
 
     @staticmethod

@@ -8,17 +8,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from pyredis_cluster.node.cluster.catalog.model import USERS
-from pyredis_cluster.node.config.table import SECRET_LINES
 
 from .._util.terminal import counted
 from ..admin import membership
+from ..admin.acl import DEFAULT_USER
 from ..admin.catalog import change_catalog, read_catalog, set_entries
 from ..admin.connections import in_parallel
 from ..admin.durability import Durability
 from ..admin.plan import Move
 from ..admin.topology import Topology
 from ..diagnostics.slot_memory import find_memory_warnings, slots_bytes
-from ..errors import NodeRefused, PlanError
+from ..errors import ClusterUnready, NodeRefused, OperatorError, PlanError
+from ..resharding.migrate_slots import list_jobs
 from ..resharding.reshard import Resharder, plan_goals
 from .observe import Observation
 from .spec import Revision
@@ -27,6 +28,10 @@ from .state import ClusterState, Node, Receipt, fingerprint
 STEP_TIMEOUT_S = 7.0
 """How long a step waits for its effect. Meanwhile nothing else is repaired."""
 SLOTS_PER_STEP = 1024
+
+
+class FileRejected(PlanError):
+    """The nodes have found a file's users or settings invalid, and nothing was changed."""
 
 
 class Step(ABC):
@@ -62,15 +67,20 @@ class ApplyFile(Step):
     def run(self, cluster: Observation) -> None:
         members = cluster.topology.members.values()
         pending = Receipt(*self.revision, (*self.entries, *self.dropped)).to_entry()
+        entries = {**({USERS: ""} if USERS in self.dropped else {}), **self.entries, **pending}
+        # No user may disable itself. So `default` first creates the operator's user, who then does the rest.
+        if is_partial := cluster.is_anonymous and f"user {cluster.user} " in entries.get(USERS, ""):
+            entries[USERS] = re.sub(rf"(?m)^user {DEFAULT_USER} .*", "", entries[USERS])
         try:
-            set_entries(members, {**({USERS: ""} if USERS in self.dropped else {}), **self.entries, **pending})
+            set_entries(members, entries)
         except NodeRefused as error:
             if error.message.startswith(("ERR", "NOPERM")) and " may " not in error.message:
-                raise PlanError(self._name_key(error.message)) from None
+                raise FileRejected(self._name_key(error.message)) from None
             raise
-        if settings := [name for name in self.dropped if name not in (USERS, *SECRET_LINES)]:
+        cluster.fence_other_files()
+        if settings := [name for name in self.dropped if name != USERS]:
             change_catalog(members, "UNSET", settings)
-        if (catalog := read_catalog(members)).items() >= pending.items():
+        if not is_partial and (catalog := read_catalog(members)).items() >= pending.items():
             set_entries(members, self._confirm(catalog))
 
     def _confirm(self, catalog: Mapping[str, str]) -> dict[str, str]:
@@ -143,10 +153,16 @@ class Join(Step):
         return state.changed(self.nodes, is_member=True)
 
     def run(self, cluster: Observation) -> None:
-        joining = [cluster.nodes[node.id] for node in self.nodes]
-        for node in joining:
-            membership.prepare_node(cluster.topology, node)
-        membership.invite(cluster.topology, joining, STEP_TIMEOUT_S)
+        prepared, errors = [], []
+        for node in (cluster.nodes[each.id] for each in self.nodes):
+            try:
+                membership.prepare_node(cluster.topology, node)
+                prepared.append(node)
+            except OperatorError as error:
+                errors.append(error)
+        membership.invite(cluster.topology, prepared, STEP_TIMEOUT_S)
+        if errors:
+            raise errors[0]
 
 
 @dataclass(frozen=True)
@@ -202,6 +218,8 @@ class Remove(Step):
         return replace(state, nodes=tuple(each for each in state.nodes if each.id != self.node.id))
 
     def run(self, cluster: Observation) -> None:
+        if self.node.is_up and any(job.active for job in list_jobs(cluster.nodes[self.node.id].connection)):
+            raise ClusterUnready(f"{self.node} is migrating slots")
         membership.forget_node(cluster.topology, self.node.id, will_rejoin=self.node.is_listed)
 
 
@@ -245,4 +263,12 @@ class MoveSlots(Step):
             membership.copy_functions(source.connection, target.connection)
         seeds = [source.address, *(each.address for each in cluster.topology.members.values())]
         goals = plan_goals([move], cluster.topology)
-        Resharder(seeds, source.connection.access, goals, lambda _: None, self.max_bytes_per_s).run()
+
+        def require_connection(_: object) -> None:
+            """Stop the resharder, which would reconnect, if a newer file has fenced this run off."""
+            try:
+                source.connection.call("PING")
+            except OperatorError as error:
+                raise ClusterUnready(str(error)) from None
+
+        Resharder(seeds, source.connection.access, goals, require_connection, self.max_bytes_per_s).run()

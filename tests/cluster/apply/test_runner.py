@@ -5,12 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.durability import sync_settings
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.apply.observe import Observation
-from pyredis_cluster.apply.runner import MATCHES
+from pyredis_cluster.apply.planner import choose_step
+from pyredis_cluster.apply.runner import MATCHES, Runner
 from pyredis_cluster.apply.spec import ClusterSpec, Revision
 from pyredis_cluster.apply.steps import MoveSlots
-from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.errors import NodeUnreachable, OperatorError
 
 from tests.simulator.nodes.faults.planner import start_runner, watching, wipe
 from tests.simulator.nodes.script import partitioned, settle, wait_for
@@ -158,3 +161,64 @@ def test_run_keeps_waiting_while_another_process_moves_the_slots(world: World) -
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(MoveSlots, "run", lose_race)
         start_runner(world, spec_of(world.nodes, 2)).converge(timeout_s=15)
+
+
+in_one_shard = simulated(topology="cluster", shards=1, replicas=3, is_sync=True)
+
+
+def file_of(nodes: list[Node], number: int, entries: dict[str, str]) -> ClusterSpec:
+    return replace(spec_of(nodes, 1), entries=entries, revision=Revision(str(number), number))
+
+
+@pytest.mark.parametrize("finished_steps", range(3))
+@in_one_shard
+def test_frozen_run_cannot_finish_a_step_after_a_newer_file(world: World, finished_steps: int) -> None:
+    old = file_of(world.nodes[:3], 1, {"users": "user app on >old"})
+    for _ in range(finished_steps):
+        with Observation(old, [world.access]) as cluster:
+            choose_step(old, cluster.state).run(cluster)
+        world.scheduler.sleep(0.5)
+    with Observation(old, [world.access]) as cluster:
+        step = choose_step(old, cluster.state)
+        start_runner(world, replace(file_of(world.nodes, 2, {"users": ""}), replicas=3)).converge()
+        with pytest.raises(NodeUnreachable):
+            step.run(cluster)
+    assert [len(shard) for shard in world.list_shards()] == [4]
+    assert world.nodes[0].call("ACL", "USERS") == [b"default"]
+
+
+@in_one_shard
+def test_file_that_no_longer_names_the_mode_keeps_the_aof(world: World) -> None:
+    for number, entries in enumerate([sync_settings(3), {}], start=1):
+        start_runner(world, replace(file_of(world.nodes, number, entries), replicas=3)).converge()
+    assert {(node.data.config.appendonly, node.data.config.appendfsync) for node in world.nodes} == {(True, "always")}
+
+
+@in_one_shard
+def test_no_copy_is_given_up_for_one_that_would_evict(world: World) -> None:
+    world.nodes[3].call("CONFIG", "SET", "maxmemory", 1)
+    with pytest.raises(OperatorError, match="too low a maxmemory"):
+        start_runner(world, spec_of(world.nodes[2:], 1)).converge(timeout_s=1)
+    assert not count_steps(world)
+
+
+@in_one_shard
+def test_rejected_file_and_node_that_cannot_join_delay_no_repair(world: World) -> None:
+    start_runner(world, spec := file_of(world.nodes, 1, {})).converge()
+    with watching(world, lambda: spec) as statuses:
+        wait_for(world, lambda: statuses == [MATCHES])
+        spec = file_of(world.nodes, 2, {"users": "user app +nonsense"})
+        wipe(node := world.list_replicas()[0])
+        node.arguments += ["--cluster-secret", "wrong" * 8]
+        node.start()
+        wait_for(world, lambda: world.list_replicas() and "users.app" in statuses[0])
+
+
+@in_one_shard
+def test_new_cluster_can_disable_the_default_user(world: World) -> None:
+    for node in world.nodes:
+        wipe(node)
+        node.start()
+    entries = {"users": "user admin >secret on ~* &* +@all\nuser default off", "masteruser": "admin"}
+    Runner(file_of(world.nodes, 1, entries), Access("admin"), lambda _: None).converge()
+    assert not any(node.data.users.default.enabled for node in world.nodes)
