@@ -21,7 +21,6 @@ from .durability import measure_pauses, measure_throughput
 from .failover import FAULTS, measure_failover
 from .large_cluster import measure_large_cluster
 from .resources import (
-    measure_commands,
     measure_idle,
     measure_latency,
     measure_memory,
@@ -33,7 +32,8 @@ from .resources import (
 )
 from .sentinel import measure_sentinels
 from .servers import Programs, Samples, run_server
-from .sweep import CALL_BY_NAME
+from .sizes import measure_sizes
+from .sweep import CALLS, SIZES
 from .timeseries import measure_time_series
 from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLOADS
 
@@ -55,16 +55,19 @@ _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 @click.option("--only", default="", metavar="REGEX", help="Measure only the workloads and commands with such a name.")
 @click.option("--traffic", type=_DIRECTORY, help="Also replay the recordings of scripts/record_traffic.py in here.")
 @click.option(
+    "--elements", type=click.IntRange(SIZES[0], SIZES[-1]), default=SIZES[-1], help="The largest value for `commands`."
+)
+@click.option(
     "--documents", type=click.IntRange(100), default=indexes.DOCUMENTS, show_default=True, help="The size of an index."
 )
 @click.option("--embeddings", type=_FILE, help="Search the vectors in this .npy file instead of generated ones.")
 @click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="Measurements per result.")
 @click.option(
-    "--output", type=click.Path(dir_okay=False, path_type=Path), help="Update this page, and its chart as .svg."
+    "--output", type=click.Path(dir_okay=False, path_type=Path), help="Update this page, and its charts as .svg."
 )
 def bench(
     redis: Path, valkey: Path, sections: tuple[str, ...], only: str, traffic: Path | None, rounds: int,
-    documents: int, embeddings: Path | None, output: Path | None,
+    elements: int, documents: int, embeddings: Path | None, output: Path | None,
 ) -> None:  # fmt: skip
     """Compare pyredis-node with Redis and Valkey, and print the results as Markdown."""
     if not IS_LINUX:
@@ -79,6 +82,8 @@ def bench(
     tools, chart = redis.absolute().parent, output.with_suffix(".svg") if output else None
     try:
         texts = _run_sections(programs, tools, sections or SECTIONS, only, captures, rounds, chart)
+        if "commands" in (sections or SECTIONS):
+            texts = chain(texts, _run_sweep(programs, only, elements, rounds, output))
         if "search" in (sections or SECTIONS):
             texts = chain(texts, _run_search(programs, documents, embeddings, rounds))
         for text in texts:
@@ -118,9 +123,6 @@ def _run_sections(
         yield report.render_latency(
             {name: measure_latency(programs, report.REDIS, WORKLOADS[name], rounds) for name in names}
         )
-    if "commands" in sections and (calls := {name: CALL_BY_NAME[name] for name in select(CALL_BY_NAME)}):
-        pair = {name: programs[name] for name in (report.OURS, report.REDIS)}  # Valkey lacks some of the commands.
-        yield report.render_commands(measure_commands(pair, calls, min(rounds, SLOW_ROUNDS_MAX)))
     if "modules" in sections:
         yield report.render_modules(measure_side_by_side(programs[report.OURS], MODULE_WORKLOADS, rounds))
     if "redis-benchmark" in sections:
@@ -160,6 +162,17 @@ def _run_sections(
         )
     if "timeseries" in sections:
         yield report.render_time_series(measure_time_series(programs[report.OURS], rounds))
+
+
+def _run_sweep(programs: Programs, only: str, elements: int, rounds: int, page: Path | None) -> Iterator[str]:
+    pair = {name: programs[name] for name in (report.OURS, report.REDIS)}  # Valkey lacks some of the commands.
+    calls = {letter: [call for call in each if re.search(only, call, re.IGNORECASE)] for letter, each in CALLS.items()}
+    sizes = [size for size in SIZES if size <= elements]
+    if results := measure_sizes(pair, calls, sizes, min(rounds, SLOW_ROUNDS_MAX)):
+        chart = page.with_name(f"{page.stem}-sizes.svg") if page else None
+        yield report.render_commands(results, chart)
+        if chart is not None:
+            chart.write_text(report.render_size_chart(results), encoding="utf-8")
 
 
 def _run_search(programs: Programs, documents: int, embeddings: Path | None, rounds: int) -> Iterator[str]:

@@ -5,20 +5,19 @@ from __future__ import annotations
 import os
 import platform
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from . import catalog, durability, indexes, large_cluster, sentinel, timeseries
-from .chart import render_chart
+from . import catalog, durability, indexes, large_cluster, sentinel, sizes, timeseries
+from .chart import Line, render_chart, render_panels
 from .failover import POLL_S, PRIMARIES
 from .resources import (
     APPLICATION_RULES,
     DATA_SET_COMMANDS,
     MIXED_OPERATIONS,
     REDIS_BENCHMARK_KEYS,
-    SWEEP_DEPTH,
-    SWEEP_KEYS,
     CpuSamples,
 )
 from .servers import Samples
@@ -26,6 +25,7 @@ from .workloads import CLIENTS, MODULE_BASELINES, MODULE_WORKLOADS, WORKLOADS
 
 OURS, REDIS, VALKEY = SERVERS = ("pyredis-cluster", "Redis", "Valkey")
 _TIMES = "\N{MULTIPLICATION SIGN}"
+_PAUSES_SHOWN = 40
 _CAPTURE_DESCRIPTION = "the recorded traffic of that library, replayed on each connection in a database of its own"
 
 
@@ -75,7 +75,7 @@ An idle primary uses this share of a core: {", ".join(f"{name} {idle_shares[name
 
 
 def render_workload_chart(results: Mapping[str, CpuSamples]) -> str:
-    ratios = {name: [median(_ratios(samples, OURS)) for samples in each.values()] for name, each in results.items()}
+    ratios = {name: [_median_ratio(samples) for samples in each.values()] for name, each in results.items()}
     return render_chart({name: (single, pipelined) for name, (single, pipelined) in ratios.items()})
 
 
@@ -96,19 +96,70 @@ The client is one Python process, whose own delays are included. These figures d
 """
 
 
-def render_commands(results: Mapping[str, Samples]) -> str:
-    ratios = {name: _ratios(samples, OURS) for name, samples in results.items()}
-    ranked = sorted(results, key=lambda name: median(ratios[name]), reverse=True)
-    rows = [[name, f"{median(results[name][REDIS]):.1f}", _spread(ratios[name], ".1f", _TIMES)] for name in ranked]
+def render_commands(results: sizes.Results, chart: Path | None) -> str:
+    """Render the size sweep. `chart` is the file that has its `render_size_chart`."""
+    columns = sorted({size for by_size in results.values() for size in by_size})
+
+    def tabulate(rows: Mapping[str, Mapping[int, Samples]], spec: str) -> str:
+        def format_cell(samples: Samples | None) -> str:
+            return f"{_median_ratio(samples):.1f}{_TIMES} ({median(samples[OURS]):{spec}})" if samples else ""
+
+        ranked = sorted(rows, key=lambda label: max(map(_median_ratio, rows[label].values())), reverse=True)
+        cells = ([label, *(format_cell(rows[label].get(size)) for size in columns)] for label in ranked)
+        return _table(["Elements", *(f"{size:,}" for size in columns)], cells)
+
+    def select(metric: sizes.Metric) -> dict[str, dict[int, Samples]]:
+        return {f"{row.fixture}: {row.label}": by_size for row, by_size in results.items() if row.metric == metric}
+
+    pauses = select("pause")
+    longest = sorted(pauses, key=lambda label: max(median(each[OURS]) for each in pauses[label].values()))
+    picture = f"\n![The ratios to Redis by size]({chart.name})\n" if chart else ""
     return f"""## CPU by command
 
-One connection calls each command on {SWEEP_KEYS:,} small keys, in pipelines of {SWEEP_DEPTH}.
-`tests/bench/sweep.py` has the arguments. The most expensive commands come first.
-The geometric mean of all {len(rows)} is \
-**{geometric_mean(map(median, ratios.values())):.2f}{_TIMES}**.
+Each command runs on values of each size. `tests/bench/sweep.py` explains the arguments. A string has 8 bytes per
+element. Each cell is the ratio to Redis, with this server's own figure in parentheses. The highest ratios come first.
+{picture}
+### Bytes per element
 
-{_table(["", "Redis, µs", OURS], rows)}
+The resident size is measured just after loading {columns[-1]:,} elements into keys of each size.
+It is left out where it is too small to measure.
+
+{tabulate(select("memory"), ".1f")}
+
+### Longest pauses, in ms
+
+A pause is the CPU time of the first call on a key, or of the slowest step of {sizes.STEP_ELEMENTS:,} elements
+while loading. It includes sending the reply.
+
+{tabulate({label: pauses[label] for label in longest[-_PAUSES_SHOWN:]}, ",.1f")}
+
+### CPU per call, in µs
+
+One connection makes up to {sum(sizes.PIPELINES)} further calls in pipelines.
+
+{tabulate(select("cpu"), ",.1f")}
 """
+
+
+def render_size_chart(results: sizes.Results) -> str:
+    """Draw a panel for each fixture that has several sizes."""
+    groups: dict[tuple[str, int, sizes.Metric], list[Samples]] = defaultdict(list)
+    for row, by_size in results.items():
+        for size, samples in by_size.items():
+            groups[row.fixture, size, row.metric].append(samples)
+    panels: dict[str, dict[str, Line]] = defaultdict(lambda: defaultdict(dict))
+    for (fixture, size, metric), group in groups.items():
+        lines = panels[fixture]
+        if metric == "cpu":
+            lines["CPU, mean"][size] = geometric_mean(map(_median_ratio, group))
+            lines["CPU, worst"][size] = max(map(_median_ratio, group))
+        elif metric == "memory":
+            lines["Memory"][size] = max(map(_median_ratio, group))
+        else:
+            ours, redis = (max(median(samples[name]) for samples in group) for name in (OURS, REDIS))
+            lines["Longest pause"][size] = ours / redis
+    sized = {fixture: lines for fixture, lines in panels.items() if len(lines["Memory"]) > 1}
+    return render_panels("Ratio to Redis by number of elements (lower is better)", sized, is_logarithmic=True)
 
 
 def render_modules(results: CpuSamples) -> str:
@@ -166,7 +217,7 @@ def render_memory(
     empty_bytes: Mapping[str, int], results: Mapping[str, Mapping[str, float]], mixed_bytes: Mapping[str, float]
 ) -> str:
     rows = [["Empty server", *(f"{empty_bytes[name] / 1e6:.0f} MB" for name in SERVERS)]]
-    rows += [[label, *(f"{sizes[name]:.0f} B" for name in SERVERS)] for label, sizes in results.items()]
+    rows += [[label, *(f"{each[name]:.0f} B" for name in SERVERS)] for label, each in results.items()]
     rows.append(["Mixed workload", *(f"{mixed_bytes[name] / 1e6:.0f} MB" for name in SERVERS)])
     return f"""## Memory
 
@@ -347,6 +398,10 @@ def _cpu_table(results: Mapping[str, CpuSamples]) -> str:
 
 def _ratios(samples: Samples, name: str) -> list[float]:
     return [value / baseline for value, baseline in zip(samples[name], samples[REDIS], strict=True)]
+
+
+def _median_ratio(samples: Samples) -> float:
+    return median(_ratios(samples, OURS))
 
 
 def _spread(values: Sequence[float], spec: str, unit: str = "") -> str:

@@ -22,7 +22,6 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command, to_args
 from pyredis_cluster.errors import OperatorError
 
-from . import sweep
 from .latency import send_at_rate
 from .servers import DEFAULT_USER, Programs, Samples, Server, connect, form_shard, run_server
 from .workloads import CLIENTS, RANGE_KEY, REDIS_BENCHMARK_TESTS, Command, Workload
@@ -51,8 +50,6 @@ LATENCY_COMMANDS = 15_000
 MIXED_OPERATIONS = 20_000
 """Operations of each workload in `measure_mixed_memory`."""
 
-SWEEP_KEYS = 1_000
-SWEEP_DEPTH = 50
 IDLE_S = 10.0
 DATA_SET_COMMANDS = 100_000
 _LOAD_BATCH = 200
@@ -73,7 +70,7 @@ def measure_redis_benchmark(programs: Programs, redis_benchmark: str, rounds: in
         command = [redis_benchmark, "-p", str(server.port), "-r", str(REDIS_BENCHMARK_KEYS), *options.split()]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
-    with _run_pinned(programs, {}) as servers:
+    with run_pinned(programs, {}) as servers:
         for server in servers.values():
             load_commands(server, (("SET", f"key:{key:012}", "xxx") for key in range(REDIS_BENCHMARK_KEYS)))
             load_commands(server, [("RPUSH", RANGE_KEY, *["xxx"] * 1_000)])
@@ -93,7 +90,7 @@ def measure_workload(programs: Programs, workload: Workload, rounds: int, *, pro
     results: CpuSamples = defaultdict(lambda: defaultdict(list))
     operations = workload.operations()
     preparation = list(workload.preparation())
-    with _run_production(programs) if production else _run_pinned(programs, workload.directives) as servers:
+    with _run_production(programs) if production else run_pinned(programs, workload.directives) as servers:
         for server in servers.values():
             load_commands(server, preparation)
         for round_number in range(rounds):
@@ -108,7 +105,7 @@ def measure_side_by_side(program: Sequence[str], workloads: Sequence[Workload], 
     """Send several workloads to one server in turns. The samples are named after the workloads."""
     results: CpuSamples = defaultdict(lambda: defaultdict(list))
     operations = {workload.name: workload.operations() for workload in workloads}
-    with _run_pinned({"": program}, {}) as servers:
+    with run_pinned({"": program}, {}) as servers:
         for workload in workloads:
             load_commands(servers[""], list(workload.preparation()))
         for round_number in range(rounds):
@@ -124,7 +121,7 @@ def measure_latency(programs: Programs, baseline: str, workload: Workload, round
     operations, preparation = workload.operations(), list(workload.preparation())
     cpu_us: Samples = defaultdict(list)
     p99_ms: Samples = defaultdict(list)
-    with _run_pinned(programs, workload.directives) as servers:
+    with run_pinned(programs, workload.directives) as servers:
         for server in servers.values():
             load_commands(server, preparation)
         for round_number in range(rounds):
@@ -148,26 +145,12 @@ def measure_traffic(programs: Programs, capture: bytes, rounds: int) -> CpuSampl
     reader.feed(capture)
     commands = list(iter(reader.gets, False))
     queues: Queues = [[("SELECT", database), *commands] for database in range(CLIENTS)]
-    with _run_pinned(programs, {}) as servers:
+    with run_pinned(programs, {}) as servers:
         for round_number in range(rounds):
             for depth in WORKLOAD_COMMANDS:
                 for server in servers.values():
                     load_commands(server, [("FLUSHALL", "SYNC")])
                 _time_round(servers, round_number, partial(_send, queues, depth), sum(map(len, queues)), results[depth])
-    return results
-
-
-def measure_commands(programs: Programs, calls: Mapping[str, str], rounds: int) -> dict[str, Samples]:
-    """Measure each of `sweep.CALL_BY_NAME` on one pipelined connection."""
-    results: dict[str, Samples] = {name: defaultdict(list) for name in calls}
-    with _run_pinned(programs, {}) as servers:
-        for name, call in calls.items():
-            preparation = [("FLUSHALL", "SYNC"), *sweep.preparation(call, SWEEP_KEYS)]
-            work = partial(_send, [list(sweep.calls(call, SWEEP_KEYS))], SWEEP_DEPTH)
-            for round_number in range(rounds):
-                for server in servers.values():
-                    load_commands(server, preparation)
-                _time_round(servers, round_number, work, SWEEP_KEYS, results[name])
     return results
 
 
@@ -214,7 +197,7 @@ def _take_queues(operations: Iterator[tuple[int, list[Command]]], wanted: int) -
 
 
 @contextmanager
-def _run_pinned(programs: Programs, directives: Mapping[str, str]) -> Iterator[dict[str, Server]]:
+def run_pinned(programs: Programs, directives: Mapping[str, str]) -> Iterator[dict[str, Server]]:
     """Run one server of each kind on the last core, and move this process to the other cores."""
     cores = sorted(os.sched_getaffinity(0))
     with ExitStack() as stack:
@@ -227,8 +210,8 @@ def _run_pinned(programs: Programs, directives: Mapping[str, str]) -> Iterator[d
 
 @contextmanager
 def _run_production(programs: Programs) -> Iterator[dict[str, Server]]:
-    """Like `_run_pinned`, with PRODUCTION_DIRECTIVES, a replica for each server and APPLICATION_USER."""
-    with _run_pinned(programs, PRODUCTION_DIRECTIVES) as servers, ExitStack() as stack:
+    """Like `run_pinned`, with PRODUCTION_DIRECTIVES, a replica for each server and APPLICATION_USER."""
+    with run_pinned(programs, PRODUCTION_DIRECTIVES) as servers, ExitStack() as stack:
         for name, primary in servers.items():
             form_shard(primary, stack.enter_context(run_server(programs[name], PRODUCTION_DIRECTIVES)))
             credentials = APPLICATION_USER.username, "on", f">{APPLICATION_USER.password}"

@@ -17,7 +17,7 @@ from pyredis_cluster.client.protocol.resp import encode_commands, to_args
 from pyredis_cluster.errors import LaunchError, OperatorError
 from pyredis_cluster.node.commands.table import discover
 
-from tests.bench import bulk, durability, report, resources, sweep
+from tests.bench import bulk, durability, report, resources, sizes, sweep
 from tests.bench.chart import render_chart
 from tests.bench.failover import FAULTS, measure_failover
 from tests.bench.latency import send_at_rate
@@ -35,7 +35,12 @@ pytestmark = pytest.mark.system
 NODE = [sys.executable, "-m", "pyredis_cluster.node"]
 PROGRAMS = {report.OURS: NODE}
 UNSWEPT_GROUPS = ("cluster", "scripting", "server", "transactions")
-UNSWEPT_COMMANDS = {"DELIFEQ", "MIGRATE", "PFDEBUG", "RESTORE", "XIDMPRECORD"}
+UNSWEPT_COMMANDS = {
+    "DELIFEQ",  # Redis lacks it.
+    "MIGRATE",  # It is DUMP and RESTORE.
+    *("PFDEBUG", "XIDMPRECORD"),  # They are internal.
+    *("OBJECT FREQ", "OBJECT IDLETIME", "OBJECT REFCOUNT"),  # They do not read the value.
+}
 
 
 @pytest.fixture
@@ -64,15 +69,23 @@ def test_workload_runs_without_errors(node: Node, name: str) -> None:
         run_all(node, commands)
 
 
-def test_sweep_runs_without_errors(node: Node) -> None:
-    for call in sweep.CALL_BY_NAME.values():
-        run_all(node, [("FLUSHALL",), *sweep.preparation(call, 1), *sweep.calls(call, 1)])
+@pytest.mark.parametrize("letter", sweep.FIXTURES)
+def test_sweep_runs_without_errors(node: Node, letter: str) -> None:
+    size = 20
+    run_all(node, sweep.build_sources(letter, size))
+    dump = node.ask("DUMP", f"{letter}:")
+    for call in sweep.CALLS[letter]:
+        run_all(node, sweep.copy_sources(call, 1))
+        for command in sweep.generate_calls(call, size, 1, dump):
+            assert node.ask("EXISTS", f"{letter}:0"), call
+            run_all(node, [command])
 
 
-@pytest.mark.long  # It is quick, but adding a command must not require a change to the benchmarks.
 def test_sweep_calls_every_data_command() -> None:
     commands = [each for each in discover().each() if each.has_keys and each.group not in UNSWEPT_GROUPS]
-    assert {(each.parent or each).name.upper() for each in commands} - set(sweep.CALL_BY_NAME) == UNSWEPT_COMMANDS
+    names = {each.name.upper().replace("|", " ") for each in commands}
+    swept = {" ".join(call.split()[:words]) for calls in sweep.CALLS.values() for call in calls for words in (1, 2)}
+    assert names - swept == UNSWEPT_COMMANDS
 
 
 @pytest.mark.parametrize("production", [False, True], ids=["standalone", "production"])
@@ -111,10 +124,14 @@ def test_recording_is_replayed_in_separate_databases() -> None:
 
 
 def test_commands_are_ranked_by_their_ratio() -> None:
-    results = resources.measure_commands(PROGRAMS, {name: sweep.CALL_BY_NAME[name] for name in ("GET", "ZREM")}, 1)
-    for name, ratio in (("GET", 2), ("ZREM", 8)):
-        results[name][report.REDIS] = [results[name][report.OURS][0] / ratio]
-    assert re.search(r"all 2 is \*\*4\.00.*\| ZREM .* 8\.0.*\| GET .* 2\.0", report.render_commands(results), re.DOTALL)
+    ratios = {"ZCARD z:": 2, "DEL z:": 8}
+    results = sizes.measure_sizes(PROGRAMS, {"z": list(ratios)}, [10, 100], rounds=1)
+    for row, by_size in results.items():
+        for samples in by_size.values():
+            samples[report.REDIS] = [samples[report.OURS][0] / ratios.get(row.label.strip("`"), 1)]
+    table = report.render_commands(results, None).partition("CPU per call")[2]
+    assert re.search(r"DEL z:` \| 8\.0.*\| 8\.0.*\n.*ZCARD z:` \| 2\.0", table)
+    assert len(ElementTree.fromstring(report.render_size_chart(results)).findall(".//{*}polyline")) == 4
 
 
 def test_error_inside_a_transaction_fails_the_run() -> None:
