@@ -83,6 +83,11 @@ bench: $(BIN)/.runtime valkey-9 build/traffic/.recorded ## Regenerate docs/refer
 	$(BIN)/python -m tests.bench --redis build/redis-8/bin/redis-server --traffic build/traffic \
 		--valkey build/valkey-9/bin/valkey-server $(or $(ARGS),--output docs/reference/benchmarks.md)
 
+.PHONY: endurance
+endurance: $(BIN)/.runtime ## Run mixed traffic for two hours, and fail if a resource keeps growing [ARGS="--minutes 30 --rate 500"]
+	$(BIN)/python -m tests.bench.endurance.record build/endurance.jsonl $(ARGS)
+	$(BIN)/python -m tests.bench.endurance.plot build/endurance.jsonl docs/reference/endurance.md
+
 pictures: $(BIN)/.interop ## Regenerate the pictures of `status` and the dashboard
 	$(BIN)/python scripts/take_pictures.py
 

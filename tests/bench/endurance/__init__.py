@@ -1,0 +1,1 @@
+"""Run mixed traffic for hours (`record`), and check that no resource keeps growing (`plot`)."""
