@@ -130,8 +130,8 @@ class TrackingState:
         self.redirect_broken = False
         self.is_broadcast = self.opt_in = self.opt_out = self.no_loop = False
         self.prefixes: dict[bytes, None] = {}
-        self.as_tuple = (self,)
-        """A tuple shared by all keys that only this client tracks, to save memory."""
+        self.as_tuple: tuple[TrackingState, ...] = ()
+        """A tuple shared by all keys that only this client tracks. As a reference cycle, it is set only meanwhile."""
 
     @property
     def caching(self) -> bool:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import os
 import sys
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import copysign
@@ -282,9 +283,10 @@ class Engine:
             ScriptError: If the library fails.
         """
         self._require_memory(0)
+        forward = weakref.proxy(register)  # Otherwise Lua would refer to its own runtime, which could never be freed.
         problem = self._load_library(
             library[0],
-            lambda name, function, number, description, flags: register(name, (function, number), description, flags),
+            lambda name, function, number, description, flags: forward(name, (function, number), description, flags),
         )
         if problem is not None:
             raise ScriptError(problem)

@@ -108,7 +108,7 @@ class CatalogService:
             with trio.move_on_after(SPREAD_TIMEOUT_S):
                 await agreement.wait_until(lambda: all(node.failed for node in agreement.list_lagging(stamp)))
         except CommandError as error:
-            request.error = error
+            request.error = error.with_traceback(None)  # No reference cycle
         finally:
             self._pending.remove(request)
         self._reactor.wake(request.ended)

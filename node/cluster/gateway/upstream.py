@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from typing import Final, Protocol
 
 import msgpack
@@ -89,6 +90,7 @@ class Upstream:
     def close(self) -> None:
         """Close the connection without notifying the owner."""
         self._socket.close()
+        self._socket.owner = weakref.proxy(self)  # No reference cycle
 
     def abort(self) -> None:
         """Close the connection and report it as lost."""

@@ -97,7 +97,7 @@ class Tracking:
         client.flags |= CLIENT_TRACKING
         if client.frontend is not None:
             return  # A gateway client's keys are tracked by the nodes that serve them.
-        self._clients[tracked] = None
+        self._clients[tracked], tracked.as_tuple = None, (tracked,)
         for prefix in tracked.prefixes:
             self._prefixes.setdefault(prefix, _Prefix()).listeners[tracked] = None
         self._keyspace.observe(self, wanted=True)
@@ -112,6 +112,7 @@ class Tracking:
         if client.frontend is not None:
             return
         del self._clients[tracked]
+        tracked.as_tuple = ()
         for name in tracked.prefixes:
             prefix = self._prefixes[name]
             del prefix.listeners[tracked]
@@ -145,7 +146,7 @@ class Tracking:
             keys = self._slots[slot] = {}
         known = keys.get(key)
         if known is None:
-            keys[key] = tracked.as_tuple
+            keys[key] = tracked.as_tuple or (tracked,)
             self._keys += 1
         elif tracked in known:
             return

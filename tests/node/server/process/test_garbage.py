@@ -10,8 +10,9 @@ import socket
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.client.transport.connection import Connection
 
-from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, wait_until
+from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, free_port, wait_until
 
 pytestmark = pytest.mark.system
 
@@ -116,7 +117,8 @@ def one_round(node: ServerProcess) -> None:
     tell(node, b"*1\r\n+wrong\r\n")
     tell(node, b"*-5\r\n*99999999999\r\n")
     tell(node, b"PING inline\r\n")
-    run(node, [[b"HELLO", b"3"], *READS])
+    run(node, [[b"HELLO", b"3"], *[[b"CLIENT", b"TRACKING", b"ON"]] * 2, *READS])
+    run(node, [[b"CATALOG", b"UNSET", b"maxmemory"]])
     tell(node, commands([[b"MONITOR"], [b"PING"]]))
     tell(node, commands([[b"PING"], [b"BLPOP", b"none", b"100"]]))
     node.call(b"BLPOP", b"none", b"0.01")
@@ -147,6 +149,20 @@ def test_repeated_commands_leave_no_garbage(processes: Processes, cluster: str) 
     text = node.call(b"INFO", b"memory")
     assert b"gc_enabled:0" in text
     assert b"gen0=0,gen1=0,gen2=2" in text
+
+
+def test_gateway_clients_leave_no_garbage(processes: Processes) -> None:
+    owner, port = processes.node(cluster_enabled="yes"), free_port()
+    node = processes.node(enable_debug_command="yes", cluster_enabled="yes", gateway_port=str(port))
+    owner.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    owner.call("CLUSTER", "MEET", "127.0.0.1", node.port)
+    wait_until(lambda: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "it has joined")
+    for rounds in (ROUNDS_WARM_UP, 5 * ROUNDS):
+        garbage(node)
+        for _ in range(rounds):
+            with Connection("127.0.0.1", port, 1000 * START_TIMEOUT_S) as client:
+                client.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON"), ("WATCH", "k"), ("GET", "k")])
+    assert garbage(node) < 5 * GARBAGE_MAX
 
 
 def test_resyncs_and_saves_leave_no_garbage(processes: Processes) -> None:
