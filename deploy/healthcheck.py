@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import sys
 import time
 import tomllib
@@ -28,6 +29,7 @@ TIMEOUT_MS = 3_000.0
 POLL_INTERVAL_S = 0.1
 STATE_ERRORS = ("BEHIND", "BUSY", "LOADING", "MASTERDOWN", "MISCONF", "NOAUTH", "NOPERM", "WRONGPASS", "ERR AUTH")
 """A node that answers with one of these is alive. Restarting it could lose data."""
+MAXCLIENTS_ERRORS = ("max number of clients", "closed during the TLS handshake", "reset by peer")
 
 
 def read_fields(link: Connection, *command: str) -> dict[str, str]:
@@ -46,11 +48,17 @@ def primary_offset(link: Connection) -> int:
 
 def find_missing_role(link: Connection, replicas: int) -> str | None:
     """Return why a cluster node has yet to get its role, or None. Each shard should have this many replicas."""
-    views = parse_cluster_nodes(link.call("CLUSTER", "NODES").decode())
+    views = parse_cluster_nodes(text := link.call("CLUSTER", "NODES").decode())
     myself = next(view for view in views if "myself" in view.flags)
     owners = [view.node_id for view in views if view.ranges]
     if not owners or "learner" in myself.flags:
         return "not a member of a cluster yet"
+    hostnames = dict(re.findall(r"^(\w+) [^ ,]+,([^ ,]+)", text, re.MULTILINE))
+    endpoints = {
+        view.node_id: (hostnames.get(view.node_id, at.host), at.port) for view in views if (at := view.address)
+    }
+    if any(view.failed and endpoints.get(view.node_id, ()) == endpoints.get(myself.node_id) for view in views):
+        return "the member that it has replaced still counts as a voter"
     # 1. A replica loses its volume. 2. It joins again, and counts as ready. 3. A rollout stops the shard's only copy.
     followed = [view.primary_id for view in views if view.flags.isdisjoint(("fail", "pfail"))]
     is_spare = not (myself.ranges or myself.primary_id or myself.is_witness)
@@ -93,6 +101,7 @@ def find_problem(port: int, access: Access, replicas: int, *, must_be_ready: boo
             link.call("PING")
     except ClientError as error:
         is_alive = isinstance(error, ResponseError) and str(error).startswith(STATE_ERRORS)
+        is_alive |= any(text in str(error) for text in MAXCLIENTS_ERRORS)
         if must_be_ready or not is_alive:
             return str(error)
     return None
@@ -103,7 +112,10 @@ def read_files(directory: Path, *, must_be_ready: bool) -> tuple[Access, int]:
     if not must_be_ready:  # An expired certificate or a bad file must not get every node restarted.
         return Access(tls=TlsFiles(insecure=True)), 0
     password = (directory / "default.password").read_text().rstrip("\r\n")
-    replicas = tomllib.loads((directory / "cluster.toml").read_text()).get("replicas", 0)
+    try:
+        replicas = int(tomllib.loads((directory / "cluster.toml").read_text())["replicas"])
+    except (ValueError, TypeError, KeyError):  # Only spares depend on it, and those are then not ready.
+        replicas = sys.maxsize
     return Access(password=password, tls=TlsFiles(str(directory / "ca.crt"))), replicas
 
 
@@ -130,7 +142,7 @@ def main() -> str | None:
             if time.monotonic() >= deadline:
                 break
             time.sleep(POLL_INTERVAL_S)
-    except (OperatorError, OSError, tomllib.TOMLDecodeError) as error:
+    except (OperatorError, OSError) as error:
         return str(error)
     return problem
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 import socket
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
-from math import inf
 
 from .._util.closeable import Closeable
 from ..admin.catalog import CatalogStatus, read_catalog, read_status
@@ -131,6 +131,7 @@ class Observation(Closeable):
             read_catalog(members),
             self.topology.is_sync,
             max((each.min_sync_replicas for each in members if each.is_sync), default=0),
+            max((min(int(each.info["used_memory"]), _maxmemory(each)) for each in self.topology.primaries), default=0),
         )
 
     def _describe_member(self, member: Member, statuses: Mapping[str, CatalogStatus]) -> Node:
@@ -143,8 +144,7 @@ class Observation(Closeable):
         if not member.copy.is_healthy or member.info.get("aof_initial_rewrite_pending") == "1":
             problems.append("has not written its data to disk. If that lasts, see its log")
         primary = self.nodes.get(member.myself.primary_id or "", member)
-        limit_bytes, primary_limit_bytes = (int(each.info["maxmemory"]) or inf for each in (member, primary))
-        if limit_bytes < min(primary_limit_bytes, int(member.info["used_memory"])):
+        if _maxmemory(member) < min(_maxmemory(primary), int(member.info["used_memory"])):
             problems.append("has too low a maxmemory for the keys of its shard. Raise it")
         unsynced = describe_unsynced(member, self.topology.members)
         return replace(
@@ -199,6 +199,10 @@ class Observation(Closeable):
                 yield f"{node.address} has open slots. If no tool is migrating them, run `fix`."
         if problem := describe_disagreement([each for each in members.values() if nodes[each.node_id].is_admitted]):
             yield problem
+
+
+def _maxmemory(node: Member) -> int:
+    return int(node.info["maxmemory"]) or sys.maxsize
 
 
 def _list_addresses(views: Mapping[str, NodeView], known: Mapping[str, Member]) -> list[Address]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.table import SECRET_LINES
 
 from ..admin.catalog import REBALANCING
@@ -17,7 +18,19 @@ from ..admin.plan import allocate_slots, rebalance_plan
 from ..errors import ClusterUnready, PlanError
 from .spec import ClusterSpec
 from .state import ClusterState, Node, Receipt, fingerprint
-from .steps import ApplyFile, AssignSlots, Join, MoveSlots, Promote, Remove, Replicate, SetDurability, SetEntries, Step
+from .steps import (
+    ApplyFile,
+    AssignSlots,
+    FileRejected,
+    Join,
+    MoveSlots,
+    Promote,
+    Remove,
+    Replicate,
+    SetDurability,
+    SetEntries,
+    Step,
+)
 
 _KEPT = (*SECRET_LINES, *SYNC_SETTINGS, "save")
 """The settings that stay when a file no longer has them, because they protect the data."""
@@ -66,6 +79,7 @@ def _list_by_urgency(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
     if free := [(node, primary) for node, primary in transfers if not _holds_copy(state, node)]:
         yield Replicate(tuple(free))
     yield from (Replicate((pair,)) for pair in transfers if _can_spare(state, pair[0], spec.replicas))
+    yield from _protect_departing(spec, state, layout)
     yield from (Remove(node) for node in state.nodes if node.is_failed and not node.is_listed)
 
     # Everything else needs a healthy cluster.
@@ -128,6 +142,9 @@ def _configure(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
     if receipt.digest != spec.revision.digest and receipt.changed_s >= spec.revision.changed_s:
         raise PlanError("the cluster follows a newer file. To use this one, run `apply` once without --watch.")
     if (receipt.digest, receipt.result) != (spec.revision.digest, fingerprint(state.catalog, spec.entries)):
+        is_growing = 0 < len(state.owners) < spec.shards or state.catalog.get(REBALANCING) == "yes"
+        if is_growing and 0 < Config(maxmemory=spec.entries.get("maxmemory", "0")).maxmemory < state.largest_bytes:
+            raise FileRejected("settings.maxmemory: the keys do not fit until the slots have moved. Lower it later.")
         dropped = tuple(name for name in receipt.names if name in state.catalog and name not in (*spec.entries, *_KEPT))
         revision = spec.revision._replace(changed_s=max(spec.revision.changed_s, receipt.changed_s))
         yield ApplyFile(revision, spec.entries, dropped)
@@ -183,6 +200,19 @@ def _can_spare(state: ClusterState, node: Node, replicas: int) -> bool:
     primary, *others = state.shard_of(node)
     staying = sum(each.is_ready and each != node for each in others)
     return not primary.slots or (primary != node and primary.is_ready and staying >= replicas)
+
+
+def _protect_departing(spec: ClusterSpec, state: ClusterState, layout: Layout) -> Iterator[Step]:
+    """Give the remaining spares to shards that lack a replica while they are drained, which may take long."""
+    unplaced = (node for node in state.nodes if not any(node in nodes for nodes in layout.values()))
+    spares = [
+        each
+        for each in unplaced
+        if each.is_listed and each.is_ready and not (each.is_witness or _holds_copy(state, each))
+    ]
+    for primary in (node for node in state.owners if node not in layout):
+        if spares and len(copies := [each for each in state.shard_of(primary) if each.is_up]) <= spec.replicas:
+            yield Replicate(((min(spares, key=lambda node: count_neighbors(node, copies)), primary),))
 
 
 def _retire(spec: ClusterSpec, state: ClusterState, layout: Layout) -> Iterator[Step]:

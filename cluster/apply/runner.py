@@ -19,6 +19,8 @@ from .state import ClusterState, Receipt
 from .steps import FileRejected, Join, MoveSlots, Step
 
 FULL_SYNC_TIMEOUT_S = 3600.0
+QUIET_S = 3.0
+"""Shorter waits are not reported."""
 POLL_S = 0.1
 WATCH_POLL_S = 1.0
 SETTLE_S = 2.0
@@ -62,6 +64,7 @@ class Runner:
     def __init__(self, spec: ClusterSpec, access: Access, report: Callable[[str], None]) -> None:
         self._access = access
         self._report = report
+        self._explained = ""
         self._logins: list[Access] = []
         self._seeds: list[Address] = []
         self._member_ids: set[str] = set()
@@ -110,7 +113,13 @@ class Runner:
                     return steps, str(error)
                 if time.monotonic() >= deadline_s:
                     raise
+                self._explain_wait(error, deadline_s - wait_s)
             time.sleep(POLL_S)
+
+    def _explain_wait(self, error: OperatorError, since_s: float) -> None:
+        if time.monotonic() - since_s > QUIET_S and str(error) != self._explained:
+            self._explained = str(error)
+            self._report(f"waiting: {error}")
 
     def _supersede(self, receipt: Receipt) -> None:
         if revision := self._spec.revision:
@@ -139,6 +148,7 @@ class Runner:
             except OperatorError as error:
                 if isinstance(error, PlanError) or time.monotonic() - busy_s >= timeout_s:
                     raise
+                self._explain_wait(error, progress_s)
                 # Reading a large cluster takes CPU time that its nodes may need in order to get ready.
                 time.sleep(min(max(POLL_S, time.monotonic() - started_s), WATCH_POLL_S))
 

@@ -87,6 +87,7 @@ class ClusterState:
         nodes: Those that are listed come first, in the order of the spec.
         silent: Why each listed address that does not answer could not be read.
         conflicts: What rules out any change, such as a node of another cluster or a shard without a leader.
+        largest_bytes: The most memory that a primary uses within its `maxmemory`.
     """
 
     nodes: tuple[Node, ...] = ()
@@ -95,6 +96,7 @@ class ClusterState:
     catalog: Mapping[str, str] = field(default_factory=dict, repr=False)
     is_sync: bool = False
     min_sync_replicas: int = 0
+    largest_bytes: int = 0
 
     @property
     def owners(self) -> list[Node]:

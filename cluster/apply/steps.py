@@ -31,7 +31,7 @@ SLOTS_PER_STEP = 1024
 
 
 class FileRejected(PlanError):
-    """The nodes have found a file's users or settings invalid, and nothing was changed."""
+    """The cluster cannot take a file's users or settings. Nothing was changed."""
 
 
 class Step(ABC):

@@ -59,6 +59,10 @@ def converge(spec: ClusterSpec, state: ClusterState) -> ClusterState:
         slots = [slot for node in after.owners for slot in node.slots]
         assert len(slots) == len({*slots}) >= sum(len(node.slots) for node in state.owners)
         assert not any(node.primary_id for node in after.owners)
+        if isinstance(step, MoveSlots) and any(
+            each.is_listed and not state.shard_of(each)[0].slots for each in state.nodes
+        ):
+            assert len(state.owners) <= spec.shards or min(map(len, map(state.shard_of, state.owners))) > spec.replicas
         for owner in state.owners if isinstance(step, Remove | Replicate) else ():
             copies_before, copies = (sum(node.is_up for node in each.shard_of(owner)) for each in (state, after))
             may_swap = isinstance(step, Replicate) and all(node.is_up for node in state.nodes)
@@ -111,6 +115,14 @@ def test_no_cluster_is_formed_while_a_node_is_silent() -> None:
     spec, state = generate(Random(1), 0)
     with pytest.raises(ClusterUnready, match="no new one is formed"):
         choose_step(spec, replace(state, silent=("a:1 does not answer",)))
+
+
+def test_memory_limit_cannot_fall_before_the_new_shards_have_their_slots() -> None:
+    spec, state = generate(Random(0), 1)
+    spec = replace(spec, entries={"maxmemory": "1kb"}, revision=Revision("new", 1))
+    assert choose_step(spec, replace(state, largest_bytes=1024))
+    with pytest.raises(PlanError, match=r"settings\.maxmemory"):
+        choose_step(spec, replace(state, largest_bytes=1025))
 
 
 def test_older_file_yields_to_a_newer_one() -> None:
