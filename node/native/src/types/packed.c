@@ -316,9 +316,14 @@ static PyObject *take_strings(PackedIter *packed, Py_ssize_t count) {
     return found;
 }
 
-static PyObject *listpack_bytes(PyObject *module, PyObject *elements) {
-    Py_ssize_t size = native_listpack_bytes(elements);
-    return size < 0 ? PyErr_Format(PyExc_TypeError, "expected a list of bytes") : PyLong_FromSsize_t(size);
+static PyObject *listpack_bytes(PyObject *module, PyObject *node) {
+    PackedIter block;
+    bool is_block = iter_packed_object(node, &block);
+    Py_ssize_t size = is_block ? 0 : native_listpack_bytes(node);
+    for (Slice string; is_block && native_next_packed(&block, &string);) {
+        size += string.size + (string.size < constants.LONG_MIN_BYTES ? 2 : 4);
+    }
+    return size < 0 ? PyErr_Format(PyExc_TypeError, "expected a list of bytes or a block") : PyLong_FromSsize_t(size);
 }
 
 static PyObject *packed_strings(PyObject *module, PyObject *const *args, Py_ssize_t count) {

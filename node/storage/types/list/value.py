@@ -39,9 +39,9 @@ _pack: Final[Callable[[object], bytes]] = Packer(use_bin_type=False).pack
 
 
 @overridden_in_c("listpack_bytes")
-def listpack_bytes(elements: list[bytes]) -> int:
+def listpack_bytes(node: Node) -> int:
     """Return the size of strings in a listpack, including their headers and back-lengths."""
-    return sum(len(element) + (2 if len(element) < LONG_MIN_BYTES else 4) for element in elements)
+    return sum(len(element) + (2 if len(element) < LONG_MIN_BYTES else 4) for element in _elements(node))
 
 
 def size_class_bytes(fill: int) -> int:
@@ -222,10 +222,11 @@ class List:
     def drop(self, count: int, left: bool, fill: int) -> None:
         """Remove `count` existing elements from one end. O(count)."""
         end, rest, size_bytes, whole = 0 if left else -1, count, 0, 0
-        while rest > len(node := _elements(self.nodes[whole if left else -1 - whole])):
+        while rest > (length := _count(node := self.nodes[whole if left else -1 - whole])):
             size_bytes += listpack_bytes(node)
-            rest -= len(node)
+            rest -= length
             whole += 1
+        node = _elements(node)
         self.nodes[slice(whole + 1) if left else slice(-1 - whole, None)] = (node,)
         part = slice(rest) if left else slice(len(node) - rest, None)
         self._account_for_removal(count, size_bytes + listpack_bytes(node[part]), fill)

@@ -144,7 +144,7 @@ def test_list_with_blocks_equals_a_python_list_after_any_operations(seed: int) -
     for step in range(200):
         flag, new = rng.random() < 0.5, b"new:%d" % step
         if len(model.expected) < 3000:
-            model.push([b"%d" % rng.randrange(500) for _ in range(3000)], flag)
+            model.push([b"%d" % rng.randrange(500) * rng.choice((1, 1, 21, 32)) for _ in range(3000)], flag)
         index = rng.randrange(len(model.expected))
         assert model.value.get(index) == model.expected[index]
         match rng.randrange(7):
