@@ -105,7 +105,7 @@ def arop(client: Client, args: list[bytes]) -> bytes:
     numbers: list[Any] = [*map(integer_or_none, elements)]
     if None in numbers:
         numbers = [number for number in map(_number_or_none, elements) if number is not None]
-    elif operation == b"SUM" and 0 < sum(map(abs, numbers)) <= INT64_MAX:  # No partial sum needs rounding.
+    elif operation == b"SUM" and numbers and sum(map(abs, numbers)) <= INT64_MAX:  # No partial sum needs rounding.
         return bulk(_format(sum(numbers)))
     if operation in _BITWISE:
         integers = [int(number) for number in numbers if INT64_MIN - 1 < number <= INT64_MAX]

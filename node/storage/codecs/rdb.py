@@ -204,8 +204,10 @@ def read_bytes(buffer: bytes, position: int, count: int) -> tuple[bytes, int]:
 
 
 def read_int64(buffer: bytes, position: int) -> tuple[int, int]:
-    data, position = read_bytes(buffer, position, INT64.size)
-    return INT64.unpack(data)[0], position
+    stop = position + INT64.size
+    if stop > len(buffer):
+        raise NeedMoreData(stop)
+    return INT64.unpack_from(buffer, position)[0], stop
 
 
 def read_length(buffer: bytes, position: int) -> tuple[int, int]:

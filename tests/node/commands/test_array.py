@@ -85,3 +85,14 @@ def test_mutated_payload_is_rejected_or_loads_a_consistent_array(node: Node) -> 
         mutated = body[:position] + rng.randbytes(rng.randrange(3)) + body[position + 1 :]
         if node.run(b"RESTORE", b"b", b"0", seal(mutated), b"REPLACE") != b"-ERR Bad data format\r\n":
             assert node.ask("AROP", "b", 0, LAST, "USED") == node.ask("ARCOUNT", "b") > 0
+
+
+@pytest.mark.parametrize("count", [1, 512, 513, 2000])
+def test_restored_array_behaves_like_the_original(node: Node, count: int) -> None:
+    rng = Random(count)
+    for index in rng.sample(range(3000), count):
+        node.ask("ARSET", "a", index, rng.choice((0, index, "text")))
+    node.ask("RESTORE", "b", 0, node.ask("DUMP", "a"))
+    for name in rng.choices(("ARSET", "ARDEL", "ARMGET", "ARSCAN"), k=100):
+        args = rng.sample(range(3000), 2)
+        assert node.ask(name, "a", *args) == node.ask(name, "b", *args)

@@ -145,7 +145,7 @@ class _ElementsReader(PartsReader):
         if not self._last_index < index <= INDEX_MAX:
             raise RdbFormatError("array index is out of order or out of range", position)
         element, position = _read_element(buffer, position)
-        self._array.set(index, element)
+        self._array.append(index, element)
         self._last_index = index
         self.remaining -= 1
         return position

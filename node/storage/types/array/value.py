@@ -74,6 +74,15 @@ class Array:
             self._indexes[block : block + 1] = indexes[:half], indexes[half:]
             self._elements[block : block + 1] = elements[:half], elements[half:]
 
+    def append(self, index: int, element: bytes) -> None:
+        """Like `set`, for an index above all others. O(1)."""
+        if len(self._elements[-1]) == BLOCK_MAX_ELEMENTS:
+            self._indexes.append(array("Q"))
+            self._elements.append([])
+        self._indexes[-1].append(index)
+        self._elements[-1].append(element)
+        self.count += 1
+
     def _parts(self, start: int, end: int) -> Iterator[tuple[int, slice]]:
         """Yield each block of an inclusive range with its part, backwards if `start` is above `end`."""
         if start <= end:
@@ -150,5 +159,5 @@ class Array:
         self.delete(0, INDEX_MAX)
         for index, element in enumerate(reversed(kept)):
             assert element is not None
-            self.set(index, element)
+            self.append(index, element)
         self.cursor = len(kept)
