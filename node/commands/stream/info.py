@@ -89,7 +89,7 @@ def xinfo_stream(client: Client, args: list[bytes]) -> bytes:
     """XINFO STREAM key [FULL [COUNT count]] -> map
 
     Returns information about a stream.
-    Complexity: O(N) where N is the number of blocks in the stream, plus the size of the reply with FULL
+    Complexity: O(1), plus the size of the reply with FULL
     """
     stream = _require_stream(client, args)
     count = _parse_full_count(args)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
 from itertools import islice, pairwise
 from sys import getsizeof
 from typing import Final
@@ -45,6 +46,20 @@ def _block_bytes(block: bytes | OpenBlock) -> int:
     if isinstance(block, OpenBlock):
         return sum(_ID_BYTES + getsizeof(entry) + sum(map(getsizeof, entry)) for entry in block.entries)
     return _ID_BYTES + getsizeof(block)
+
+
+@lru_cache(maxsize=32)
+def _count_radix_nodes(ids: tuple[int, ...]) -> int:
+    """Count the nodes in a radix tree of ascending IDs. A stream's first blocks rarely change."""
+    prefixes = [_RADIX_KEY_BYTES - ((one ^ other).bit_length() + 7) // 8 for one, other in pairwise(ids)]
+    nodes, depths = 0, [-1]  # the depths of the nodes on the path to the current key
+    for shared in (*prefixes, -1):
+        depths.append(_RADIX_KEY_BYTES)
+        while depths[-1] > shared:
+            nodes += 1 + (depths.pop() > max(depths[-1], shared) + 1)  # plus one for any unshared bytes
+        if depths[-1] < shared:
+            depths.append(shared)
+    return nodes
 
 
 class Stream:
@@ -386,14 +401,7 @@ class Stream:
     def radix_tree_size(self) -> tuple[int, int]:
         """Return the number of keys and nodes in Redis's radix tree of blocks. For many blocks it is an estimate."""
         counted = self._starts[:_RADIX_KEYS_COUNTED_MAX]
-        prefixes = [_RADIX_KEY_BYTES - ((one ^ other).bit_length() + 7) // 8 for one, other in pairwise(counted)]
-        nodes, depths = 0, [-1]  # the depths of the nodes on the path to the current key
-        for shared in (*prefixes, -1):
-            depths.append(_RADIX_KEY_BYTES)
-            while depths[-1] > shared:
-                nodes += 1 + (depths.pop() > max(depths[-1], shared) + 1)  # plus one for any unshared bytes
-            if depths[-1] < shared:
-                depths.append(shared)
+        nodes = _count_radix_nodes(tuple(counted))
         return len(self._starts), nodes * len(self._starts) // len(counted) if counted else 1
 
     @property
