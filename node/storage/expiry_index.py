@@ -6,13 +6,14 @@ rehashes a large dict.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import islice
 from random import Random
 
 from sortedcontainers import SortedList
 
-from .table import CompactDict, Mapping, Table, random_keys, scan_keys, table_if_large
+from .table import CompactDict, Table, fit_mapping, random_keys, scan_keys, table_if_large
 
 BUCKET_SHIFT = 8
 """Keys that expire within the same 256 ms share a bucket."""
@@ -29,10 +30,13 @@ class ExpiryIndex:
 
     __slots__ = ("_buckets", "_order", "_when")
 
-    def __init__(self) -> None:
-        self._when: Table[int] = Table()
-        self._buckets: dict[int, Mapping[None]] = {}
-        self._order: SortedList[int] = SortedList()
+    def __init__(self, expiries: dict[bytes, int] | None = None) -> None:
+        buckets: defaultdict[int, dict[bytes, None]] = defaultdict(dict)
+        for key, when_ms in (expiries or {}).items():
+            buckets[when_ms >> BUCKET_SHIFT][key] = None
+        self._when: Table[int] = Table(expiries)
+        self._buckets = {bucket: fit_mapping(keys, False) for bucket, keys in buckets.items()}
+        self._order: SortedList[int] = SortedList(buckets)
 
     @property
     def count(self) -> int:
@@ -46,6 +50,9 @@ class ExpiryIndex:
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self._when)
+
+    def items(self) -> Iterator[tuple[bytes, int]]:
+        return self._when.items()
 
     def get(self, key: bytes) -> int | None:
         return self._when.get(key)
@@ -131,7 +138,7 @@ def set_expiry_time(expiries: AnyExpiryIndex, key: bytes, when_ms: int) -> AnyEx
     """Set a key's expiry time and return the index, or its replacement if it has outgrown a small one."""
     expiries.set(key, when_ms)
     return (
-        build_expiry_index(expiries)
+        ExpiryIndex(dict(expiries))
         if type(expiries) is SmallExpiryIndex and len(expiries) > SMALL_INDEX_MAX
         else expiries
     )
@@ -139,9 +146,4 @@ def set_expiry_time(expiries: AnyExpiryIndex, key: bytes, when_ms: int) -> AnyEx
 
 def build_expiry_index(expiries: dict[bytes, int]) -> AnyExpiryIndex:
     """Return a new index of the right size with the given expiry times."""
-    if len(expiries) <= SMALL_INDEX_MAX:
-        return SmallExpiryIndex(expiries)
-    index = ExpiryIndex()
-    for key, when_ms in expiries.items():
-        index.set(key, when_ms)
-    return index
+    return SmallExpiryIndex(expiries) if len(expiries) <= SMALL_INDEX_MAX else ExpiryIndex(expiries)

@@ -68,7 +68,7 @@ def _reverse(bits: int) -> int:
 
 
 @overridden_in_c("distribute_entries")
-def _distribute(entries: CompactDict[bytes, V], targets: list[CompactDict[bytes, V]], shift: int) -> None:
+def _distribute(entries: Mapping[V], targets: list[CompactDict[bytes, V]], shift: int) -> None:
     """Copy each entry to the one of 2**n targets that its hash selects, without the lowest `shift` bits.
 
     The C version also copies the expiry time and the LRU/LFU metadata that are stored in an entry.
@@ -98,7 +98,7 @@ class Table(Generic[V]):
 
     __slots__ = ("_depths", "_mask", "_partitions", "_size")
 
-    def __init__(self, entries: CompactDict[bytes, V] | None = None) -> None:
+    def __init__(self, entries: Mapping[V] | None = None) -> None:
         entries = entries or {}
         depth = min(DEPTH_MAX, (len(entries) // FILLED_MAX_ENTRIES).bit_length())
         self._partitions: list[CompactDict[bytes, V]] = [CompactDict() for _ in range(1 << depth)]
@@ -282,6 +282,11 @@ def fit_mapping(mapping: Mapping[V], keeps_order: bool) -> Mapping[V]:
     compact: CompactDict[bytes, V] = CompactDict()
     _distribute(mapping, [compact], 0)
     return compact
+
+
+def copy_mapping(mapping: Mapping[V], keeps_order: bool) -> Mapping[V]:
+    """Like `fit_mapping`, but always return a new mapping."""
+    return Table(mapping) if len(mapping) > DICT_MAX_ENTRIES else fit_mapping(dict(mapping.items()), keeps_order)
 
 
 def scan_keys(mapping: Mapping[V], cursor: int, count: int) -> tuple[int, list[bytes]]:

@@ -46,10 +46,9 @@ def _integer_entry(value: int) -> bytes:
     elif -4096 <= value <= 4095:
         body = ((value & 0x1FFF) | 0xC000).to_bytes(2, "big")
     else:
-        for marker, width in _INTEGER_BYTES.items():
-            if -(1 << (8 * width - 1)) <= value < 1 << (8 * width - 1):
-                body = bytes((marker,)) + value.to_bytes(width, "little", signed=True)
-                break
+        bits = (value if value >= 0 else ~value).bit_length()
+        marker = 0xF1 if bits < 16 else 0xF2 if bits < 24 else 0xF3 if bits < 32 else 0xF4
+        body = (value << 8 | marker).to_bytes(1 + _INTEGER_BYTES[marker], "little", signed=True)
     return body + _BACK_LENGTHS[len(body)]
 
 

@@ -21,7 +21,7 @@ from ..table import CompactDict, Mapping, Table, scan_keys
 from ..types.array.value import Array
 from ..types.base import type_of
 from ..types.module import Box
-from ..types.packed import COLLECTIONS, Packed, has_field_ttls, kind_of, packed, unpack, unpacked
+from ..types.packed import COLLECTIONS, Packed, first_expiry_ms, has_field_ttls, kind_of, packed, unpack
 from ..types.stream.value import Stream
 from .accesses import Accesses
 from .expiry_rule import ExpiryPolicy
@@ -469,7 +469,7 @@ class Database:
     def index_field_ttls(self, key: bytes, value: Value) -> None:
         """Schedule the expiry of a newly stored value's fields, if it is a hash with field TTLs."""
         if has_field_ttls(value):
-            self.schedule_field_expiry(key, unpacked(value).expiries.first_ms())
+            self.schedule_field_expiry(key, first_expiry_ms(value))
 
     # WATCH
 

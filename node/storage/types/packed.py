@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import itemgetter
+from struct import iter_unpack
 from typing import Any, Final, NamedTuple, TypeGuard
 
 from msgpack import Packer, unpackb
@@ -70,10 +71,14 @@ def _hash(data: bytes) -> Hash:
     return result
 
 
-def _expiring_hash(data: bytes) -> Hash:
+def _stamps(data: bytes) -> list[int]:
     first = len(data) - STAMP_BYTES * _read_header(data)[0]
-    result = _hash(data[:first])
-    stamps = [int.from_bytes(data[at : at + STAMP_BYTES], "little") for at in range(first, len(data), STAMP_BYTES)]
+    return [high << 32 | low for low, high in iter_unpack("<IH", data[first:])]
+
+
+def _expiring_hash(data: bytes) -> Hash:
+    stamps = _stamps(data)
+    result = _hash(data[: len(data) - STAMP_BYTES * len(stamps)])
     times = zip(result.fields, stamps, strict=True)
     result.expiries = build_expiry_index({field: when_ms for field, when_ms in times if when_ms != NEVER_MS})
     return result
@@ -264,6 +269,11 @@ def kind_of(value: Any) -> type:
 def has_field_ttls(value: Any) -> bool:
     """Return whether the value is a hash, packed or not, with field TTLs."""
     return value[0] == _EXPIRING_HASH if type(value) is Packed else type(value) is Hash and value.expiries is not None
+
+
+def first_expiry_ms(value: Any) -> int:
+    """Return a lower bound of the expiry times in a hash with field TTLs, packed or not."""
+    return min(_stamps(value[1:].encode("latin-1"))) if type(value) is Packed else int(value.expiries.first_ms())
 
 
 def encoding_of(value: Packed) -> bytes:

@@ -15,6 +15,7 @@ from pyredis_cluster.node.storage.types.packed import (
     expiry_in,
     filter_members,
     find_in,
+    first_expiry_ms,
     length_of,
     packed,
     ranked_in,
@@ -97,6 +98,7 @@ def test_fields_with_ttls_match(items: dict[bytes, tuple[bytes, int | None]], ab
     fields = {field: string for field, (string, _) in items.items()}
     expiries = {field: when_ms for field, (_, when_ms) in items.items() if when_ms is not None}
     value = packed(Hash.of(fields.items(), 128, 64, expiries.items()))
+    assert first_expiry_ms(value) == min(expiries.values())
     assert (unpack(value).fields, unpack(value).expiries) == (fields, expiries)
     for field in (*fields, absent):
         assert find_in(value, field) == fields.get(field)

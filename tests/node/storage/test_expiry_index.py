@@ -32,6 +32,10 @@ class ExpiryMachine(RuleBasedStateMachine):
             self.index.set(key, self.now_ms + in_ms)
             self.model[key] = self.now_ms + in_ms
 
+    @rule()
+    def rebuild(self) -> None:
+        self.index = ExpiryIndex(dict(self.index.items()))
+
     @rule(key=KEYS)
     def drop_time(self, key: bytes) -> None:
         assert self.index.get(key) == self.model.get(key)

@@ -14,6 +14,7 @@ from pyredis_cluster.node.storage.table import (
     PARTITION_MAX_ENTRIES,
     SCAN_EMPTY_FACTOR,
     Table,
+    copy_mapping,
     random_key,
     scan_entries,
     scan_keys,
@@ -75,6 +76,12 @@ class TableMachine(RuleBasedStateMachine):
             assert self.table.pop(key) is None
             with pytest.raises(KeyError):
                 del self.table[key]
+
+    @rule(keeps_order=st.booleans())
+    def copy_and_change_the_copy(self, keeps_order: bool) -> None:
+        copy = copy_mapping(self.table, keeps_order)
+        assert {key: copy.pop(key) for key in self.model} == self.model == dict(self.table.items())
+        assert not copy
 
     @rule(target=scans)
     def start_scan(self) -> Scan:

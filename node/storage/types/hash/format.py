@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain, groupby, islice
-from typing import Final
+from typing import Any, Final
+
+from pyredis_cluster.node.protocol.arguments.numbers import integer_or_none
 
 from ...codecs import listpack, rdb, ziplist, zipmap
 from ...codecs.errors import RdbFormatError
@@ -111,7 +113,7 @@ def build_hash(elements: list[bytes], limits: Limits) -> Hash | None:
 
 def _write_listpack_with_ttls(entries: Mapping[bytes], expiries: AnyExpiryIndex) -> Iterator[bytes]:
     # Sorted by time, because Redis expires fields from the front until it meets a live one.
-    expiring = sorted((when_ms, field) for field in expiries if (when_ms := expiries.get(field)) is not None)
+    expiring = sorted((when_ms, field) for field, when_ms in expiries.items())
     parts = [part for when_ms, field in expiring for part in (field, entries[field], b"%d" % when_ms)]
     parts += [part for field, data in entries.items() if field not in expiries for part in (field, data, b"0")]
     yield rdb.INT64.pack(expiries.first_ms())
@@ -147,10 +149,11 @@ def _load_with_ttls(rdb_type: int, buffer: bytes, position: int, limits: Limits)
 def _build_from_triples(parts: list[bytes], limits: Limits) -> Hash | None:
     if len(parts) % 3:
         raise RdbFormatError("hash field has no value or no expiry time")
-    if not all(map(bytes.isdigit, parts[2::3])):
+    times_ms: list[Any] = [*map(integer_or_none, parts[2::3])]
+    if None in times_ms:
         raise RdbFormatError("expiry time of a hash field is not a number")
     entries = dict(zip(parts[::3], parts[1::3], strict=True))
-    expiries = dict(zip(parts[::3], map(int, parts[2::3]), strict=True))
+    expiries = dict(zip(parts[::3], times_ms, strict=True))
     return _build_with_ttls(entries, expiries, len(parts) // 3, limits)
 
 

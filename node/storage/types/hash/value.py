@@ -6,14 +6,14 @@ hash-max-listpack-entries or hash-max-listpack-value, and never changes back.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Protocol, final
 
 from pyredis_cluster.node.native.binding import overridden_in_c
 
-from ...expiry_index import AnyExpiryIndex, SmallExpiryIndex, set_expiry_time
-from ...table import DICT_MAX_ENTRIES, Mapping, Table, fit_mapping
+from ...expiry_index import AnyExpiryIndex, SmallExpiryIndex, build_expiry_index, set_expiry_time
+from ...table import DICT_MAX_ENTRIES, Mapping, Table, copy_mapping, fit_mapping
 
 LISTPACK = b"listpack"
 LISTPACK_EX = b"listpackex"
@@ -56,7 +56,7 @@ class Hash:
         items: Iterable[tuple[bytes, bytes]],
         entries_max: int,
         value_max_bytes: int,
-        expiries: Iterable[tuple[bytes, int]] = (),
+        expiries: Collection[tuple[bytes, int]] = (),
     ) -> Hash:
         """Build a hash in the encoding that loading it would give. O(n)."""
         result = cls()
@@ -65,8 +65,7 @@ class Hash:
         if len(fields) > entries_max or longest > value_max_bytes:
             result.encoding = HASHTABLE
         result.fields = fit_mapping(fields, result.encoding is LISTPACK)
-        for field, when_ms in expiries:
-            result.set_expiry(field, when_ms)
+        result.expiries = build_expiry_index(dict(expiries)) if expiries else None
         return result
 
     def __len__(self) -> int:
@@ -111,9 +110,8 @@ class Hash:
     def copy(self) -> Hash:
         result = Hash()
         result.encoding = self.encoding
-        result.fields = fit_mapping(dict(self.fields.items()), self.encoding is LISTPACK)
-        for field in self.expiries or ():
-            result.set_expiry(field, self.expiry_ms(field))
+        result.fields = copy_mapping(self.fields, self.encoding is LISTPACK)
+        result.expiries = None if self.expiries is None else build_expiry_index(dict(self.expiries.items()))
         return result
 
     def _check(self) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Protocol, final
 from pyredis_cluster.node.native.binding import overridden_in_c
 from pyredis_cluster.node.protocol.arguments.numbers import integer_or_none
 
-from ...table import DICT_MAX_ENTRIES, Mapping, Table, fit_mapping, scan_entries
+from ...table import DICT_MAX_ENTRIES, Mapping, Table, copy_mapping, fit_mapping, scan_entries
 
 INTSET = b"intset"
 LISTPACK = b"listpack"
@@ -138,7 +138,9 @@ class Set:
         return scan_entries(self.entries, cursor, count, 1)
 
     def copy(self) -> Set:
-        return Set(self.entries, self.encoding)
+        result = Set((), self.encoding)
+        result.entries = copy_mapping(self.entries, self.encoding is not HASHTABLE)
+        return result
 
     def _check(self) -> None:
         if isinstance(self.entries, Table):

@@ -13,7 +13,7 @@ from typing import final
 
 from pyredis_cluster.node.native.binding import overridden_in_c
 
-from ...table import Mapping, fit_mapping, table_if_large
+from ...table import Mapping, copy_mapping, fit_mapping, table_if_large
 from .score_index import Bound, ScoreIndex
 
 UNORDERED_MAX_ENTRIES = 1024
@@ -71,7 +71,7 @@ class SortedSet:
 
     def copy(self) -> SortedSet:
         result = SortedSet(None, self.encoding)
-        result.scores = fit_mapping(dict(self.scores.items()), self.encoding is LISTPACK)
+        result.scores = copy_mapping(self.scores, self.encoding is LISTPACK)
         result._index = None if self._index is None else self._index.copy()
         return result
 
