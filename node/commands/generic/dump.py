@@ -91,7 +91,9 @@ def _restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     if ttl_ms < 0:
         raise CommandError("Invalid TTL value, must be >= 0")
     try:
-        value = load_value(args[3], client.config, verify_checksum=client.context.state.verifies_checksums)
+        value = load_value(
+            args[3], client.config, verify_checksum=client.context.state.verifies_checksums, may_pack=True
+        )
     except PayloadFooterError:
         raise CommandError("DUMP payload version or checksum are wrong") from None
     except MissingModuleError as error:

@@ -15,13 +15,10 @@ from ...storage.codecs import rdb
 from ...storage.codecs.crc64 import crc64
 from ...storage.codecs.errors import RdbFormatError
 from ...storage.keyspace.database import Value
-from ...storage.table import DICT_MAX_ENTRIES
-from ...storage.types.base import LOADERS, Limits, read_value
+from ...storage.types.base import LOADERS, Limits, packing_limits, read_value
 from ...storage.types.hash import templates
 from ...storage.types.hash.format import build_hash
-from ...storage.types.list.value import SAFETY_BYTES, size_class_bytes
 from ...storage.types.module import read_parts
-from ...storage.types.packed import PACKED_MAX_ELEMENTS
 from ...storage.types.readers import PartsReader
 
 HEADER_BYTES: Final = 9
@@ -33,22 +30,6 @@ EMPTY_KEYS_MAX: Final = 10
 
 Entry = tuple[int, bytes, Value, int | None]
 """A database index, a key, its value, and its expiry time in Unix milliseconds or None."""
-
-
-def _packing_limits(limits: Limits) -> tuple[int, ...]:
-    """Return the sizes up to which the C extension loads collections packed, in the order that it expects."""
-    fill = limits.list_max_listpack_size
-    return (
-        min(limits.hash_max_listpack_entries, DICT_MAX_ENTRIES),
-        limits.hash_max_listpack_value,
-        min(limits.set_max_intset_entries, PACKED_MAX_ELEMENTS),
-        min(limits.set_max_listpack_entries, PACKED_MAX_ELEMENTS),
-        limits.set_max_listpack_value,
-        min(limits.zset_max_listpack_entries, DICT_MAX_ENTRIES),
-        limits.zset_max_listpack_value,
-        size_class_bytes(fill) if fill < 0 else SAFETY_BYTES,
-        PACKED_MAX_ELEMENTS if fill < 0 else max(1, fill),
-    )
 
 
 class SnapshotReader:
@@ -78,7 +59,7 @@ class SnapshotReader:
         self.version = 0
         self._is_valkey = False
         self._limits = limits
-        self._thresholds = _packing_limits(limits)
+        self._thresholds = packing_limits(limits)
         self._database_count = database_count
         self._verify_checksum = verify_checksum
         self._state: Callable[[SnapshotReader, list[Entry]], None] = SnapshotReader._read_header

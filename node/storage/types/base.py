@@ -9,8 +9,10 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from ...native.binding import overridden_in_c
 from ..codecs import rdb
 from ..codecs.errors import RdbFormatError
+from ..table import DICT_MAX_ENTRIES
 from .hash.value import HashLimits
-from .packed import Packed, encoding_of, kind_of, unpacked
+from .list.value import SAFETY_BYTES, size_class_bytes
+from .packed import PACKED_MAX_ELEMENTS, Packed, encoding_of, kind_of, unpacked
 from .readers import PartsReader
 from .set.value import SetLimits
 
@@ -50,6 +52,22 @@ class DefaultLimits:
     zset_max_listpack_entries = 128
     zset_max_listpack_value = 64
     reads_newer_rdb = False
+
+
+def packing_limits(limits: Limits) -> tuple[int, ...]:
+    """Return the sizes up to which the C extension loads collections packed, in the order that it expects."""
+    fill = limits.list_max_listpack_size
+    return (
+        min(limits.hash_max_listpack_entries, DICT_MAX_ENTRIES),
+        limits.hash_max_listpack_value,
+        min(limits.set_max_intset_entries, PACKED_MAX_ELEMENTS),
+        min(limits.set_max_listpack_entries, PACKED_MAX_ELEMENTS),
+        limits.set_max_listpack_value,
+        min(limits.zset_max_listpack_entries, DICT_MAX_ENTRIES),
+        limits.zset_max_listpack_value,
+        size_class_bytes(fill) if fill < 0 else SAFETY_BYTES,
+        PACKED_MAX_ELEMENTS if fill < 0 else max(1, fill),
+    )
 
 
 class ValueType(ABC, Generic[V]):
@@ -162,14 +180,14 @@ def encode_value(value: Any) -> Encoded:
 
 
 @overridden_in_c("rdb_entry")
-def encode_entry(key: bytes | None, value: bytes | Packed, expiry_ms: int | None) -> bytes:
-    """Return the RDB entry of a value without field TTLs or, if `key` is None, the body of its DUMP payload.
+def encode_entry(key: bytes, value: bytes | Packed, expiry_ms: int | None) -> bytes:
+    """Return the RDB entry of a value without field TTLs.
 
     An entry is not compressed, so that the size of a batch bounds the work of storing it.
     """
     rdb_type, pieces = encode_value(value)
     expiry = b"" if expiry_ms is None else b"%c%b" % (rdb.OPCODE_EXPIRETIME_MS, rdb.INT64.pack(expiry_ms))
-    return b"%b%c%b%b" % (expiry, rdb_type, b"" if key is None else rdb.encode_string(key), b"".join(pieces))
+    return b"%b%c%b%b" % (expiry, rdb_type, rdb.encode_string(key), b"".join(pieces))
 
 
 def read_value(rdb_type: int, buffer: bytes, position: int, limits: Limits) -> tuple[Any | PartsReader | None, int]:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from ...native.binding import native
 from ..codecs import rdb
 from ..codecs.crc64 import crc64
 from ..codecs.errors import RdbFormatError
-from .base import Limits, encode_entry, encode_value, read_value
-from .packed import Packed, has_field_ttls
+from .base import Limits, encode_value, packing_limits, read_value
 from .readers import PartsReader
 
 _FOOTER_BYTES: Final = 10
@@ -20,8 +20,8 @@ class PayloadFooterError(RdbFormatError):
 
 def dump_value(value: Any) -> bytes:
     """Return the DUMP payload of a value. O(n)."""
-    if type(value) is Packed and not has_field_ttls(value):
-        return seal(encode_entry(None, value, None))
+    if native is not None and (body := native.rdb_entry(None, value, None)) is not None:
+        return seal(body)
     rdb_type, chunks = encode_value(value)
     version = rdb.VERSION_WRITTEN if rdb_type < rdb.TYPE_FOREIGN_MIN else rdb.VERSION_WITH_FIELD_TTLS
     if rdb_type == rdb.TYPE_ARRAY:
@@ -59,8 +59,10 @@ def has_newer_version(payload: bytes) -> bool:
     return rdb.VERSION_MAX < payload_version(payload) != rdb.VERSION_VALKEY
 
 
-def load_value(payload: bytes, limits: Limits, *, verify_checksum: bool = True) -> Any:
+def load_value(payload: bytes, limits: Limits, *, verify_checksum: bool = True, may_pack: bool = False) -> Any:
     """Decode a DUMP payload, validating it as Redis does with `sanitize-dump-payload yes`. O(n).
+
+    With `may_pack`, a small collection may be returned packed, which is much faster than packing it afterwards.
 
     Raises:
         PayloadFooterError: If the footer is invalid.
@@ -69,6 +71,8 @@ def load_value(payload: bytes, limits: Limits, *, verify_checksum: bool = True) 
     body = unseal(payload, verify_checksum=verify_checksum, accepts_newer=limits.reads_newer_rdb)
     if not body:
         raise RdbFormatError("payload has no value")
+    if may_pack and native is not None and (value := native.rdb_value(body, packing_limits(limits))) is not None:
+        return value
     try:
         rdb_type = rdb.qualified_type(body[0], is_valkey=payload_version(payload) >= rdb.VERSION_VALKEY)
         value, position = read_value(rdb_type, body, 1, limits)

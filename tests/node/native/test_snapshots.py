@@ -18,11 +18,12 @@ from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
 from pyredis_cluster.node.storage.codecs import listpack, rdb
 from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
 from pyredis_cluster.node.storage.keyspace.keyspace import Keyspace
-from pyredis_cluster.node.storage.types.base import DefaultLimits
+from pyredis_cluster.node.storage.types.base import DefaultLimits, copy_value
 from pyredis_cluster.node.storage.types.hash.format import build_hash
 from pyredis_cluster.node.storage.types.hash.value import Hash
 from pyredis_cluster.node.storage.types.list.format import build_list
 from pyredis_cluster.node.storage.types.packed import packed, ranked_in
+from pyredis_cluster.node.storage.types.payload import dump_value, load_value
 from pyredis_cluster.node.storage.types.set.format import build_set
 from pyredis_cluster.node.storage.types.sorted_set.format import build_sorted_set
 from pyredis_cluster.node.storage.types.stream.value import Stream
@@ -134,6 +135,16 @@ def test_written_and_loaded_snapshots_match(seed: int) -> None:
             found = load(snapshot, portion_bytes)
             assert compact(found) == compact(expected)
         assert dataset_digest(found) == dataset_digest(expected)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_copied_dumped_and_restored_values_keep_their_digest(seed: int) -> None:
+    source = random_keyspace(Random(seed))
+    expected = dataset_digest(source)
+    for database in source.databases:
+        for key, value in [entry for keys in database.slots for entry in keys.items()]:
+            database.put(key, load_value(dump_value(copy_value(value)), LIMITS, may_pack=True))
+    assert dataset_digest(source) == expected
 
 
 @pytest.mark.parametrize("order", [b"a 1 b 2 c 2", b"b 2 a 1 c 2", b"a 1 c 2 b 2"])

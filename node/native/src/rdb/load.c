@@ -1,4 +1,4 @@
-/* Loading snapshot entries (node/persistence/rdb/reader.py).
+/* Loading snapshot entries (node/persistence/rdb/reader.py) and DUMP payloads.
 
    Strings and small collections are read here, the latter directly into packed form (node/storage/types/packed.py). Python
    continues at the first entry that is unsupported, invalid or incomplete. */
@@ -9,7 +9,7 @@
 #define SCORE_TEXT_MAX_BYTES 40
 #define HEADER_MAX_BYTES 5
 
-/* In the order of the reader's tuple of encoding thresholds. */
+/* In the order of `packing_limits` (node/storage/types/base.py). */
 enum {
     HASH_ENTRIES,
     HASH_VALUE,
@@ -37,6 +37,21 @@ typedef struct {
     bool valid;
 } Loader;
 
+static Loader open_loader(PyObject *buffer, Py_ssize_t position, PyObject *thresholds) {
+    const unsigned char *start = (const unsigned char *)PyBytes_AS_STRING(buffer);
+    Loader loader = {.in = {.at = start + position, .end = start + PyBytes_GET_SIZE(buffer)}};
+    for (Py_ssize_t i = 0; i < THRESHOLDS; i++) {
+        loader.threshold[i] = PyLong_AsSsize_t(PyTuple_GET_ITEM(thresholds, i));
+    }
+    return loader;
+}
+
+static void close_loader(Loader *loader) {
+    PyMem_RawFree(loader->in.string.data);
+    PyMem_RawFree(loader->body.data);
+    PyMem_RawFree(loader->names.data);
+}
+
 /* -- Elements */
 
 static void add_string(Loader *loader, Slice string) {
@@ -60,7 +75,7 @@ static uint64_t hash_slice(Slice string) {
         hash = (hash ^ word) * 0x9E3779B97F4A7C15u;
         hash ^= hash >> 32;
     }
-    return hash;
+    return hash * 0x9E3779B97F4A7C15u >> 32; /* so that the last bytes of a word reach the low bits too */
 }
 
 static void reset_names(Loader *loader, size_t count) {
@@ -304,6 +319,21 @@ static PyObject *read_value(Loader *loader, Py_ssize_t type) {
                                                         : read_list(loader, count);
 }
 
+PyObject *native_rdb_value(PyObject *module, PyObject *args) {
+    PyObject *body, *thresholds;
+    if (!PyArg_ParseTuple(args, "SO!", &body, &PyTuple_Type, &thresholds) || Py_SIZE(body) == 0
+        || Py_SIZE(thresholds) != THRESHOLDS || constants.OPCODE_EXPIRETIME_MS == 0) {
+        return PyErr_Format(PyExc_TypeError, "expected rdb_value(body, thresholds), after bind()");
+    }
+    Loader loader = open_loader(body, 1, thresholds);
+    PyObject *value = PyErr_Occurred() ? NULL : read_value(&loader, loader.in.at[-1]);
+    if (loader.in.at != loader.in.end) {
+        Py_CLEAR(value);
+    }
+    close_loader(&loader);
+    return value != NULL || PyErr_Occurred() ? value : Py_NewRef(Py_None);
+}
+
 /* -- Entries */
 
 /* Consume an opcode between entries. Returns false if Python must handle it. */
@@ -351,12 +381,8 @@ PyObject *snapshot_reader__read_entries(PyObject *self, PyObject *entries) {
     PyObject *buffer = Py_XNewRef(FIELD(self, snapshot_reader, _buffer)),
              *thresholds = FIELD(self, snapshot_reader, _thresholds);
     Py_ssize_t position = PyLong_AsSsize_t(FIELD(self, snapshot_reader, _position));
-    Loader loader = {0};
-    for (Py_ssize_t i = 0; i < THRESHOLDS; i++) {
-        loader.threshold[i] = PyLong_AsSsize_t(PyTuple_GET_ITEM(thresholds, i));
-    }
+    Loader loader = open_loader(buffer, position, thresholds);
     const unsigned char *start = (const unsigned char *)PyBytes_AS_STRING(buffer);
-    loader.in = (Input){.at = start + position, .end = start + PyBytes_GET_SIZE(buffer)};
     while (loader.in.at < loader.in.end && !PyErr_Occurred()) {
         bool is_opcode = *loader.in.at >= constants.OPCODE_SLOT_INFO;
         if (is_opcode ? !read_opcode(&loader, &FIELD(self, snapshot_reader, _expiry_ms))
@@ -365,9 +391,7 @@ PyObject *snapshot_reader__read_entries(PyObject *self, PyObject *entries) {
         }
     }
     position = loader.in.at - start;
-    PyMem_RawFree(loader.in.string.data);
-    PyMem_RawFree(loader.body.data);
-    PyMem_RawFree(loader.names.data);
+    close_loader(&loader);
     Py_DECREF(buffer);
     if (PyErr_Occurred() || native_store_number(&FIELD(self, snapshot_reader, _position), position) < 0) {
         return NULL;

@@ -169,6 +169,10 @@ static inline uint32_t intset_width(int64_t number) {
     return number == (int16_t)number ? 2 : number == (int32_t)number ? 4 : 8;
 }
 
+/* -- DUMP payloads (load.c) */
+
+PyObject *native_rdb_value(PyObject *module, PyObject *args);
+
 /* -- Values (save_values.c) */
 
 /* A state machine that writes one value in bounded steps. */

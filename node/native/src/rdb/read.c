@@ -217,5 +217,6 @@ PyMethodDef native_rdb_read_functions[] = {
     {"listpack_decoded", listpack_decoded, METH_O},
     {"lzf_decompressed", (PyCFunction)lzf_decompressed, METH_FASTCALL},
     {"rdb_strings", (PyCFunction)rdb_strings, METH_FASTCALL},
+    {"rdb_value", native_rdb_value, METH_VARARGS},
     {NULL},
 };

@@ -151,8 +151,12 @@ PyObject *entry_writer_chunks(PyObject *self, PyObject *Py_UNUSED(ignored)) {
     return (PyObject *)snapshot;
 }
 
-/* Encode one string or packed value for a batch or for DUMP (node/storage/types/base.py). */
+/* Encode a string or packed value for a batch (node/storage/types/base.py). Without a key, encode the body of any
+   value's DUMP payload, or return None if Python must. */
 static PyObject *rdb_entry(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count == 3 && args[0] == Py_None && constants.OPCODE_EXPIRETIME_MS == 0) { /* before bind() */
+        return Py_NewRef(Py_None);
+    }
     if (count != 3 || !(args[0] == Py_None || PyBytes_CheckExact(args[0])) || constants.OPCODE_EXPIRETIME_MS == 0) {
         return PyErr_Format(PyExc_TypeError, "expected rdb_entry(key, value, expiry_ms), after bind()");
     }
@@ -177,8 +181,9 @@ static PyObject *rdb_entry(PyObject *module, PyObject *const *args, Py_ssize_t c
     while (writer.write != NULL && !out.failed) {
         writer.write(&writer, &out);
     }
-    PyObject *encoded = out.failed ? PyErr_Format(PyExc_MemoryError, "cannot encode a value")
-                                   : PyBytes_FromStringAndSize(out.data, (Py_ssize_t)out.size);
+    PyObject *encoded = type < 0 && args[0] == Py_None ? Py_NewRef(Py_None)
+        : out.failed                                   ? PyErr_Format(PyExc_MemoryError, "cannot encode a value")
+                                                       : PyBytes_FromStringAndSize(out.data, (Py_ssize_t)out.size);
     PyMem_RawFree(out.data);
     PyMem_RawFree(writer.scratch.data);
     PyMem_RawFree(writer.order.data);

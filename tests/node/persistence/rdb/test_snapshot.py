@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import struct
+from random import Random
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.node.config.config import Config
+from pyredis_cluster.node.native.binding import bind
 from pyredis_cluster.node.persistence.rdb.batch import batch_command, decode_batch
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import aux_fields, write_snapshot
@@ -128,6 +130,30 @@ def test_keyspace_round_trips_in_any_chunking(
 @given(VALUE)
 def test_dump_payload_round_trips(value: Any) -> None:
     assert plain(encode.load_value(encode.dump_value(value), LIMITS)) == plain(value)
+
+
+@given(VALUE)
+def test_dump_payload_matches_the_python_encoder(value: Any) -> None:
+    bind()
+    rdb_type, pieces = encode_value(value)
+    assert encode.unseal(encode.dump_value(value)) == bytes([rdb_type]) + b"".join(pieces)
+
+
+@given(VALUE, st.randoms(use_true_random=True))
+def test_packing_while_loading_changes_neither_validation_nor_contents(value: Any, rng: Random) -> None:
+    def load(body: bytes, may_pack: bool) -> Any:
+        try:
+            return plain(encode.load_value(encode.seal(body), limits, may_pack=may_pack))
+        except RdbFormatError as error:
+            return error.reason
+
+    bind()
+    limits, body = DefaultLimits(), encode.unseal(encode.dump_value(value))
+    vars(limits).update({name: rng.randrange(9) for name in dir(limits) if "_max_" in name and rng.random() < 0.2})
+    assert load(body, True) == load(body, False)
+    for at in rng.choices(range(len(body) + 1), k=30):
+        mutated = body[:at] + rng.choice((b"", rng.randbytes(1), bytes([rng.choice(body)]))) + body[at + 1 :]
+        assert load(mutated, True) == load(mutated, False)
 
 
 @given(VALUE, st.data())
@@ -272,6 +298,7 @@ def test_every_value_encoding_is_decoded(value_type: int, blob: bytes, expected:
         (rdb.TYPE_HASH_METADATA, bytes(8) + b"\x01\x81\x01" + bytes(7) + b"\x01a\x01b"),
         (rdb.TYPE_HASH_LISTPACK_EX, bytes(8) + rdb.encode_string(listpack.encode([b"a", b"b"]))),
         (rdb.TYPE_HASH_LISTPACK_EX, bytes(8) + rdb.encode_string(listpack.encode([b"a", b"b", b"-7"]))),
+        (rdb.TYPE_HASH_LISTPACK_EX, bytes(8) + rdb.encode_string(listpack.encode([b"a", b"b", b"7" * 5000]))),
         (rdb.TYPE_STREAM_LISTPACKS_2, b""),
         (rdb.TYPE_MODULE_2, b""),
         (rdb.TYPE_STRING, b"\xc4"),
