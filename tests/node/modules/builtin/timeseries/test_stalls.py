@@ -77,6 +77,7 @@ def test_madd_reports_the_samples_that_miss_its_time_limit(monkeypatch: pytest.M
     batched.ask("CONFIG", "SET", "ts.timeout", limit_ms)
     samples = [(rng.choice(keys), rng.randrange(30), value) for value in range(60)]
     replies = [*map(str, batched.ask("TS.MADD", *chain(*samples)))]
+    batched.ask("CONFIG", "SET", "ts.timeout", 8000)
     assert 0 < sum("ts.timeout" in reply for reply in replies) < len(samples)
     for sample, reply in zip(samples, replies, strict=True):
         assert "ts.timeout" in reply or reply == str(single.ask("TS.ADD", *sample))
