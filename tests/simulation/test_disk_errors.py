@@ -140,3 +140,16 @@ def test_nodes_conf_survives_a_power_cut_after_a_lazy_save(world: World) -> None
         wait_for(world, lambda name=b"name%d" % number: name in node.machine.disk.find("/data/nodes.conf").data)
         cut_power(world, node)
         assert node.call("CLUSTER", "MYID") == node_id
+
+
+@pytest.mark.parametrize("persistence", ["no", "everysec", "always"])
+@simulated(topology="standalone", replicas=0)
+def test_idle_node_recovers_from_a_failed_fsync(world: World, persistence: str) -> None:
+    [node] = world.nodes
+    with failing_disk(node, range(10_000)):
+        for command in (["SHUTDOWN"], ["SET", "k", "v"]):
+            with pytest.raises(OperatorError):
+                node.call(*command)
+            world.scheduler.sleep(0.3)
+    settle(world)
+    node.call("SET", "k", "v")

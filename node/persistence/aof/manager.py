@@ -250,10 +250,14 @@ class AppendOnlyFile:
         writer = self._writer
         if writer is None or (self.error is not None and not force):
             return
-        if writer.offset == self._journal.offset and writer.offset == writer.synced_offset:
+        is_idle = writer.offset == self._journal.offset == writer.synced_offset
+        if is_idle and self.error is None:
             return
         try:
-            self._write(writer, force)
+            if is_idle:  # An fsync has failed. Writes are rejected, so only another one can show that the disk works.
+                writer.sync()
+            else:
+                self._write(writer, force)
         except OSError as error:
             self._on_write_error(error)
         except Exception:
