@@ -153,3 +153,17 @@ def test_idle_node_recovers_from_a_failed_fsync(world: World, persistence: str) 
             world.scheduler.sleep(0.3)
     settle(world)
     node.call("SET", "k", "v")
+
+
+@pytest.mark.parametrize(("age_s", "recovery_s"), [(1.5, 0), (0, 0.3)])
+@simulated(topology="standalone", replicas=0, persistence="no", limits={"persistence.aof.manager.WRITEBACK_MS": 1000})
+def test_failed_fsync_endangers_only_recent_writes_and_briefly(world: World, age_s: float, recovery_s: float) -> None:
+    [node] = world.nodes
+    node.call("SET", "k", "v")
+    world.scheduler.sleep(age_s)
+    with failing_disk(node, range(10_000)), pytest.raises(NodeRefused):
+        node.call("SHUTDOWN")
+    world.scheduler.sleep(recovery_s)
+    assert node.data.append_only.needed_from == node.data.journal.offset + 1
+    cut_power(world, node)
+    assert node.call("GET", "k") == b"v"

@@ -40,6 +40,9 @@ from .writer import AofWriter
 
 log = logging.getLogger("pyredis")
 
+WRITEBACK_MS: Final = 30_000
+"""When even `appendfsync no` syncs a write, as Linux would. Until then the backlog keeps it, and a failed fsync
+truncates it."""
 SYNC_INTERVAL_MS: Final = 1000
 POSTPONED_MAX_MS: Final = 2000
 """With `everysec`, the longest that a write is postponed for a running fsync."""
@@ -250,14 +253,12 @@ class AppendOnlyFile:
         writer = self._writer
         if writer is None or (self.error is not None and not force):
             return
-        is_idle = writer.offset == self._journal.offset == writer.synced_offset
-        if is_idle and self.error is None:
+        if writer.offset == self._journal.offset == writer.synced_offset and self.error is None:
             return
         try:
-            if is_idle:  # An fsync has failed. Writes are rejected, so only another one can show that the disk works.
-                writer.sync()
-            else:
-                self._write(writer, force)
+            self._write(writer, force)
+            if self.error is not None:  # Only this shows that the disk works, and restores what was rolled back.
+                self._sync(writer)
         except OSError as error:
             self._on_write_error(error)
         except Exception:
@@ -291,6 +292,8 @@ class AppendOnlyFile:
             self.latency.add("aof-fsync-always", HOST.monotonic_ns() - started_ns)
         elif policy == "everysec" and writer.sync_job is None and self._clock.monotonic_ms >= self._next_sync_ms:
             self._next_sync_ms = self._clock.monotonic_ms + SYNC_INTERVAL_MS
+            writer.begin_sync()
+        elif policy == "no" and writer.sync_job is None and self._clock.monotonic_ms >= writer.dirty_ms + WRITEBACK_MS:
             writer.begin_sync()
 
     def _sync(self, writer: AofWriter) -> None:

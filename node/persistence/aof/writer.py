@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterable
 from functools import partial
 from itertools import chain
+from math import inf
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
@@ -48,6 +49,8 @@ class AofWriter:
         self.sync_job: DiskJob | None = None
         """The latest fsync, until `poll_sync` has taken its result."""
         self._sync_target = (0, 0, b"")
+        self.dirty_ms = inf
+        """The monotonic time of the first write since an fsync has begun."""
         self._timestamp = 0
         self._history = self._synced_history = b""
         self._has_stale_tail = False
@@ -59,6 +62,7 @@ class AofWriter:
         """Append the journal data after `offset`, as one block. O(bytes)."""
         end, history = self._journal.offset, self._replication.history()
         before = self.size, self.offset, self._history
+        self.dirty_ms = min(self.dirty_ms, self._context.clock.monotonic_ms)
         first = b"" if self.size else self._header
         if history != self._history:  # Redis skips lines that start with `#`.
             self._history = history
@@ -126,6 +130,7 @@ class AofWriter:
         """Start an fsync of everything written so far on the disk thread."""
         assert self.sync_job is None, "its error would be lost"
         self._sync_target = self.size, self.offset, self._history
+        self.dirty_ms = inf
         self.sync_job = self._disk.begin(partial(HOST.sync_data, self._fd))
 
     def poll_sync(self) -> bool:
