@@ -49,14 +49,15 @@ def create_cluster(
     Raises:
         OperatorError: If a node is unreachable, holds data or belongs to another cluster, or if a step keeps failing.
     """
-    plan_layout(addresses, replicas)
+    plan_layout(addresses, replicas)  # Reject bad arguments before contacting any node.
     connections = [AdminConnection(address, access) for address in addresses]
     with ExitStack() as stack:
         for connection in connections:
             stack.enter_context(connection)
         if answer_timeout_s:
-            wait_until_members(connections, lambda _: None, answer_timeout_s)
-        members = in_parallel(read_member, connections)
+            members = wait_until_members(connections, lambda _: None, answer_timeout_s)
+        else:
+            members = in_parallel(read_member, connections)
         data_nodes = [each for each in members if not each.myself.is_witness]
         shards = len(plan_layout([each.address for each in data_nodes], replicas))
         spec = ClusterSpec(shards, replicas, tuple(addresses), keeps_spares=False)

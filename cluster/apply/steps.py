@@ -17,7 +17,7 @@ from ..admin.connections import in_parallel
 from ..admin.durability import Durability
 from ..admin.plan import Move
 from ..admin.topology import Topology
-from ..diagnostics.slot_memory import find_memory_warnings, slots_bytes
+from ..diagnostics.slot_memory import require_capacity, slots_bytes
 from ..errors import ClusterUnready, NodeRefused, OperatorError, PlanError
 from ..resharding.migrate_slots import list_jobs
 from ..resharding.reshard import Resharder, plan_goals
@@ -248,11 +248,10 @@ class MoveSlots(Step):
         members = topology.members
         moves = [each for each in self.moves if each.target in members and members[each.target].memory_use]
         sizes = [(move, slots_bytes(members[topology.owners[move.slots[0]]], move.slots)) for move in moves]
-        if problems := "; ".join(find_memory_warnings(topology, sizes)):
-            raise PlanError(f"{problems}. Raise the limit, or spread the keys over more shards.")
+        require_capacity(topology, sizes)
 
     def first_part(self) -> MoveSlots:
-        move = min(self.moves, key=lambda each: -each.slots[-1])
+        move = max(self.moves, key=lambda each: each.slots[-1])
         return replace(self, moves=(replace(move, slots=move.slots[-SLOTS_PER_STEP:]),))
 
     def run(self, cluster: Observation) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from ..admin.balance import SlotUsage
 from ..admin.plan import Move
 from ..admin.topology import Member, Topology
 from ..errors import NodeRefused, PlanError
@@ -57,9 +56,8 @@ def _read_slot_stats_bytes(owner: Member, slots: set[int]) -> int | None:
         return None
 
 
-def require_capacity(topology: Topology, moves: Iterable[Move], usage: Mapping[int, SlotUsage]) -> None:
-    """Raise PlanError if the moves would take a node over its memory limit."""
-    moved = [(move, sum(usage[slot].size_bytes for slot in move.slots)) for move in moves]
+def require_capacity(topology: Topology, moved: Iterable[tuple[Move, int]]) -> None:
+    """Raise PlanError if the moves, each with its bytes, would take a node over its memory limit."""
     if problems := "; ".join(find_memory_warnings(topology, moved)):
         raise PlanError(f"{problems}. Raise the limit, or spread the keys over more shards.")
 

@@ -358,7 +358,7 @@ def _check_memory(
 ) -> None:
     size = format_bytes(sum(usage[slot].size_bytes for move in moves for slot in move.slots))
     operator.console.print(f"  their keys take about {size}" if moves else "nothing to move")
-    require_capacity(topology, moves, usage)
+    require_capacity(topology, [(move, sum(usage[slot].size_bytes for slot in move.slots)) for move in moves])
 
 
 def _show_moves(operator: Operator, topology: Topology, moves: Sequence[Move]) -> None:
