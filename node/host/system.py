@@ -99,6 +99,7 @@ class Host:
     stat = staticmethod(os.stat)
     access = staticmethod(os.access)
     chmod = staticmethod(os.chmod)
+    pwrite = staticmethod(os.pwrite)
     truncate = staticmethod(os.truncate)
     rename = staticmethod(os.replace)
     unlink = staticmethod(os.unlink)

@@ -167,3 +167,16 @@ def test_failed_fsync_endangers_only_recent_writes_and_briefly(world: World, age
     assert node.data.append_only.needed_from == node.data.journal.offset + 1
     cut_power(world, node)
     assert node.call("GET", "k") == b"v"
+
+
+@simulated(topology="standalone", replicas=0, persistence="no")
+def test_failed_fsync_keeps_what_the_kernel_has_written_back(world: World) -> None:
+    [node] = world.nodes
+    for first in range(8):
+        expected = node.call("INCR", "n")
+        node.machine.disk.sync_all()
+        with failing_disk(node, range(first, first + 1)), suppress(OperatorError):
+            node.call("SHUTDOWN")
+        node.machine.disk.sync_all()
+        cut_power(world, node)
+        assert int(node.call("GET", "n")) == expected

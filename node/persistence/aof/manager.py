@@ -41,8 +41,7 @@ from .writer import AofWriter
 log = logging.getLogger("pyredis")
 
 WRITEBACK_MS: Final = 30_000
-"""When even `appendfsync no` syncs a write, as Linux would. Until then the backlog keeps it, and a failed fsync
-truncates it."""
+"""When even `appendfsync no` syncs a write, as Linux would. Until then the backlog keeps it."""
 SYNC_INTERVAL_MS: Final = 1000
 POSTPONED_MAX_MS: Final = 2000
 """With `everysec`, the longest that a write is postponed for a running fsync."""
@@ -257,7 +256,7 @@ class AppendOnlyFile:
             return
         try:
             self._write(writer, force)
-            if self.error is not None:  # Only this shows that the disk works, and restores what was rolled back.
+            if self.error is not None:  # Only this shows that the disk works.
                 self._sync(writer)
         except OSError as error:
             self._on_write_error(error)

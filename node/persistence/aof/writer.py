@@ -6,13 +6,14 @@ The file contains the journal up to `offset` and is durable up to `synced_offset
 
 from __future__ import annotations
 
-import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
-from itertools import chain
+from io import BytesIO
 from math import inf
 from pathlib import PurePath
+from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from ...host.system import HOST
@@ -25,21 +26,23 @@ if TYPE_CHECKING:
 WRITE_MAX_BYTES: Final = 1 << 20
 """The most journal data to pass to one write call."""
 
-
 HISTORY_MARK: Final = b"#HISTORY:"
 """Starts our annotation with the journal offset and the replication ID."""
+
+_BLOCK: Final = Struct("QH")
+"""The journal offset at the end of a block, and the size of its prefix."""
 
 
 class AofWriter:
     """Appends to the file at `path`, starting with `header` if the file is empty.
 
-    The constructor, `write` and `sync` raise OSError. Data affected by a failure is truncated and written again later.
+    The constructor, and the methods that write or sync, raise OSError. They can be called again after that.
     """
 
     def __init__(self, file: AppendOnlyFile, disk: Disk, path: PurePath, *, header: bytes, is_new: bool) -> None:
         self._source = file.hooks.replication.primary
         self._source.open_backlog()
-        flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | (os.O_TRUNC if is_new else 0)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (os.O_TRUNC if is_new else 0)
         self._fd = HOST.open(path, flags, 0o644)
         self._context = file.context
         self._journal = file.context.journal
@@ -48,11 +51,14 @@ class AofWriter:
         self._header = header
         self.sync_job: DiskJob | None = None
         """The latest fsync, until `poll_sync` has taken its result."""
-        self._sync_target = (0, 0, b"")
+        self._sync_target = (0, 0, 0)
         self.dirty_ms = inf
         """The monotonic time of the first write since an fsync has begun."""
         self._timestamp = 0
-        self._history = self._synced_history = b""
+        self._history = b""
+        self._unsynced_blocks = bytearray()
+        """For each block after `synced_size`: `_BLOCK`, and the prefix that precedes its journal data."""
+        self._has_failed_sync = False
         self._has_stale_tail = False
         """Whether the file may still have bytes beyond `size`, from a failed write."""
         self.size = self.synced_size = HOST.stat(self._fd).st_size
@@ -60,34 +66,29 @@ class AofWriter:
 
     def write(self) -> None:
         """Append the journal data after `offset`, as one block. O(bytes)."""
-        end, history = self._journal.offset, self._replication.history()
-        before = self.size, self.offset, self._history
+        start, end, history = self.offset, self._journal.offset, self._replication.history()
         self.dirty_ms = min(self.dirty_ms, self._context.clock.monotonic_ms)
-        first = b"" if self.size else self._header
+        prefix = b"" if self.size else self._header
         if history != self._history:  # Redis skips lines that start with `#`.
-            self._history = history
-            first += HISTORY_MARK + b"%d %b\r\n" % (self.offset, history)
-        first += self._read_next()
-        try:
-            if self.offset == end:
-                self._append(self._annotate([first]) + first)
-            else:  # Read the rest twice rather than copy it as a whole.
-                rest = self.offset
-                self._append(self._annotate(chain([first], iter(self._read_next, b""))) + first)
-                self.offset = rest
-                while data := self._read_next():
-                    self._append(data)
-        except OSError:
-            self._roll_back(*before)
-            raise
+            prefix += HISTORY_MARK + b"%d %b\r\n" % (start, history)
+        if 0 < end - start <= WRITE_MAX_BYTES:
+            data = self._read(start, end)
+            prefix = self._annotate([prefix + data]) + prefix
+            self._append([prefix + data])
+        else:  # Read it twice rather than copy it as a whole.
+            prefix = self._annotate(self._read_block(prefix, start, end)) + prefix
+            self._append(self._read_block(prefix, start, end))
+        self.offset, self._history = end, history
+        self._unsynced_blocks += _BLOCK.pack(end, len(prefix)) + prefix
 
-    def _read_next(self) -> bytes:
-        if self.offset == self._journal.offset:
-            return b""
+    def _read(self, start: int, end: int) -> bytes:
         assert self._source.backlog is not None
-        data = self._source.backlog.read(self.offset + 1, WRITE_MAX_BYTES)
-        self.offset += len(data)
-        return data
+        return self._source.backlog.read(start + 1, end - start)
+
+    def _read_block(self, prefix: bytes, start: int, end: int) -> Iterator[bytes]:
+        yield prefix
+        for offset in range(start, end, WRITE_MAX_BYTES):
+            yield self._read(offset, min(end, offset + WRITE_MAX_BYTES))
 
     def write_history(self) -> None:
         """Record a change of replication history that no write has followed, as after a failover."""
@@ -107,29 +108,47 @@ class AofWriter:
             lines += encode_header(chunks, offset, 0 if config.appendfsync == "no" else offset - self.synced_size)
         return lines
 
-    def _append(self, data: bytes) -> None:
-        self._trim()
-        while data:
-            written = HOST.write(self._fd, data)
-            self.size += written
-            data = data[written:]
+    def _append(self, chunks: Iterable[bytes]) -> None:
+        try:
+            self._repair()
+            self.size = self._write_at(self.size, chunks)
+        except OSError:
+            self._has_stale_tail = True
+            self._timestamp = 0  # Its annotation may be among the removed bytes.
+            with suppress(OSError):
+                self._repair()
+            raise
 
-    def _roll_back(self, size: int, offset: int, history: bytes) -> None:
-        self.size, self.offset, self._history, self._has_stale_tail = size, offset, history, True
-        self._timestamp = 0  # Its annotation may be among the removed bytes.
-        with contextlib.suppress(OSError):
-            self._trim()
+    def _write_at(self, position: int, chunks: Iterable[bytes]) -> int:
+        for data in chunks:
+            while data:
+                written = HOST.pwrite(self._fd, data, position)
+                position, data = position + written, data[written:]
+        return position
 
-    def _trim(self) -> None:
-        """Remove what was rolled back. Writing it again behind that would repeat or garble commands."""
+    def _repair(self) -> None:
+        """Undo the effects of a failed write or fsync, or raise OSError."""
         if self._has_stale_tail:
             HOST.truncate(self._fd, self.size)
             self._has_stale_tail = False
+        if self._has_failed_sync:
+            # The kernel may have dropped the pages that it could not write, and a later fsync would not report that.
+            # Other pages have reached the disk, so write the same bytes in place: truncating would destroy those.
+            self._write_at(self.synced_size, self._read_unsynced())
+            self._has_failed_sync = False
+
+    def _read_unsynced(self) -> Iterator[bytes]:
+        blocks, start = BytesIO(self._unsynced_blocks), self.synced_offset
+        while fields := blocks.read(_BLOCK.size):
+            end, prefix_size = _BLOCK.unpack(fields)
+            yield from self._read_block(blocks.read(prefix_size), start, end)
+            start = end
 
     def begin_sync(self) -> None:
         """Start an fsync of everything written so far on the disk thread."""
         assert self.sync_job is None, "its error would be lost"
-        self._sync_target = self.size, self.offset, self._history
+        self._repair()
+        self._sync_target = self.size, self.offset, len(self._unsynced_blocks)
         self.dirty_ms = inf
         self.sync_job = self._disk.begin(partial(HOST.sync_data, self._fd))
 
@@ -140,10 +159,12 @@ class AofWriter:
             return False
         self.sync_job = None
         if job.error is not None:
-            # The kernel may have dropped the pages that it could not write, and a later fsync would not report that.
-            self._roll_back(self.synced_size, self.synced_offset, self._synced_history)
+            self._has_failed_sync = True
+            with suppress(OSError):
+                self._repair()
             raise job.error
-        self.synced_size, self.synced_offset, self._synced_history = self._sync_target
+        self.synced_size, self.synced_offset, covered = self._sync_target
+        del self._unsynced_blocks[:covered]
         return True
 
     def wait(self) -> None:
@@ -155,7 +176,6 @@ class AofWriter:
         """Block until everything written so far is on disk."""
         self.wait()
         self.poll_sync()
-        self._trim()
         self.begin_sync()
         self.wait()
         self.poll_sync()

@@ -109,9 +109,9 @@ BUGS = {
         "pause-aof",
     ),
     "aof-repeats-a-write": Bug(
-        "persistence.aof.writer:AofWriter._append",
-        "self._trim()",
-        "self._has_stale_tail = False",
+        "persistence.aof.writer:AofWriter._repair",
+        "self._write_at(self.synced_size,",
+        "self.size = self._write_at(self.size,",
         _syncs_alone,
         "failing-disk",
     ),

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from random import Random
 from select import select
 from threading import Event
 from typing import Any
@@ -165,18 +166,18 @@ def test_offset_matches_the_data_wherever_the_file_ends(
 def test_write_that_fails_halfway_is_retried_with_its_annotations(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, real_write = with_replica(start(aof_timestamp_enabled="yes")), os.write
+    node, real_write = with_replica(start(aof_timestamp_enabled="yes")), os.pwrite
     monkeypatch.setattr(aof_writer, "WRITE_MAX_BYTES", 10)
     for successes in (0, 1):
         allowed = iter(range(successes))
 
-        def write_some(fd: int, data: bytes, allowed: Iterator[int] = allowed) -> int:
+        def write_some(fd: int, data: bytes, position: int, allowed: Iterator[int] = allowed) -> int:
             if next(allowed, None) is None:
                 raise OSError(errno.ENOSPC, "No space left on device")
-            return real_write(fd, data)
+            return real_write(fd, data, position)
 
         with monkeypatch.context() as patch:
-            patch.setattr(HOST, "write", write_some)
+            patch.setattr(HOST, "pwrite", write_some)
             write(node, "INCR", "n")
         node.advance(1000)
         node.server.append_only.cron()
@@ -186,7 +187,7 @@ def test_write_that_fails_halfway_is_retried_with_its_annotations(
 
 def test_primary_does_not_shut_down_with_unwritten_data(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = start()
-    failing(monkeypatch, "write", errno.ENOSPC)
+    failing(monkeypatch, "pwrite", errno.ENOSPC)
     write(node, "SET", "a", "1")
     assert node.error("SHUTDOWN", "NOSAVE").startswith("ERR Errors trying to SHUTDOWN")
     assert not node.server.state.is_stopping
@@ -195,7 +196,7 @@ def test_primary_does_not_shut_down_with_unwritten_data(start: Start, monkeypatc
 def test_sync_mode_hides_a_write_that_is_not_on_disk(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = start(appendfsync="always")
     with monkeypatch.context() as patch:
-        failing(patch, "write", errno.ENOSPC)
+        failing(patch, "pwrite", errno.ENOSPC)
         write(node, "SET", "a", "1")
     node.server.state.is_synchronous = True
     assert node.error("GET", "a").startswith("MISCONF")
@@ -376,7 +377,7 @@ def test_enabling_appendonly_fails_if_the_directory_cannot_be_created(node: Any)
 def test_full_disk_rejects_writes_and_loses_nothing(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = start()
     with monkeypatch.context() as patch:
-        failing(patch, "write", errno.ENOSPC)
+        failing(patch, "pwrite", errno.ENOSPC)
         assert write(node, "SET", "a", "1") == b"OK"
         assert node.error("SET", "b", "2") == "MISCONF Errors writing to the AOF file: No space left on device"
         assert node.ask("GET", "a") == b"1"
@@ -387,18 +388,18 @@ def test_full_disk_rejects_writes_and_loses_nothing(start: Start, monkeypatch: p
     assert start().ask("MGET", "a", "b") == [b"1", b"2"]
 
 
-@pytest.mark.parametrize("function", ["write", "sync_data"])
+@pytest.mark.parametrize("function", ["pwrite", "sync_data"])
 def test_rewrite_does_not_start_while_data_is_unwritten(
     start: Start, monkeypatch: pytest.MonkeyPatch, function: str
 ) -> None:
     """Only the last file may be truncated, and a new manifest may fit on a disk where a large write does not."""
     node = start()
-    works = os.write
+    works = os.pwrite
 
-    def fail(fd: int, data: bytes = bytes(4096)) -> int:
+    def fail(fd: int, data: bytes = bytes(4096), position: int = 0) -> int:
         if len(data) >= 4096:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        return works(fd, data)
+        return works(fd, data, position)
 
     with monkeypatch.context() as patch:
         patch.setattr(HOST, function, fail)
@@ -414,7 +415,7 @@ def test_failed_first_rewrite_clears_the_write_error(make_node: Any, monkeypatch
     node = make_node()
     assert node.ask("CONFIG", "SET", "appendonly", "yes") == b"OK"
     with monkeypatch.context() as patch:
-        failing(patch, "write", errno.ENOSPC)
+        failing(patch, "pwrite", errno.ENOSPC)
         assert write(node, "SET", "a", "1") == b"OK"
         assert node.error("SET", "a", "2").startswith("MISCONF")
     os.kill(node.server.persistence.child.pid, 9)
@@ -423,18 +424,16 @@ def test_failed_first_rewrite_clears_the_write_error(make_node: Any, monkeypatch
     node.server.append_only.close()
 
 
-def test_data_is_written_again_after_a_failed_fsync(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel may have dropped the dirty pages, and the next fsync would not report that."""
+def test_failed_fsync_rejects_writes_and_repeats_none(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     node = start(appendfsync="always")
     write(node, "SET", "a", "1")
     before = INCREMENT.read_bytes()
     with monkeypatch.context() as patch:
         failing(patch, "sync_data", errno.EIO)
         write(node, "SET", "b", "2")
-        assert INCREMENT.read_bytes() == before
         assert node.error("SET", "c", "3").startswith("MISCONF")
     node.server.append_only.cron()
-    assert INCREMENT.read_bytes().removeprefix(before).split(b"\n", 2)[2] == encode_command([b"SET", b"b", b"2"])
+    assert INCREMENT.read_bytes().removeprefix(before).split(b"\n", 1)[1] == encode_command([b"SET", b"b", b"2"])
 
 
 class Peer:
@@ -462,7 +461,7 @@ def test_appendfsync_always_disconnects_the_writer_if_the_write_fails(
         client.connection = Peer(client)
         node.server.clients[client.id] = client
     with monkeypatch.context() as patch:
-        failing(patch, "write", errno.EIO)
+        failing(patch, "pwrite", errno.EIO)
         node.server.reactor.batch(lambda: node.server.dispatcher.run(writer, [[b"SET", b"a", b"1"]]))
     assert (bool(writer.connection.closed), bool(reader.connection.closed)) == (True, False)
     node.server.append_only.cron()
@@ -503,26 +502,52 @@ def test_slow_fsync_postpones_writes_for_at_most_two_seconds(start: Start, monke
 
 
 def test_slow_fsync_that_fails_during_a_write_is_reported(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    node, is_writing, real_write = start(appendfsync="everysec"), Event(), os.write
+    node, is_writing, real_write = start(appendfsync="everysec"), Event(), os.pwrite
     file, errors = node.server.append_only, [OSError(errno.EIO, "failed")]
 
     def fail_once(fd: int) -> None:
         if errors and is_writing.wait(10):
             raise errors.pop()
 
-    def write_after_fsync(fd: int, data: bytes) -> int:
+    def write_after_fsync(fd: int, data: bytes, position: int) -> int:
         is_writing.set()
         file._writer.wait()
-        return real_write(fd, data)
+        return real_write(fd, data, position)
 
     monkeypatch.setattr(HOST, "sync_data", fail_once)
     write(node, "SET", "a", "1")
     write(node, "SET", "b", "2")
     node.advance(POSTPONED_MAX_MS)
-    monkeypatch.setattr(HOST, "write", write_after_fsync)
+    monkeypatch.setattr(HOST, "pwrite", write_after_fsync)
     file.flush()
     file.flush()
     assert node.error("SET", "c", "3").startswith("MISCONF")
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_pages_that_a_failed_fsync_has_dropped_are_written_again(
+    start: Start, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    node, rng = start(appendfsync="no", aof_timestamp_enabled="yes"), Random(seed)
+    monkeypatch.setattr(aof_writer, "WRITE_MAX_BYTES", 100)
+    for _ in range(4):
+        synced_size = INCREMENT.stat().st_size
+        for _ in range(rng.randint(1, 5)):
+            write(node, "APPEND", "k", rng.randbytes(rng.choice([1, 200, 50_000])).hex())
+            node.advance(rng.choice([0, 1000]))
+        expected = INCREMENT.read_bytes()
+
+        def drop_pages(fd: int, size: int = synced_size) -> None:
+            os.ftruncate(fd, size)
+            raise OSError(errno.EIO, "failed")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(HOST, "sync_data", drop_pages)
+            for _ in range(rng.randrange(3)):
+                assert not node.server.append_only.sync()
+        assert node.server.append_only.sync()
+        assert INCREMENT.read_bytes() == expected
+    assert start().ask("GET", "k") == node.ask("GET", "k")
 
 
 def test_timestamp_precedes_the_first_command_of_each_second(start: Start) -> None:

@@ -162,7 +162,7 @@ class Disk:
 
 
 class OpenFile(Description):
-    """Nodes write only at the end of a file."""
+    """Nodes write at the end of a file, unless they give a position."""
 
     inode: File | Directory
 
@@ -180,15 +180,20 @@ class OpenFile(Description):
         return data
 
     def write(self, data: bytes) -> int:
+        return self.write_at(data, self.inode.stat().st_size)
+
+    def write_at(self, data: bytes, position: int) -> int:
         disk, file = self._disk, self.inode
         assert isinstance(file, File)
         disk.maybe_fail()
-        if not disk.free_bytes:
+        file.data += bytes(max(0, position - len(file.data)))
+        allocated = len(file.data) - position
+        if not allocated + disk.free_bytes:
             raise os_error(errno.ENOSPC)
-        size = int(min(disk.free_bytes, len(data)))
+        size = int(min(allocated + disk.free_bytes, len(data)))
         if size and disk.failure_rate and disk.rng.random() < disk.failure_rate:
             size = disk.rng.randint(1, size)
-        disk.free_bytes -= size
-        file.data += data[:size]
+        disk.free_bytes -= max(0, size - allocated)
+        file.data[position : position + size] = data[:size]
         file.modified_s = disk.unix_s()
         return size

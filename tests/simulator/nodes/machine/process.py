@@ -342,6 +342,12 @@ class Process(Host, Waitable):
 
     lockf = flock
 
+    def pwrite(self, fd: int, data: bytes, position: int) -> int:
+        self.begin_output()
+        file = self.describe(fd)
+        assert isinstance(file, OpenFile)
+        return file.write_at(data, position)
+
     def sync_file(self, fd: int) -> None:
         self.begin_output()
         finish = self._find(fd).prepare_sync()
