@@ -176,7 +176,7 @@ class Tls:
             log.warning("Unable to update TLS configuration: %s", error)
             raise ConfigError(f"Unable to update TLS configuration. {error}")
 
-    def _load(self) -> str:
+    def _load(self, valid_at_ms: int = 0) -> str:
         """Replace both contexts and return "", or keep them and return the error."""
         config = self._config
         paths = {"server": config.tls_cert_file, "client": config.tls_client_cert_file}
@@ -187,6 +187,9 @@ class Tls:
             expiries_ms = {side: expires_ms(path) for side, path in paths.items() if path}
         except (OSError, ValueError, ConfigError) as error:
             return str(error)
+        for side, expiry_ms in expiries_ms.items():
+            if expiry_ms <= valid_at_ms < self._expiries_ms.get(side, 0):
+                return f"{paths[side]} has expired, but the certificate in use has not"
         self.accepting, self.connecting, self._expiries_ms = accepting, connecting, expiries_ms
         self._loaded_versions = self._seen_versions = versions
         self._reload_error = ""
@@ -216,7 +219,7 @@ class Tls:
         before, self._seen_versions = self._seen_versions, _read_versions(self._config)
         if not is_pending or self._seen_versions != before:
             return
-        if not (error := self._load()):
+        if not (error := self._load(valid_at_ms=self._clock.real_unix_ms)):
             log.info("Reloaded the TLS files, which have changed.")
         elif error != self._reload_error:
             self._reload_error = error

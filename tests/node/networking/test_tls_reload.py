@@ -118,6 +118,16 @@ def test_missing_partial_or_mismatched_file_keeps_the_old_context(
     check_loaded(node, volume, "new", NEW_DAYS)
 
 
+def test_expired_certificate_does_not_replace_a_valid_one(make_node: Any, volume: Volume) -> None:
+    volume.swap_symlink()
+    node = make_node(**volume.directives)
+    before = node.server.tls.accepting
+    node.server.clock.unix_ms = int(time.time() + (OLD_DAYS + 1) * 86400) * 1000
+    shutil.copytree(volume.root / "old", volume.root / "new", dirs_exist_ok=True)
+    pass_seconds(node)
+    assert node.server.tls.accepting is before
+
+
 def test_growing_ca_directory_is_loaded_once_it_has_settled(make_node: Any, volume: Volume) -> None:
     node = make_node(**volume.directives, tls_ca_cert_dir=str(volume.root))
     before = node.server.tls.accepting
