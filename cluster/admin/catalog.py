@@ -45,7 +45,7 @@ def read_status(connection: AdminConnection) -> CatalogStatus:
 def read_catalog(members: Iterable[Member]) -> dict[str, str]:
     """Return the users and settings in the latest of the members' catalogs."""
     connections = [member.connection for member in members if member.has_catalog]
-    if not (versions := [status.version for status in in_parallel(read_status, connections)]):
+    if not any(versions := [status.version for status in in_parallel(read_status, connections)]):
         return {}
     words = [*map(os.fsdecode, connections[versions.index(max(versions))].call("CATALOG", "GET"))]
     return dict(zip(words[::2], words[1::2], strict=True))

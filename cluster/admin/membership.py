@@ -11,7 +11,7 @@ from itertools import chain
 from pyredis_cluster.node.cluster.catalog.model import USERS
 
 from .._util.terminal import counted
-from ..errors import NodeUnreachable, OperatorError, PlanError
+from ..errors import NodeRefused, NodeUnreachable, OperatorError, PlanError
 from .acl import DEFAULT_USER, list_users
 from .catalog import NODE_LOGIN, change_catalog, read_catalog, read_status
 from .connections import AdminConnection, in_parallel
@@ -78,7 +78,7 @@ def _complete_catalog(topology: Topology, new_node: AdminConnection) -> list[str
             raise PlanError("the primaries have different ACL users. See `acl check`, and run `acl apply` first.")
         if list_users(new_node) != users:
             needed[USERS] = os.fsdecode(b"\n".join(users.values()))
-    login, own = (read_settings(each, NODE_LOGIN) for each in (sources[0].connection, new_node))
+    login, own = _compare_settings(sources[0].connection, new_node, NODE_LOGIN)
     lacks_login = login != own and login["masterauth"]
     if lacks_login and (USERS in catalog | needed or not own["masterauth"]):
         needed |= login
@@ -137,10 +137,20 @@ def add_node(topology: Topology, new_node: AdminConnection, primary: Member | No
     return wait_until_members(connections, describe_problem)[-1]
 
 
+def _compare_settings(member: AdminConnection, new_node: AdminConnection, names: Sequence[str]) -> list[dict[str, str]]:
+    """Return the values of both nodes, or of neither if the cluster forbids or hides CONFIG."""
+    try:
+        values = read_settings(member, names)
+    except NodeRefused as error:
+        if not error.message.startswith(("NOPERM", "ERR unknown command")):
+            raise
+        return [{}, {}]
+    return [values, read_settings(new_node, names)]
+
+
 def _require_enough_databases(member: AdminConnection, new_node: AdminConnection) -> None:
-    needed, found = (
-        int((connection.call("CONFIG", "GET", "cluster-databases") or [1])[-1]) for connection in (member, new_node)
-    )
+    name = "cluster-databases"
+    needed, found = (int(each.get(name, 1)) for each in _compare_settings(member, new_node, [name]))
     if found < needed:
         raise PlanError(f"{new_node.address} has {counted(found, 'database')}. Set `cluster-databases {needed}`.")
 
