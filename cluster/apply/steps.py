@@ -48,6 +48,11 @@ class Step(ABC):
         """Make the change. Raise PlanError if that is impossible, or another OperatorError if a retry may succeed."""
 
 
+def _create_catalog(cluster: Observation) -> None:
+    if not cluster.state.owners and not cluster.state.catalog:
+        change_catalog(cluster.topology.members.values(), "CREATE", ())
+
+
 @dataclass(frozen=True)
 class ApplyFile(Step):
     """Give the catalog the entries of a file, and withdraw those that only the previous file had."""
@@ -65,6 +70,7 @@ class ApplyFile(Step):
         return replace(state, catalog=catalog | self._confirm(catalog))
 
     def run(self, cluster: Observation) -> None:
+        _create_catalog(cluster)
         members = cluster.topology.members.values()
         pending = Receipt(*self.revision, (*self.entries, *self.dropped)).to_entry()
         entries = {**({USERS: ""} if USERS in self.dropped else {}), **self.entries, **pending}
@@ -104,6 +110,7 @@ class SetEntries(Step):
         return replace(state, catalog={**state.catalog, **self.entries})
 
     def run(self, cluster: Observation) -> None:
+        _create_catalog(cluster)
         set_entries(cluster.topology.members.values(), self.entries)
 
 

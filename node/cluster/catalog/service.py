@@ -32,6 +32,9 @@ SUMMARY_MAX: Final = 256
 SPREAD_TIMEOUT_S: Final = 2
 """How long a change that a majority has waits for the other members that have not failed."""
 
+Outcome = Callable[[], Awaitable[CommandError | None]]
+"""The function with which a reactor task waits for the error of a change."""
+
 
 @dataclass(eq=False)
 class _Request:
@@ -73,8 +76,22 @@ class CatalogService:
 
     # Changes
 
-    def change(self, caller: Client, action: str, plan: Plan) -> Callable[[], Awaitable[CommandError | None]]:
-        """Begin a change, or raise CommandError. Return a function with which a reactor task waits for its error."""
+    def change(self, caller: Client, action: str, plan: Plan) -> Outcome:
+        """Begin a change, or raise CommandError."""
+
+        def plan_if_member(catalog: Catalog) -> Writes:
+            # 1. A member loses its files. 2. Being alone, it is a majority. 3. It joins again, and drops its catalog.
+            if not catalog.stamp.version and not any(node.owned for node in self._bus.core.nodes.values()):
+                raise CommandError("This node has not joined a cluster with slots. Nothing was changed", "CLUSTERDOWN")
+            return plan(catalog)
+
+        return self._begin(caller, action, plan_if_member)
+
+    def create(self, caller: Client) -> Outcome:
+        """Begin an empty change, after which even a cluster without slots accepts others."""
+        return self._begin(caller, "created the catalog", lambda catalog: {})
+
+    def _begin(self, caller: Client, action: str, plan: Plan) -> Outcome:
         if not caller.may_block:
             raise CommandError("A change of the cluster's catalog is not supported in a transaction or a script")
         if len(self._pending) >= PENDING_MAX:
@@ -115,9 +132,7 @@ class CatalogService:
 
     # The `MetadataCatalog` of modules
 
-    def change_metadata(
-        self, caller: Client, changes: Changes, check: Callable[[metadata.Metadata], None]
-    ) -> Callable[[], Awaitable[CommandError | None]]:
+    def change_metadata(self, caller: Client, changes: Changes, check: Callable[[metadata.Metadata], None]) -> Outcome:
         database, index = caller.db, caller.db.index
 
         def plan(catalog: Catalog) -> Writes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...cluster.catalog.agreement import Plan
 from ...cluster.catalog.model import BACKUP, SETTING, USERS, Catalog, Writes
-from ...cluster.catalog.service import CatalogService
+from ...cluster.catalog.service import CatalogService, Outcome
 from ...cluster.catalog.settings import check_limits
 from ...config.table import SECRET_LINES
 from ...execution.client import Client
@@ -37,8 +37,11 @@ def _require_local_command(server: DataNode, client: Client, *args: bytes) -> No
 
 
 def _change(server: DataNode, client: Client, args: list[bytes], action: str, plan: Plan) -> bytes:
+    return _reply_later(server, client, args, _find_service(server, client).change(client, action, plan))
+
+
+def _reply_later(server: DataNode, client: Client, args: list[bytes], wait: Outcome) -> bytes:
     service, called = _find_service(server, client), client.command
-    wait = service.change(client, action, plan)
     assert called is not None
 
     async def finish() -> None:
@@ -51,6 +54,16 @@ def _change(server: DataNode, client: Client, args: list[bytes], action: str, pl
     task = server.reactor.start_task(service, finish)
     client.blocking.defer(client, args, _TIMEOUT_MS, task.cancel, lambda client: _UNFINISHED.encode())
     return NO_REPLY
+
+
+@node_command("catalog|create", arity=2, flags=_CHANGE, since="9.0.0", group="server")
+def catalog_create(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """CATALOG CREATE -> integer
+
+    Lets the first node of a new cluster accept changes before it has slots, and returns the catalog's version.
+    Complexity: O(N) where N is the size of the catalog
+    """
+    return _reply_later(server, client, args, _find_service(server, client).create(client))
 
 
 @node_command("catalog|set", arity=-4, flags=_CHANGE, since="9.0.0", group="server")

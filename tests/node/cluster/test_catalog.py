@@ -196,6 +196,10 @@ def test_joining_node_contributes_nothing_and_needs_the_password(world: World, o
     new.start()
     wait_for(world, lambda: new.is_ready)
     with AdminConnection(new.address, replace(world.access, password=own.strip('"') or None)) as stranger:
+        for change in (INDEX, ("CATALOG", "SET", "hz", 20)):
+            with pytest.raises(NodeRefused, match="CLUSTERDOWN"):
+                stranger.call(*change)
+        stranger.call("CATALOG", "CREATE")
         for hz in (20, 30):
             stranger.call("CATALOG", "SET", "users", "user intruder on", "hz", hz)
         stranger.call("CLUSTER", "MEET", first.address.host, first.address.port)

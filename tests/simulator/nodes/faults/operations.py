@@ -140,7 +140,9 @@ def rejoin(run: Injection) -> Steps:
         return world.find_stopped() or next((f"{each} still knows {node}" for each in unaware), None)
 
     world.wait_until("unavailable", find_unaware)
-    for _ in range(run.rng.choice([0, 9])):  # As a cluster of its own, it overtakes the catalog's version.
+    run.load.catalog.change(node, run.rng)
+    for _ in range(run.rng.choice([0, 5])):  # As a cluster of its own, it overtakes the catalog's version.
+        node.call("CATALOG", "CREATE")
         node.call("CATALOG", "SET", SETTINGS[0], 1_000_000)
     yield
     with read_topology([primary.address], world.access) as topology, AdminConnection(node.address, world.access) as new:
@@ -192,6 +194,8 @@ def reshard(run: Injection) -> None:
 @fault(1.5, is_planned=True, applies=_has_shards)
 def import_slots(run: Injection) -> None:
     source, target, slot = _plan_move(run, is_atomic=True)
+    if run.world.settings.directives.get("min-sync-replicas") and [target] in run.world.list_shards():
+        raise OperatorError("a spare would retry until it has a replica")
     target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
     if run.rng.random() < 0.3:
         run.sleep_up_to(run.rng.choice([0.02, 0.3]))
