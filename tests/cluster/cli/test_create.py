@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from click.testing import Result
@@ -81,3 +82,13 @@ def test_a_node_with_keys_is_refused(nodes: RunningNodes) -> None:
 
 def test_two_node_cluster_gets_a_failover_warning(nodes: RunningNodes) -> None:
     assert "2 nodes cannot fail over" in create(nodes, *nodes.ports[:2]).output
+
+
+@pytest.mark.parametrize("directive", [("rename-command", 'CONFIG ""'), ("user", "default on nopass ~* +@all -config")])
+def test_nodes_may_hide_or_forbid_config(tmp_path: Path, directive: tuple[str, str]) -> None:
+    nodes = start_nodes_in(tmp_path / "nodes", [directive], 2)
+    try:
+        result = create(nodes)
+        assert result.exit_code == 0, result.output
+    finally:
+        nodes.local.destroy()
