@@ -23,7 +23,7 @@ from ..execution.command import Command
 from ..execution.scope import SPANS_SHARDS, database_slots, served_slots, serves_database
 from ..host.system import HOST
 from ..protocol.errors import READONLY, CommandError
-from ..protocol.reply import NO_REPLY
+from ..protocol.reply import NO_REPLY, bulk_array
 from ..storage.keyspace import metadata
 from ..storage.keyspace.metadata import Changes, Metadata
 from . import shard_functions
@@ -119,13 +119,11 @@ class ReadContext(Context):
     __slots__ = ()
 
     async def pause(self) -> None:
-        caller = self._caller
-        # An invalidation that overtook the reply would leave that in the client's cache.
-        if caller.tracking is None:
-            was_replica = caller.context.state.is_replica
-            await _let_others_run(self._services, caller)
-            if caller.context.state.is_replica and not was_replica:  # What it has read may never be committed.
-                raise _GiveUp
+        state = self._caller.context.state
+        was_replica = state.is_replica
+        await _let_others_run(self._services, self._caller)
+        if state.is_replica and not was_replica:  # What it has read may never be committed.
+            raise _GiveUp
 
     def explain_failure(self) -> CommandError:
         """Return the error for a command that ends unfinished."""
@@ -433,7 +431,14 @@ class _Execution:
             if not isinstance(outcome, _Wait) and client.blocked is not None:
                 dispatcher.count_unblocked(client, client.blocked, self._spent_ns, len(outcome))
                 client.blocking.complete(client, outcome)
+                self._invalidate_reply()
             client.blocking.serve_ready()
+
+    def _invalidate_reply(self) -> None:
+        """Keep a late reply out of the client's cache: an invalidation of its keys may have overtaken it."""
+        tracked, args = self._client.tracking, self._context._args
+        if tracked is not None and (keys := [args[position] for position in self._command.key_positions(args)]):
+            self._context._services.tracking.invalidate(tracked, bulk_array(keys))
 
     def give_up(self, client: Client) -> bytes:
         return client.dispatcher.fail(self._command, self._context.explain_failure())

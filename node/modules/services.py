@@ -7,6 +7,7 @@ from typing import Protocol
 
 from ..execution.acl.users import Users
 from ..execution.client import Client
+from ..execution.pubsub.tracking import Tracking
 from ..networking.reactor import Reactor
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.metadata import Changes, Metadata
@@ -46,6 +47,7 @@ class Services(Protocol):
     module_tasks: Tasks
     observers: Observers
     reactor: Reactor
+    tracking: Tracking
     users: Users
 
     @property

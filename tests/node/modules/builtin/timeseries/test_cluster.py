@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from math import nan
@@ -156,3 +157,16 @@ def test_aof_reproduces_every_byte(processes: Processes) -> None:
             before = [server.call("DUMP", key) for key in KEYS]
             server.call("DEBUG", "LOADAOF")
             assert [server.call("DUMP", key) for key in KEYS] == before
+
+
+def test_reply_that_an_invalidation_may_have_overtaken_is_followed_by_one(cluster: LocalCluster) -> None:
+    owner = cluster.primary_for("long", 0)
+    for time_ms in (0, 200_000):
+        owner.call("TS.ADD", "long", time_ms, 7)
+    gateways = (node.call("CONFIG", "GET", "gateway-port")[1] for node in (owner, other_primary(cluster, "long")))
+    for port in (owner.port, *map(int, gateways)):
+        with socket.create_connection(("127.0.0.1", port), timeout=60) as link:
+            link.sendall(b"HELLO 3\r\nCLIENT TRACKING ON\r\nTS.RANGE long - + AGGREGATION sum 1 EMPTY\r\n")
+            received = b""
+            while not received.endswith(b":200000\r\n,7\r\n>2\r\n$10\r\ninvalidate\r\n*1\r\n$4\r\nlong\r\n"):
+                received += link.recv(1 << 20) or pytest.fail("the connection was closed")

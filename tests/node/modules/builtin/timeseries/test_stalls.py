@@ -165,8 +165,3 @@ async def test_long_read_fails_if_the_primary_is_demoted(
     while client.blocked:
         await next_iteration(node)
     assert served(client).startswith("TRYAGAIN")
-
-
-async def test_no_invalidation_can_overtake_a_long_read(node: Node, long_series: None) -> None:
-    node.ask("CLIENT", "TRACKING", "ON")
-    assert len(node.ask("TS.RANGE", "k", "-", "+")) == 1500
