@@ -220,7 +220,7 @@ BUGS = {
         "_WAITING if is_rejected else None",
         "None",
         _has_sentinels,
-        "restart sentinel-failover",
+        "crash blackout",
     ),
     # The gateway
     "gateway-repeats-a-write": Bug(

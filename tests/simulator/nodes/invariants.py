@@ -6,10 +6,11 @@ import re
 
 from pyredis_cluster.gossip.model.messages import TAG_BYTES, Kind, decode
 from pyredis_cluster.gossip.model.nodes_conf import load
+from pyredis_cluster.node.replication.leadership import LeaderState
 
 from .machine.disk import Directory, File
 from .machine.network import Address
-from .machine.process import Machine
+from .machine.process import Machine, Process
 from .timeline import Timeline
 from .world import CONFIG_FILE, DATA_DIRECTORY, Node, World
 
@@ -52,6 +53,22 @@ class ElectionAudit:
         file = directory.synced_entries.get("nodes.conf")
         if not isinstance(file, File) or not file.synced or load(file.synced.decode()).last_vote_epoch < epoch:
             self._fail("unsaved-vote", f"{node} votes in epoch {epoch} before that is on disk")
+
+
+class RestartAudit:
+    """A primary serves no data while it waits for Sentinel. The clients with a history are not sent there meanwhile."""
+
+    def __init__(self, world: World) -> None:
+        self._fail = world.timeline.fail
+        self._nodes = {node.machine: node for node in world.data_nodes}
+        self._calls_before: dict[Process, int] = {}
+
+    def on_send(self, machine: Machine, data: bytes) -> None:
+        node = self._nodes.get(machine)
+        if node and node.is_ready and node.data.replication.leadership.state is LeaderState.WAITING:
+            calls = sum(node.data.table.original[name].calls for name in (b"get", b"set", b"incr"))
+            if self._calls_before.setdefault(node.process, calls) != calls:
+                self._fail("unconfirmed-leader", f"{node} serves before Sentinel has confirmed it")
 
 
 class SentinelAudit:

@@ -19,7 +19,7 @@ from pyredis_cluster.errors import NodeRefused, OperatorError
 from . import checks
 from .bugs import BUGS
 from .faults import FAULTS, Injection
-from .invariants import ElectionAudit, SentinelAudit
+from .invariants import ElectionAudit, RestartAudit, SentinelAudit
 from .load import BURST_S, CREATE_INDEX, Load
 from .losses import Losses
 from .machine.disk import Directory
@@ -67,7 +67,7 @@ def create_world(seed: int, settings: Settings) -> World:
     world.network.on_datagram.append(ElectionAudit(world).on_datagram)
     if world.sentinels:
         audit = SentinelAudit(world)
-        world.network.on_send.append(audit.on_send)
+        world.network.on_send += audit.on_send, RestartAudit(world).on_send
         world.timeline.watchers[audit] = None
     return world
 
