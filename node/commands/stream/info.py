@@ -12,7 +12,7 @@ from ...protocol.errors import NoSuchKeyError, subcommand_error
 from ...protocol.reply import ZERO, array, bulk, integer
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX
-from ...storage.types.stream.groups import NEVER, READ_UNKNOWN, Consumer, Group
+from ...storage.types.stream.groups import NEVER, READ_UNKNOWN, Consumer, Group, saturate
 from ...storage.types.stream.ids import format_entries, format_entry, format_id
 from ...storage.types.stream.value import Stream
 from ..docs import container_help
@@ -32,8 +32,8 @@ def _position_fields(client: Client, stream: Stream, group: Group) -> dict[bytes
     read, lag = group.entries_read, stream.lag_of(group)
     return {
         b"last-delivered-id": bulk(format_id(group.last_id)),
-        b"entries-read": client.resp.null if read == READ_UNKNOWN else integer(read),
-        b"lag": client.resp.null if lag is None else integer(lag),
+        b"entries-read": client.resp.null if read == READ_UNKNOWN else integer(saturate(read)),
+        b"lag": client.resp.null if lag is None else integer(saturate(lag)),
     }
 
 
@@ -103,14 +103,14 @@ def xinfo_stream(client: Client, args: list[bytes]) -> bytes:
         b"radix-tree-nodes": integer(tree_nodes),
         b"last-generated-id": bulk(format_id(stream.last_id)),
         b"max-deleted-entry-id": bulk(format_id(stream.max_deleted_id)),
-        b"entries-added": integer(stream.entries_added),
+        b"entries-added": integer(saturate(stream.entries_added)),
         b"recorded-first-entry-id": bulk(format_id(stream.first_id)),
         b"idmp-duration": integer(config.stream_idmp_duration if producers is None else producers.duration_seconds),
         b"idmp-maxsize": integer(config.stream_idmp_maxsize if producers is None else producers.entries_max),
         b"pids-tracked": ZERO if producers is None else integer(len(producers)),
         b"iids-tracked": ZERO if producers is None else integer(producers.count()),
-        b"iids-added": ZERO if producers is None else integer(producers.added),
-        b"iids-duplicates": ZERO if producers is None else integer(producers.duplicates),
+        b"iids-added": ZERO if producers is None else integer(saturate(producers.added)),
+        b"iids-duplicates": ZERO if producers is None else integer(saturate(producers.duplicates)),
     }
     if count is None:
         fields[b"groups"] = integer(len(stream.groups))

@@ -15,7 +15,7 @@ from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.reply import NO_REPLY, array, bulk, integer
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX, Entry
-from ...storage.types.stream.groups import DELIVERIES_MAX, Consumer, Group
+from ...storage.types.stream.groups import DELIVERIES_MAX, Consumer, Group, saturate
 from ...storage.types.stream.ids import claim_command, format_entries, format_entry, format_id, parse_id
 from ...storage.types.stream.value import Stream
 from ._lookup import mark_metadata_modified
@@ -192,7 +192,8 @@ def xread(client: Client, args: list[bytes]) -> bytes:
 
 def setid_command(name: bytes, group_name: bytes, group: Group) -> list[bytes]:
     """Return the XGROUP SETID that replicates a group's position."""
-    return [b"XGROUP", b"SETID", name, group_name, format_id(group.last_id), b"ENTRIESREAD", b"%d" % group.entries_read]
+    read = saturate(group.entries_read)
+    return [b"XGROUP", b"SETID", name, group_name, format_id(group.last_id), b"ENTRIESREAD", b"%d" % read]
 
 
 def create_consumer(client: Client, name: bytes, group: Group, consumer_name: bytes, now_ms: int) -> Consumer:

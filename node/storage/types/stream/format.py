@@ -24,7 +24,7 @@ from ..base import Commands, Encoded, Limits, Loaded, ValueType, register
 from ..digest import mix_ordered
 from ..readers import CHUNK_ELEMENTS, PartsReader
 from .block import SEQUENCE_BITS, UINT64_MAX, validate_block
-from .groups import DELIVERIES_MAX, NEVER, READ_UNKNOWN, Consumer, Group
+from .groups import NEVER, READ_UNKNOWN, Consumer, Group, saturate
 from .idempotency import DURATION_DEFAULT_SECONDS, DURATION_MAX_SECONDS, ENTRIES_DEFAULT, ENTRIES_MAX, Producers
 from .ids import claim_command, format_id
 from .value import Stream
@@ -221,7 +221,7 @@ class _StreamReader(PartsReader):
         if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_2:
             yield from _read_id()  # the first entry's ID, which is already known
             stream.max_deleted_id = yield from _read_id()
-            stream.entries_added = yield rdb.read_length
+            stream.entries_added = saturate((yield rdb.read_length))
         for _ in range((yield rdb.read_length)):
             yield from _read_group(stream, rdb_type)
         if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_4:
@@ -248,7 +248,7 @@ def _read_group(stream: Stream, rdb_type: int) -> Generator[_Parse, Any, None]:
     group = stream.groups[name] = Group((yield from _read_id()))
     if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_2:
         read = yield rdb.read_length
-        group.entries_read = READ_UNKNOWN if read == UINT64_MAX else read
+        group.entries_read = READ_UNKNOWN if read == UINT64_MAX else saturate(read)
     else:
         group.entries_read = stream.entries_up_to(group.last_id)
     pending: dict[int, tuple[int, int]] = {}
@@ -257,7 +257,7 @@ def _read_group(stream: Stream, rdb_type: int) -> Generator[_Parse, Any, None]:
         when_ms = yield from _read_time()
         if entry_id in pending:
             raise RdbFormatError("duplicate pending stream entry")
-        pending[entry_id] = when_ms, min((yield rdb.read_length), DELIVERIES_MAX)
+        pending[entry_id] = when_ms, saturate((yield rdb.read_length))
     owners: dict[int, Consumer] = {}
     for _ in range((yield rdb.read_length)):
         yield from _read_consumer(group, rdb_type, pending, owners)
@@ -306,8 +306,8 @@ def _read_producers(stream: Stream) -> Generator[_Parse, Any, None]:
             entry_id = yield from _read_id()
             # The entry's ID gives its age. Expired records are dropped on the next access.
             producers.record(name, idempotent_id, entry_id, entry_id >> SEQUENCE_BITS)
-    producers.added = yield rdb.read_length
-    producers.duplicates = yield rdb.read_length
+    producers.added = saturate((yield rdb.read_length))
+    producers.duplicates = saturate((yield rdb.read_length))
     is_default = (duration_seconds, entries_max) == (DURATION_DEFAULT_SECONDS, ENTRIES_DEFAULT)
     if not is_default or producers.added or producers.duplicates:
         stream.producers = producers
@@ -334,7 +334,8 @@ def _rewrite_large(key: bytes, stream: Stream) -> Commands:
             yield [b"XDEL", key, format_id(entry_id)]
         else:
             yield [b"XTRIM", key, b"MINID", format_id(entry_id + 1)]
-    counters = [b"ENTRIESADDED", b"%d" % stream.entries_added, b"MAXDELETEDID", format_id(stream.max_deleted_id)]
+    added = saturate(stream.entries_added)
+    counters = [b"ENTRIESADDED", b"%d" % added, b"MAXDELETEDID", format_id(stream.max_deleted_id)]
     yield [b"XSETID", key, format_id(stream.last_id), *counters]
     if stream.producers is not None:
         yield configuration_entry(key, stream.producers)

@@ -41,6 +41,11 @@ def _ascending(numbers: SortedList[int], first: int) -> Iterator[int]:
         first, size = batch[-1] + 1, min(size * 16, _BATCH_MAX)
 
 
+def saturate(count: int) -> int:
+    """Limit a counter to what a reply or an argument can hold. XSETID and RESTORE can start one at that limit."""
+    return min(count, DELIVERIES_MAX)
+
+
 class Consumer:
     """A member of a group. Its `len` is the number of its pending entries."""
 

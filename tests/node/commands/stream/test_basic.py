@@ -267,6 +267,20 @@ def test_corrupted_payload_gives_error_or_consistent_stream(filled: Node) -> Non
     assert replies == {"b'OK'", "ERR Bad data format"}
 
 
+def test_counters_saturate(filled: Node) -> None:
+    top = (1 << 63) - 1
+    filled.ask("XADD", "s", "IDMP", "producer", "message", "*", "f", "v")
+    filled.ask("RESTORE", "s", 0, seal(filled.ask("DUMP", "s")[:-12] + (b"\x81" + b"\xff" * 8) * 2), "REPLACE")
+    filled.ask("XSETID", "s", NOW, "ENTRIESADDED", top)
+    for _ in range(2):
+        filled.ask("XADD", "s", "IDMP", "producer", "another", "*", "f", "v")
+    filled.ask("XREADGROUP", "GROUP", "g", "a", "NOACK", "STREAMS", "s", ">")
+    assert str(top + 1) not in str(filled.propagated())
+    assert filled.ask("RESTORE", "t", 0, filled.ask("DUMP", "s")) == b"OK"
+    for name in "st":
+        assert str(filled.ask("XINFO", "STREAM", name, "FULL")).count(str(top)) == 4
+
+
 def test_idle_stream_is_packed_and_remains_usable(filled: Node) -> None:
     db = filled.client.db
     stream = db.get_raw(b"s")
