@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
@@ -14,7 +14,7 @@ from ..admin.plan import Address, ShardLayout, plan_layout
 from ..admin.settings import read_settings
 from ..admin.topology import Member, Topology, read_member
 from ..admin.waiting import describe_unjoined, describe_unready, wait_until_members
-from ..errors import OperatorError
+from ..errors import NodeRefused, OperatorError, PlanError
 from .runner import Runner
 from .spec import ClusterSpec
 
@@ -65,6 +65,8 @@ def create_cluster(
             spec = replace(spec, durability="sync", entries=_choose_sync_settings(data_nodes, replicas))
         if _is_formed(members, spec):
             return CreateResult(None, wait_until_members(connections, describe_unready))
+        if replicas:
+            _require_node_login(data_nodes[0])  # Its catalog may configure the others.
         runner = Runner(spec, access, report)
         runner.preview(AGREEMENT_TIMEOUT_S)
         runner.converge()
@@ -100,6 +102,14 @@ def _is_formed(members: Sequence[Member], spec: ClusterSpec) -> bool:
             "Use `apply` or `add-node` to add them, or to replace a member that has lost its nodes.conf."
         )
     return True
+
+
+def _require_node_login(node: Member) -> None:
+    """Raise PlanError if a node has a password, but none with which it could follow another."""
+    with suppress(NodeRefused):  # CONFIG may be forbidden.
+        values = read_settings(node.connection, ["requirepass", "masterauth", "tls-auth-clients-user"])
+        if values["requirepass"] and not values["masterauth"] and values.get("tls-auth-clients-user", "off") == "off":
+            raise PlanError(f"{node.address} has `requirepass`, so it needs `masterauth`. Nothing was changed.")
 
 
 def _choose_sync_settings(nodes: Sequence[Member], replicas: int) -> dict[str, str]:

@@ -193,6 +193,9 @@ class Observation(Closeable):
             may_return = not node.myself.ranges and not members.keys().isdisjoint(node.views)
             if not (nodes[node.node_id].is_member or may_return) and (problem := describe_occupied(node)):
                 yield problem
+            is_cofounder = node.has_catalog and not (self.topology.owners or nodes[node.node_id].is_member)
+            if is_cofounder and read_status(node.connection).version:
+                yield f"{address} would lose its catalog by joining. List it first, or run `CLUSTER RESET` on it."
         yield from describe_outages(self.topology)
         for node in members.values():
             if node.myself.migrating or node.myself.importing:

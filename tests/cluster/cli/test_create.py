@@ -9,6 +9,7 @@ import pytest
 from click.testing import Result
 
 from tests.support.clusters import RunningNodes, start_nodes_in
+from tests.support.processes import Processes
 
 from .test_cli import run
 
@@ -92,3 +93,19 @@ def test_nodes_may_hide_or_forbid_config(tmp_path: Path, directive: tuple[str, s
         assert result.exit_code == 0, result.output
     finally:
         nodes.local.destroy()
+
+
+def test_prepared_catalog_is_not_dropped(nodes: RunningNodes) -> None:
+    nodes.call(nodes.ports[-1], "CATALOG", "CREATE")
+    nodes.call(nodes.ports[-1], "CATALOG", "SET", "hz", 11)
+    assert "would lose its catalog" in create(nodes).output
+    assert create(nodes, *reversed(nodes.ports)).exit_code == 0
+    assert nodes.call(nodes.ports[0], "CONFIG", "GET", "hz") == [b"hz", b"11"]
+
+
+def test_missing_masterauth_is_named(processes: Processes) -> None:
+    nodes = [processes.node(cluster_enabled="yes") for _ in range(2)]
+    for node in nodes:
+        node.call("CONFIG", "SET", "requirepass", "secret")
+    ports = [node.port for node in nodes]
+    assert "needs `masterauth`" in run("create", *ports, "--replicas", 1, "--password", "secret").output
