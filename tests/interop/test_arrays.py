@@ -118,6 +118,20 @@ def test_ranges_that_span_many_blocks_match(links: Links) -> None:
     assert_same(links, commands)
 
 
+@pytest.mark.parametrize("pool", [range(-(10**6), 10**6), [2**55, 2**62 + 1, -3], [*ELEMENTS[-9:], "x" * 5000]])
+def test_runs_that_split_fill_and_empty_blocks_match(links: Links, pool: Words) -> None:
+    rng = Random(1)
+    for _ in range(300):
+        start, end = rng.sample(range(900), 2)
+        run = rng.choices(pool, k=rng.choice([1, 2, 64, 127, 128, 129, 300]))
+        writes = [("ARSET", start, *run), ("ARINSERT", *run), ("ARRING", rng.choice([100, 700]), *run)]
+        writes += [("ARDEL", start, end), ("ARDELRANGE", start, end), ("ARMSET", start, 1, end, 2), ("ARSEEK", end)]
+        reads = [("ARGETRANGE", start, end), ("ARMGET", start, end), ("ARLASTITEMS", end), ("ARCOUNT",), ("ARLEN",)]
+        reads += [("AROP", start, end, operation) for operation in ("SUM", "MAX", "XOR", "USED")]
+        commands = [(name, "a", *args) for name, *args in (*reads, rng.choice(writes))]
+        assert_same(links, [("COPY", "a", "b", "REPLACE"), *commands, ("DEBUG", "DIGEST")])
+
+
 @pytest.mark.parametrize(("odd_share", "rejected_max"), [(0, 500), (0.4, 3000)])
 def test_generated_regular_expressions_match_the_same_elements_or_are_rejected(
     links: Links, odd_share: float, rejected_max: int

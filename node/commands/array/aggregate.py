@@ -97,15 +97,17 @@ def arop(client: Client, args: list[bytes]) -> bytes:
     elif len(args) != 5:
         assert client.command is not None
         raise client.command.arity_error()
-    elements = arrays.lookup_read(client.db, args[1]).between(start, end)
+    value = arrays.lookup_read(client.db, args[1])
     if operation == b"USED":
-        return integer(len(elements))
+        return integer(value.count_between(start, end))
+    blocks = (elements for _, elements in value.blocks(start, end))
     if operation == b"MATCH":
-        return integer(elements.count(args[5]))
-    numbers: list[Any] = [*map(integer_or_none, elements)]
-    if None in numbers:
-        numbers = [number for number in map(_number_or_none, elements) if number is not None]
-    elif operation == b"SUM" and numbers and sum(map(abs, numbers)) <= INT64_MAX:  # No partial sum needs rounding.
+        return integer(sum(elements.count(args[5]) for elements in blocks))
+    terms_max = min(value.count, abs(end - start)) + 1 if operation == b"SUM" else 1
+    numbers: list[Any] | None = value.integers(start, end, INT64_MAX // terms_max)
+    if numbers is None:
+        numbers = [number for elements in blocks for number in map(_number_or_none, elements) if number is not None]
+    elif operation == b"SUM" and numbers:  # No partial sum needs rounding.
         return bulk(_format(sum(numbers)))
     if operation in _BITWISE:
         integers = [int(number) for number in numbers if INT64_MIN - 1 < number <= INT64_MAX]

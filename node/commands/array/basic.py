@@ -27,11 +27,10 @@ def arset(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(M log N) for M values
     """
     first, elements = parse_index(args[2]), args[3:]
-    stop = first + len(elements)
-    if stop - 1 > INDEX_MAX:
+    if first + len(elements) - 1 > INDEX_MAX:
         raise CommandError("array index overflow")
     value = arrays.lookup_write(client.db, args[1])
-    return integer(arrays.write(client.db, args[1], value, range(first, stop), elements))
+    return integer(arrays.write(client.db, args[1], value, [(first, elements)]))
 
 
 @command("armset", arity=-4, flags="write denyoom fast", keys=key("RW update"), since="8.8.0", group="array")
@@ -44,9 +43,9 @@ def armset(client: Client, args: list[bytes]) -> bytes:
     if len(args) % 2:
         assert client.command is not None
         raise client.command.arity_error()
-    indexes = [*map(parse_index, args[2::2])]
+    runs = [(parse_index(args[at]), [args[at + 1]]) for at in range(2, len(args), 2)]
     value = arrays.lookup_write(client.db, args[1])
-    return integer(arrays.write(client.db, args[1], value, indexes, args[3::2]))
+    return integer(arrays.write(client.db, args[1], value, runs))
 
 
 @command("arinsert", arity=-3, flags="write denyoom fast", keys=key("RW update"), since="8.8.0", group="array")
@@ -61,7 +60,7 @@ def arinsert(client: Client, args: list[bytes]) -> bytes:
     if indexes[-1] > INDEX_MAX:
         raise CommandError("insert index overflow")
     value.cursor = indexes.stop
-    arrays.write(client.db, args[1], value, indexes, elements)
+    arrays.write(client.db, args[1], value, [(indexes.start, elements)])
     return index_reply(client, indexes[-1])
 
 
@@ -77,10 +76,13 @@ def arring(client: Client, args: list[bytes]) -> bytes:
         raise CommandError("size must be positive")
     value = arrays.lookup_write(client.db, args[1])
     value.fit_ring(size)
-    indexes = [(value.cursor + offset) % size for offset in range(len(elements))]
-    value.cursor = indexes[-1] + 1
-    arrays.write(client.db, args[1], value, indexes, elements)
-    return integer(indexes[-1])
+    start = value.cursor % size
+    runs = [(start, elements[: size - start])]
+    if len(elements) > size - start:
+        runs += [(0, elements[at : at + size]) for at in range(size - start, len(elements), size)]
+    value.cursor = (start + len(elements) - 1) % size + 1
+    arrays.write(client.db, args[1], value, runs)
+    return integer(value.cursor - 1)
 
 
 @command("arseek", arity=3, flags="write fast", keys=key("RW update"), since="8.8.0", group="array")
@@ -164,10 +166,7 @@ def argetrange(client: Client, args: list[bytes]) -> bytes:
     value = arrays.lookup_read(client.db, args[1])
     if abs(end - start) >= RANGE_MAX_INDEXES:
         raise CommandError(f"range exceeds maximum of {RANGE_MAX_INDEXES} items")
-    found: list[bytes | None] = [None] * (abs(end - start) + 1)
-    for index, element in value.items(start, end):
-        found[abs(index - start)] = element
-    return client.resp.bulks(found)
+    return client.resp.bulks(value.between(start, end))
 
 
 @command("arscan", arity=-4, flags="readonly", keys=key("RO access"), since="8.8.0", group="array")
@@ -204,5 +203,5 @@ def arlastitems(client: Client, args: list[bytes]) -> bytes:
     if len(args) == 4 and args[3].upper() != b"REV":
         raise SyntaxError_
     value = arrays.lookup_read(client.db, args[1])
-    newest_first = [*islice(value.walk_back(value.cursor - 1), min(count, value.count))]
+    newest_first = value.walk_back(value.cursor - 1, min(count, value.count))
     return client.resp.bulks(newest_first if len(args) == 4 else newest_first[::-1])

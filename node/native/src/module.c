@@ -250,12 +250,12 @@ static struct PyModuleDef definition = {
 };
 
 static PyMethodDef *const function_tables[] = {
-    native_permit_functions,      native_prefetch_functions, native_bits_functions,      native_compact_functions,
-    native_crash_functions,       native_defrag_functions,   native_reply_functions,     native_geo_functions,
-    native_hyperloglog_functions, native_rdb_read_functions, native_rdb_save_functions,  native_keyspace_functions,
-    native_lua_functions,         native_lzf_functions,      native_slab_functions,      native_packed_functions,
-    native_parse_functions,       native_stream_functions,   native_heartbeat_functions, native_double_functions,
-    native_request_functions};
+    native_permit_functions,      native_prefetch_functions,  native_bits_functions,     native_compact_functions,
+    native_crash_functions,       native_defrag_functions,    native_reply_functions,    native_geo_functions,
+    native_hyperloglog_functions, native_rdb_array_functions, native_rdb_read_functions, native_rdb_save_functions,
+    native_keyspace_functions,    native_lua_functions,       native_lzf_functions,      native_slab_functions,
+    native_packed_functions,      native_parse_functions,     native_stream_functions,   native_heartbeat_functions,
+    native_double_functions,      native_request_functions};
 
 PyMODINIT_FUNC PyInit__native(void) {
     PyObject *module = make_constants() == 0 && native_check_internals() ? PyModule_Create(&definition) : NULL;

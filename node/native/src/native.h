@@ -543,7 +543,7 @@ extern PyMethodDef native_hyperloglog_functions[];
 #define LZF_GAIN_MIN 4
 size_t native_compress(const char *string, size_t size, char *into);
 extern PyMethodDef native_lzf_functions[];
-extern PyMethodDef native_rdb_read_functions[], native_rdb_save_functions[];
+extern PyMethodDef native_rdb_array_functions[], native_rdb_read_functions[], native_rdb_save_functions[];
 extern PyMethodDef native_keyspace_functions[];
 extern PyMethodDef native_lua_functions[];
 extern PyMethodDef native_slab_functions[];

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from random import Random
 
 import pytest
@@ -23,6 +24,13 @@ def test_gaps_cost_neither_time_nor_memory(node: Node) -> None:
     assert node.ask("ARINFO", "a", "FULL")[:2] == [b"count", 2]
     assert node.error("ARGETRANGE", "a", 0, LAST) == "ERR range exceeds maximum of 1000000 items"
     assert node.ask("ARDELRANGE", "a", 0, LAST) == 2
+
+
+@pytest.mark.parametrize("order", [range(2000), range(2000)[::-1], Random(1).sample(range(2000), 2000)])
+def test_dense_array_is_compact_in_any_order_of_writes(node: Node, order: Sequence[int]) -> None:
+    for index in order:
+        node.ask("ARSET", "a", index, index)
+    assert node.ask("MEMORY", "USAGE", "a", "SAMPLES", 0) < 12 * len(order)
 
 
 def test_digest_of_a_very_sparse_array_covers_its_indexes(node: Node) -> None:
@@ -66,6 +74,8 @@ def test_large_array_is_rewritten_in_batches_and_freed_lazily(node: Node, remova
         b"\x01\x01\x81" + b"\xff" * 8 + b"\x00\x03\x01x",  # a cursor out of range
         b"\x01\x00\x81" + b"\xff" * 8 + b"\x03\x01x",  # an index out of range
         b"\x02\x00\x05\x03\x01x\x05\x03\x01y",  # a repeated index
+        b"\x02\x00\x00\x03\x01x\x81" + b"\xff" * 8 + b"\x03\x01y",  # a later index out of range
+        b"\x02\x00\x00\x03\x01x\x01\x03\x0812345678",  # a later string that is too long for its tag
         b"\x01\x00\x00\x04\x01x",  # an unknown tag
         b"\x01\x00\x00\x03\x0812345678",  # a long string with the tag of short ones
         b"\x01\x00\x00\x02" + b"\xff" * 8,  # NaN
@@ -87,7 +97,7 @@ def test_mutated_payload_is_rejected_or_loads_a_consistent_array(node: Node) -> 
             assert node.ask("AROP", "b", 0, LAST, "USED") == node.ask("ARCOUNT", "b") > 0
 
 
-@pytest.mark.parametrize("count", [1, 512, 513, 2000])
+@pytest.mark.parametrize("count", [1, 128, 129, 2500, 3000])
 def test_restored_array_behaves_like_the_original(node: Node, count: int) -> None:
     rng = Random(count)
     for index in rng.sample(range(3000), count):

@@ -339,6 +339,31 @@ static PyObject *packed_strings(PyObject *module, PyObject *const *args, Py_ssiz
     return take_strings(&strings, stop - start);
 }
 
+static PyObject *block_integers(PyObject *module, PyObject *args) {
+    PyObject *node;
+    Py_ssize_t start, stop;
+    long long highest, number;
+    PackedIter strings = {0};
+    if (!PyArg_ParseTuple(args, "OnnL", &node, &start, &stop, &highest)) {
+        return NULL;
+    }
+    iter_packed_object(node, &strings); /* an unpacked node gives no strings */
+    skip_strings(&strings, start);
+    PyObject *found = PyList_New(stop - start);
+    for (Py_ssize_t at = 0; found != NULL && at < stop - start; at++) {
+        Slice string;
+        if (!next_string(&strings, &string) || !native_int64(string.data, string.size, &number) || number > highest
+            || number < -highest) {
+            Py_DECREF(found);
+            Py_RETURN_NONE;
+        }
+        if ((PyList_GET_ITEM(found, at) = PyLong_FromLongLong(number)) == NULL) {
+            Py_CLEAR(found);
+        }
+    }
+    return found;
+}
+
 /* Return the cell of an open-addressing table that holds a string, or the empty one where it belongs. */
 static Slice *cell_for(Slice *table, size_t mask, Slice string) {
     uint32_t hash = 0; /* FNV-1a suffices, because the listpack limits bound the cost of collisions */
@@ -646,6 +671,7 @@ static PyObject *packed_spliced(PyObject *module, PyObject *const *args, Py_ssiz
 
 PyMethodDef native_packed_functions[] = {
     {"packed_indexes", (PyCFunction)packed_indexes, METH_FASTCALL},
+    {"block_integers", block_integers, METH_VARARGS},
     {"block_spliced", (PyCFunction)block_spliced, METH_FASTCALL},
     {"packed_spliced", (PyCFunction)packed_spliced, METH_FASTCALL},
     {"packed_with_scores", (PyCFunction)packed_with_scores, METH_FASTCALL},

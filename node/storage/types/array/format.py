@@ -6,11 +6,12 @@ in index order: its index, a tag and its data.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import chain, islice, repeat
+from collections.abc import Iterator, Sequence
+from itertools import chain, repeat
 from math import isfinite
 from typing import Final
 
+from pyredis_cluster.node.native.binding import native, overridden_in_c
 from pyredis_cluster.node.protocol.arguments.numbers import float_or_none, integer_or_none
 from pyredis_cluster.node.protocol.doubles import format_double
 
@@ -18,7 +19,8 @@ from ...codecs import rdb
 from ...codecs.errors import RdbFormatError
 from ..base import Commands, Encoded, Limits, Loaded, ValueType, register
 from ..digest import mix_ordered
-from ..readers import CHUNK_ELEMENTS, PartsReader
+from ..list.value import Node
+from ..readers import PartsReader
 from ..rewrite import batched_commands
 from ..sizes import extrapolate, object_bytes
 from .value import INDEX_MAX, Array
@@ -30,9 +32,10 @@ _TAG_STRING, _TAG_INTEGER, _TAG_DOUBLE, _TAG_SHORT_STRING = range(4)
 _SHORT_STRING_MAX_BYTES: Final = 7
 _TAGGED_INTEGERS: Final = range(-(1 << 61), 1 << 61)
 
-_SLOT_BYTES: Final = 16
-"""An index and a reference in a block."""
-_BLOCK_BYTES: Final = 160
+_LISTS_BYTES: Final = 192
+_BLOCK_BYTES: Final = 120
+"""The references to a block, and the integers of its boundary and its range."""
+_LOADED_AT_ONCE_ELEMENTS: Final = 2048
 
 
 @register
@@ -51,8 +54,7 @@ class ArrayType(ValueType[Array]):
         return value.copy()
 
     def content_bytes(self, value: Array, samples: int) -> int:
-        overhead = _BLOCK_BYTES * (value.block_count + 1) + _SLOT_BYTES * len(value)
-        return overhead + extrapolate(map(object_bytes, value.elements()), len(value), samples)
+        return _LISTS_BYTES + extrapolate(map(_block_bytes, value.indexes, value.nodes), len(value.nodes), samples)
 
     def digest(self, value: Array, digest: int) -> int:
         is_too_sparse = value.length - len(value) > DIGEST_GAPS_MAX
@@ -75,6 +77,11 @@ class ArrayType(ValueType[Array]):
         yield from batched_commands([b"ARMSET", key], _pairs(value))
         if value.cursor:
             yield [b"ARSEEK", key, b"%d" % value.cursor]
+
+
+def _block_bytes(indexes: Sequence[int], node: Node) -> int:
+    unpacked_bytes = sum(map(object_bytes, node)) if isinstance(node, list) else 0
+    return _BLOCK_BYTES + object_bytes(indexes) + object_bytes(node) + unpacked_bytes
 
 
 def inline_double_or_none(element: bytes) -> float | None:
@@ -104,9 +111,13 @@ def _with_gaps(value: Array) -> Iterator[bytes]:
 
 def _write(value: Array) -> Iterator[bytes]:
     yield rdb.encode_length(len(value)) + (b"\x01" + rdb.encode_length(value.cursor - 1) if value.cursor else b"\x00")
-    encoded = (rdb.encode_length(index) + _encode_element(element) for index, element in value.items())
-    while chunk := b"".join(islice(encoded, CHUNK_ELEMENTS)):
-        yield chunk
+    for indexes, elements in value.blocks():
+        yield _encode_block([*indexes], elements)
+
+
+@overridden_in_c("array_encoded")
+def _encode_block(indexes: list[int], elements: list[bytes]) -> bytes:
+    return b"".join(map(bytes.__add__, map(rdb.encode_length, indexes), map(_encode_element, elements)))
 
 
 def _encode_element(element: bytes) -> bytes:
@@ -139,18 +150,33 @@ class _ElementsReader(PartsReader):
         super().__init__(count)
         self._array = Array(cursor)
         self._last_index = -1
+        self._indexes: list[int] = []
+        self._elements: list[bytes] = []
 
     def read_parts(self, buffer: bytes, position: int) -> int:
         index, position = rdb.read_length(buffer, position)
         if not self._last_index < index <= INDEX_MAX:
             raise RdbFormatError("array index is out of order or out of range", position)
         element, position = _read_element(buffer, position)
-        self._array.append(index, element)
-        self._last_index = index
-        self.remaining -= 1
+        indexes, elements, before = self._indexes, self._elements, len(self._elements)
+        indexes.append(index)
+        elements.append(element)
+        if native is not None:
+            count = min(self.remaining - 1, _LOADED_AT_ONCE_ELEMENTS)
+            position = native.rdb_array_elements(buffer, position, count, index, indexes, elements)
+        self._last_index = indexes[-1]
+        self.remaining -= len(elements) - before
+        if len(elements) >= _LOADED_AT_ONCE_ELEMENTS:
+            self._flush()
         return position
 
+    def _flush(self) -> None:
+        if self._elements:
+            self._array.extend(self._indexes, self._elements)
+            self._indexes, self._elements = [], []
+
     def build(self, limits: Limits) -> Array | None:
+        self._flush()
         return self._array or None
 
     def take(self, limits: Limits) -> Array | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 
 from pyredis_cluster.node.protocol.errors import WrongTypeError
 
@@ -28,16 +28,17 @@ def _empty(found: object) -> Array:
     return Array()
 
 
-def write(db: Database, key: bytes, value: Array, indexes: Sequence[int], elements: list[bytes]) -> int:
-    """Set elements of a looked-up array, and return how many of the indexes were empty."""
-    before = value.count
-    for position, element in enumerate(elements):
-        value.set(indexes[position], element)
+def write(db: Database, key: bytes, value: Array, runs: Iterable[tuple[int, list[bytes]]]) -> int:
+    """Set runs of elements in a looked-up array, each from its first index. Return how many indexes were empty."""
+    before, written = value.count, 0
+    for start, elements in runs:
+        value.set(start, elements)
+        written += len(elements)
     if before:
         db.mark_modified(key)
     else:
         db.put(key, value)
-    db.keyspace.dirty += len(elements) - 1
+    db.keyspace.dirty += written - 1
     return value.count - before
 
 

@@ -33,6 +33,7 @@ ANY_FITS_BYTES: Final = 4096
 Block = str
 """A node in the format of a packed list (`packed.py`): a tag, then msgpack. The garbage collector ignores a `str`."""
 BLOCK_TAG: Final = "q"
+EMPTY_BLOCK: Final = BLOCK_TAG + "\x90"
 Node = list[bytes] | Block
 
 _pack: Final[Callable[[object], bytes]] = Packer(use_bin_type=False).pack
@@ -63,6 +64,19 @@ def _splice_block(block: Block, start: int, stop: int, elements: list[bytes]) ->
     """Return a copy with other elements in place of a slice, and the replaced elements."""
     old = _elements(block)
     return _packed(old[:start] + elements + old[stop:]), old[start:stop]
+
+
+def read_node(node: Node, start: int, stop: int) -> list[bytes]:
+    """Return a slice of a node, which must be within bounds."""
+    return node[start:stop] if isinstance(node, list) else _read_block(node, start, stop)
+
+
+def splice_node(node: Node, start: int, stop: int, elements: list[bytes]) -> Node:
+    """Return a copy with other elements in place of a slice, packed if it fits a block. It must not be empty."""
+    if isinstance(node, Block) and len(node) + listpack_bytes(elements) <= BLOCK_MAX_BYTES:
+        return _splice_block(node, start, stop, elements)[0]
+    old = _elements(node)
+    return _packed(old[:start] + elements + old[stop:])
 
 
 def _count(node: Node) -> int:
@@ -194,11 +208,15 @@ class List:
             self._convert_to_fit(elements, fill)
         nodes, end = self.nodes, 0 if left else -1
         unchanged, node = len(nodes) - 1, self._open(end)
-        for element in elements:
+        pushed = 0
+        while pushed < len(elements):
             if len(node) == NODE_MAX_ELEMENTS:
                 nodes[end] = _packed(node)
                 nodes.insert(0 if left else len(nodes), node := [])
-            node.insert(0 if left else NODE_MAX_ELEMENTS, element)
+            batch = elements[pushed : pushed + NODE_MAX_ELEMENTS - len(node)]
+            at = 0 if left else len(node)
+            node[at:at] = batch[::-1] if left else batch
+            pushed += len(batch)
         if len(elements) > NODE_MAX_ELEMENTS:  # A bulk load leaves nothing unpacked.
             nodes[end] = _packed(node)
         if len(nodes) - 1 > unchanged:
@@ -248,10 +266,8 @@ class List:
         position, offset = self._locate(start) if 0 < start < stop else (0, 0)
         found: list[bytes] = []
         while (wanted := stop - start - len(found)) > 0:
-            if isinstance(node := self.nodes[position], list):
-                found += node[offset : offset + wanted]
-            else:
-                found += _read_block(node, offset, min(offset + wanted, _count(node)))
+            node = self.nodes[position]
+            found += read_node(node, offset, min(offset + wanted, _count(node)))
             position, offset = position + 1, 0
         return found
 
