@@ -309,7 +309,7 @@ local function new()
         _NAME = "cjson", _VERSION = "2.1.0", null = null, new = function() return (new()) end,
         encode = function(...)
             if select("#", ...) ~= 1 then fail("bad argument #1 to 'encode' (expected 1 argument)") end
-            local text = not changed and codecs.encode_json((...), null)
+            local text = not changed and codecs.encode_json((...))
             if text then return text end
             local parts = {}
             encode(config, parts, 0, (...), 0)
@@ -326,7 +326,7 @@ local function new()
                 fail("JSON parser does not support UTF-16 or UTF-32")
             end
             local value, position
-            if not changed then value = codecs.decode_json(text, null) end
+            if not changed then value = codecs.decode_json(text) end
             if value ~= nil then return value end
             value, position = decode_value(config, text, skip_space(text, 1), 0)
             position = skip_space(text, position)

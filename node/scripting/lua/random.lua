@@ -4,31 +4,31 @@
 local seed, raise = ...
 local floor, select, tonumber = math.floor, select, tonumber
 
-local LIMB = 65536
+local LIMB = 2 ^ 24
 local STATE_LOW = 0x330E
-local MULTIPLIER_LOW, MULTIPLIER_MIDDLE, MULTIPLIER_HIGH, INCREMENT = 0xE66D, 0xDEEC, 0x5, 0xB
+local MULTIPLIER_LOW, MULTIPLIER_HIGH, INCREMENT = 0xECE66D, 0x5DE, 0xB
 local RANDOM_MAX = 2147483647
 
-local low, middle, high -- the 48-bit state, 16 bits each
+local low, high -- the 48-bit state, 24 bits each
 
 local function restart(value)
-    value = value % (LIMB * LIMB)
+    value = value % 2 ^ 32
     if value ~= value then value = 0 end -- NaN would stay in the state forever
-    low, middle, high = STATE_LOW, value % LIMB, floor(value / LIMB)
+    low, high = value % 2 ^ 8 * 2 ^ 16 + STATE_LOW, floor(value / 2 ^ 8)
 end
 
+-- Advance the state and return its top 31 bits. Subtracting a remainder is much faster than calling floor.
 local function next_bits()
     local first = MULTIPLIER_LOW * low + INCREMENT
-    local second = MULTIPLIER_LOW * middle + MULTIPLIER_MIDDLE * low + floor(first / LIMB)
-    local third = MULTIPLIER_LOW * high + MULTIPLIER_MIDDLE * middle + MULTIPLIER_HIGH * low + floor(second / LIMB)
-    low, middle, high = first % LIMB, second % LIMB, third % LIMB
-    return high * (LIMB / 2) + floor(middle / 2)
+    local rest = first % LIMB
+    low, high = rest, (MULTIPLIER_LOW * high + MULTIPLIER_HIGH * low + (first - rest) / LIMB) % LIMB
+    return high * 2 ^ 7 + (rest - rest % 2 ^ 17) / 2 ^ 17
 end
 
 local function check_integer(value, position, name)
     value = tonumber(value)
     if not value then raise("bad argument #" .. position .. " to '" .. name .. "' (number expected)") end
-    return value < 0 and -floor(-value) or floor(value)
+    return value % 1 == 0 and value or value < 0 and -floor(-value) or floor(value)
 end
 
 restart(seed)

@@ -26,7 +26,7 @@ local READONLY = "Attempt to modify a readonly table"
 local HOOK_INSTRUCTIONS = 1000
 local POLL_THRESHOLD_KB = 20000 -- poll the host when hooks x heap KB exceeds this: a large heap slows instructions
 local UNCHECKED_HEAP_KB = 4096
-local LONG_STRING, LONG_TABLE = 1000000, 10000
+local LONG_STRING, LONG_TABLE, LONG_DOCUMENT = 1000000, 10000, 32768
 local BUILTIN_SORT_MAX = 2000
 local ERROR_TEXT_MAX, ERROR_SOURCE_MAX = 1000000, 1000
 local LEVELS_MAX = 5000 -- getinfo takes time proportional to the level
@@ -625,7 +625,14 @@ if open then
     local overrides = {open(exports.run, functions, call, pcall_, replies.encode, read, memory_max_kb, bit)}
     if overrides[1] then
         redis.call, redis.pcall, replies.encode, on_stop, exports.interpreter = unpack(overrides, 1, 5)
-        codecs.encode_json, codecs.decode_json, codecs.pack, codecs.unpack = unpack(overrides, 6)
+        for at, name in ipairs({"encode_json", "decode_json", "pack", "unpack"}) do
+            local codec, is_encoder = overrides[5 + at], at % 2 == 1
+            codecs[name] = function(input)
+                local output = codec(input, null)
+                if output and #(is_encoder and output or input) > LONG_DOCUMENT then poll_host() end
+                return output
+            end
+        end
     end
 end
 

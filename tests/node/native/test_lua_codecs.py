@@ -124,6 +124,16 @@ def test_unusual_values_match(nodes: tuple[Node, Node], value: str) -> None:
     assert_same(nodes, f"local loop = {{}} loop[1] = loop return {{{calls}}}")
 
 
+@pytest.mark.parametrize(
+    "fill",
+    [f"t[1] = ('x'):rep({size})" for size in (2**16 - 1, 2**16, 2**19 - 6, 2**19)]
+    + [f"for i = 1, {count} do t[i] = 1 end" for count in (2**16 - 1, 2**16)],
+)
+def test_large_documents_and_replies_match(nodes: tuple[Node, Node], fill: str) -> None:
+    for result in ("cjson.decode(cjson.encode(t))", "cmsgpack.pack(t)"):
+        assert_same(nodes, f"collectgarbage() local t = {{}} {fill} return {result}")
+
+
 def test_changed_settings_apply(nodes: tuple[Node, Node]) -> None:
     script = "cjson.encode_number_precision(2) cjson.decode_max_depth(1) return {cjson.encode(1.234), pcall(cjson.decode, '[[]]')}"  # noqa: E501
     assert nodes[0].ask("EVAL", script, 0)[:2] == [b"1.2", None]

@@ -71,6 +71,7 @@ def test_every_script_can_be_killed(killing_node: Any, script: str) -> None:
         ("local s = ('a'):rep(2e6)", "while true do s:find(s:sub(1.9e6) .. 'b') end"),
         ("local s = ('a'):rep(2e6)", "while true do s:gsub(s:sub(1.99e6) .. 'b', '') end"),
         ("local s = ('a'):rep(2e6)", "while true do s:find('[' .. ('b'):rep(1e5) .. ']') end"),
+        ("local t = {} for i = 1, 2e4 do t[i] = i / 7 end", "while true do cjson.encode(t) end"),
         ("local s = ('a'):rep(3000)", "while true do s:find('a*' .. s:sub(1500) .. 'b') end"),
     ],
 )

@@ -6,6 +6,7 @@
 
 #define ARGUMENTS_MAX 1000000
 #define CODEC_HEAP_MAX_KB 32768 /* in a larger heap, one step of `lua.next` can take milliseconds */
+#define CODEC_WORK_MAX (1 << 30) /* a document's bytes times the heap's kilobytes, which bounds all those steps */
 
 struct lua_api lua;
 Script *native_script;
@@ -180,8 +181,9 @@ PyObject *engine_run(PyObject *self, PyObject *const *args, Py_ssize_t count) {
 Document *native_begin_document(lua_State *L) {
     static Document document;
     document.size = 0;
-    bool fits =
-        lua.gc(L, COUNT_KB, 0) <= lua.tonumber(L, UPVALUE(1)) && lua.checkstack(L, 4 * (DOCUMENT_DEPTH_MAX + 2));
+    int heap_kb = lua.gc(L, COUNT_KB, 0);
+    document.capacity = (size_t)Py_MIN(DOCUMENT_MAX_BYTES, CODEC_WORK_MAX / (heap_kb + 1));
+    bool fits = heap_kb <= lua.tonumber(L, UPVALUE(1)) && lua.checkstack(L, 4 * (DOCUMENT_DEPTH_MAX + 2));
     return fits ? &document : NULL;
 }
 
@@ -223,8 +225,9 @@ __attribute__((visibility("default"))) int pyredis_lua_open(lua_State *L) {
         lua.pushvalue(L, MEMORY_MAX_KB);
         lua.pushcclosure(L, native_lua_call, 4);
     }
+    lua.pushvalue(L, MEMORY_MAX_KB);
     lua.pushvalue(L, ENCODE);
-    lua.pushcclosure(L, native_lua_encode, 1);
+    lua.pushcclosure(L, native_lua_encode, 2);
     lua.pushcclosure(L, stopped, 0);
     Interpreter interpreter = {.state = L};
     lua.pushvalue(L, START);

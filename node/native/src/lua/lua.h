@@ -80,21 +80,22 @@ int native_lua_encode(lua_State *L);
 /* Put fast paths in front of the functions of the `bit` table at a stack index. */
 void native_lua_override_bit(lua_State *L, int library);
 
-/* -- The fast paths of cjson and cmsgpack. Hooks do not run inside them, so their input is bounded. */
+/* -- The fast paths of replies, cjson and cmsgpack. Hooks do not run inside them, so their input is bounded. */
 
-#define DOCUMENT_MAX_BYTES 32768
+#define DOCUMENT_MAX_BYTES (512 * 1024) /* what this decodes to fits into RESERVE_BYTES */
 #define DOCUMENT_DEPTH_MAX 16 /* NESTING_MAX in msgpack.lua */
 
 typedef struct {
-    size_t size;
+    size_t size, capacity;
     char text[DOCUMENT_MAX_BYTES];
 } Document;
 
-/* Return an empty, shared buffer, or NULL if Lua's heap exceeds the kilobytes in the first upvalue. */
+/* Return an empty, shared buffer, or NULL if Lua's heap exceeds the kilobytes in the first upvalue. A larger heap
+   gives a lower capacity. */
 Document *native_begin_document(lua_State *L);
 
 static inline bool native_put_text(Document *to, const char *text, size_t size) {
-    if (size > sizeof to->text - to->size) {
+    if (size > to->capacity - to->size) {
         return false;
     }
     memcpy(to->text + to->size, text, size);

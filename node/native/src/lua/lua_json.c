@@ -1,4 +1,4 @@
-/* cjson.encode and cjson.decode for small documents and default settings.
+/* cjson.encode and cjson.decode for documents of bounded size and default settings.
 
    These functions return nothing for any other input, including invalid input. node/scripting/lua/json.lua then
    produces the result or the error. */
@@ -216,7 +216,7 @@ static const char *push_value(lua_State *L, Document *scratch, const char *at, i
 int native_lua_decode_json(lua_State *L) {
     size_t size;
     const char *text = lua.tolstring(L, 1, &size);
-    Document *scratch = size <= DOCUMENT_MAX_BYTES ? native_begin_document(L) : NULL;
-    const char *end = scratch != NULL ? push_value(L, scratch, text, 0) : NULL;
+    Document *scratch = native_begin_document(L);
+    const char *end = scratch != NULL && size <= scratch->capacity ? push_value(L, scratch, text, 0) : NULL;
     return end != NULL && skip_space(end) == text + size;
 }

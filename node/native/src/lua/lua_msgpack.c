@@ -1,4 +1,4 @@
-/* cmsgpack.pack and cmsgpack.unpack for one small value.
+/* cmsgpack.pack and cmsgpack.unpack for one value of bounded size.
 
    These functions return nothing for any other input, including invalid input. node/scripting/lua/msgpack.lua then
    produces the result or the error. */
@@ -39,16 +39,22 @@ static bool put_number(Document *to, double number) {
     return single == number ? put_typed(to, 0xCA, single_bits, 4) : put_typed(to, 0xCB, bits, 8);
 }
 
+/* Append a 16-bit length after `type`, or a 32-bit one after the next type. */
+static bool put_length(Document *to, unsigned type, uint64_t length) {
+    return length <= UINT16_MAX ? put_typed(to, type, length, 2) : put_typed(to, type + 1, length, 4);
+}
+
 static bool put_string(lua_State *L, Document *to) {
     size_t size;
     const char *text = lua.tolstring(L, -1, &size);
-    bool ok = size <= 31 ? put_typed(to, 0xA0 | (unsigned)size, 0, 0)
-                         : put_typed(to, size <= UINT8_MAX ? 0xD9 : 0xDA, size, size <= UINT8_MAX ? 1 : 2);
+    bool ok = size <= 31    ? put_typed(to, 0xA0 | (unsigned)size, 0, 0)
+        : size <= UINT8_MAX ? put_typed(to, 0xD9, size, 1)
+                            : put_length(to, 0xDA, size);
     return ok && native_put_text(to, text, size);
 }
 
 static bool put_count(Document *to, int count, unsigned small, unsigned large) {
-    return count <= 15 ? put_typed(to, small | (unsigned)count, 0, 0) : put_typed(to, large, (uint64_t)count, 2);
+    return count <= 15 ? put_typed(to, small | (unsigned)count, 0, 0) : put_length(to, large, (uint64_t)count);
 }
 
 static bool put_value(lua_State *L, Document *to, int depth);
@@ -92,6 +98,7 @@ static bool put_value(lua_State *L, Document *to, int depth) {
 
 int native_lua_pack(lua_State *L) {
     Document *document = native_begin_document(L);
+    lua.pushvalue(L, 1);
     if (document == NULL || !put_value(L, document, 0)) {
         return 0;
     }
@@ -190,5 +197,6 @@ int native_lua_unpack(lua_State *L) {
     size_t size;
     const unsigned char *data = (const unsigned char *)lua.tolstring(L, 1, &size);
     Reader from = {data, data + size};
-    return size <= DOCUMENT_MAX_BYTES && native_begin_document(L) && push_value(L, &from, 0) && from.at == from.end;
+    Document *document = native_begin_document(L);
+    return document != NULL && size <= document->capacity && push_value(L, &from, 0) && from.at == from.end;
 }

@@ -8,7 +8,6 @@
 
 #define NULL_BYTES 4
 #define INTEGER_DIGITS_MAX 18
-#define ENCODED_MAX_BYTES 16384
 
 /* -- RESP to Lua */
 
@@ -89,35 +88,20 @@ bool native_lua_push(lua_State *L, PyObject *reply) {
 
 /* -- Lua to RESP */
 
-/* The output buffer. It is on the C stack, so a Lua error does not leak it. */
-typedef struct {
-    char text[ENCODED_MAX_BYTES];
-    size_t size;
-} Encoded;
-
-static bool put_string(Encoded *to, const char *text, size_t size) {
-    if (size + NUMBER_MAX_BYTES + CRLF_BYTES > sizeof to->text - to->size) {
-        return false;
-    }
-    to->size += (size_t)native_put_number(to->text + to->size, '$', (long long)size);
-    memcpy(to->text + to->size, text, size);
-    memcpy(to->text + to->size + size, "\r\n", CRLF_BYTES);
-    to->size += size + CRLF_BYTES;
-    return true;
+static bool put_number(Document *to, char mark, long long number) {
+    char line[NUMBER_MAX_BYTES];
+    return native_put_text(to, line, (size_t)native_put_number(line, mark, number));
 }
 
-static bool put_number(Encoded *to, char mark, long long number) {
-    if (sizeof to->text - to->size < NUMBER_MAX_BYTES) {
-        return false;
-    }
-    to->size += (size_t)native_put_number(to->text + to->size, mark, number);
-    return true;
+static bool put_string(Document *to, const char *text, size_t size) {
+    return put_number(to, '$', (long long)size) && native_put_text(to, text, size)
+        && native_put_text(to, "\r\n", CRLF_BYTES);
 }
 
-static bool put_value(lua_State *L, Encoded *to, int depth);
+static bool put_value(lua_State *L, Document *to, int depth);
 
 /* Encode the table on top of the stack, if iterating over it yields the keys 1, 2, 3 and so on in order. */
-static bool put_array(lua_State *L, Encoded *to, int depth) {
+static bool put_array(lua_State *L, Document *to, int depth) {
     size_t size = lua.objlen(L, -1), at = 0;
     if (depth == DEPTH_MAX || !put_number(to, '*', (long long)size)) {
         return false;
@@ -133,7 +117,7 @@ static bool put_array(lua_State *L, Encoded *to, int depth) {
 }
 
 /* Encode the value on top of the stack. Never raises a Lua error. */
-static bool put_value(lua_State *L, Encoded *to, int depth) {
+static bool put_value(lua_State *L, Document *to, int depth) {
     size_t size;
     const char *text;
     switch (lua.type(L, -1)) {
@@ -145,14 +129,13 @@ static bool put_value(lua_State *L, Encoded *to, int depth) {
 }
 
 int native_lua_encode(lua_State *L) {
-    Encoded encoded;
-    encoded.size = 0;
+    Document *reply = native_begin_document(L);
     int count = lua.gettop(L);
     lua.pushvalue(L, 1);
-    if (put_value(L, &encoded, 0)) {
-        lua.pushlstring(L, encoded.text, encoded.size);
+    if (reply != NULL && put_value(L, reply, 0)) {
+        lua.pushlstring(L, reply->text, reply->size);
         return 1;
     }
     lua.settop(L, count);
-    return native_lua_fallback(L, 1);
+    return native_lua_fallback(L, 2);
 }
