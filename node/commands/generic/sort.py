@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import locale
 from collections.abc import Sequence
+from typing import Any
 
 from pyredis_cluster.gossip.model.slots import hash_tag
 
 from ...execution.client import CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ...execution.command import KeySpec, command, key
-from ...protocol.arguments.numbers import float_or_none, parse_integer
+from ...protocol.arguments.numbers import float_or_none, parse_integer, parse_short_float
 from ...protocol.arguments.options import Options, choice, flag, option, repeated
 from ...protocol.errors import CommandError
 from ...protocol.reply import integer
@@ -232,12 +233,11 @@ def _collation_key(string: bytes | bytearray) -> str:
 
 
 def _sort_numerically(elements: list[bytes], keys: Sequence[bytes | bytearray | None], descending: bool) -> list[bytes]:
-    weights = [0.0 if key is None else _parse_weight(bytes(key)) for key in keys]
-    return [element for _, element in sorted(zip(weights, elements, strict=True), reverse=descending)]
-
-
-def _parse_weight(string: bytes) -> float:
-    number = float_or_none(string)
-    if number is None:
+    weights: list[Any] = [0.0 if key is None else parse_short_float(key) or float_or_none(key) for key in keys]
+    distinct = set(weights)
+    if None in distinct:
         raise CommandError("One or more scores can't be converted into double")
-    return number
+    weight_of = dict(zip(elements, weights, strict=True))
+    if len(distinct) < len(weight_of):  # Break the ties first. Two stable sorts are faster than one of pairs.
+        elements = sorted(elements, reverse=descending)
+    return sorted(elements, key=weight_of.__getitem__, reverse=descending)

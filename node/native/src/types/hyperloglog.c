@@ -10,6 +10,7 @@
 #define PACKED_BYTES (REGISTERS * 6 / 8)
 #define SPARSE_VALUE_MAX 32
 #define MERGE_RUNS 5
+#define LANES 4 /* separate histograms, so that an increment need not wait for the previous one */
 #define STRIDE 64 /* registers that are compared at once */
 
 static uint64_t little_endian(const unsigned char *data, Py_ssize_t size) {
@@ -145,13 +146,15 @@ static PyObject *raise_in_place(PyObject *module, PyObject *const *args, Py_ssiz
     return fits ? raise_sparse(args[0], at, (unsigned)number, max_bytes) : Py_NewRef(Py_None);
 }
 
-static void unpack_dense(const unsigned char *from, unsigned char *to) {
-    for (Py_ssize_t i = 0; i < REGISTERS; i += 4, from += 3) {
-        uint32_t four = from[0] | (uint32_t)from[1] << 8 | (uint32_t)from[2] << 16;
-        to[i] = four & 63;
-        to[i + 1] = four >> 6 & 63;
-        to[i + 2] = four >> 12 & 63;
-        to[i + 3] = four >> 18 & 63;
+/* Spread each six bytes over eight. Each load starts two bytes early, so that the last one stays within the value. */
+static void unpack_dense(const unsigned char *restrict from, unsigned char *restrict to) {
+    for (Py_ssize_t i = 0; i < REGISTERS; i += 8, from += 6) {
+        uint64_t bits;
+        memcpy(&bits, from - 2, sizeof bits);
+        bits = (bits >> 16 & 0xFFFFFF) | bits >> 40 << 32;
+        bits = (bits & 0x00000FFF00000FFF) | (bits << 4 & 0x0FFF00000FFF0000);
+        bits = (bits & 0x003F003F003F003F) | (bits << 2 & 0x3F003F003F003F00);
+        memcpy(to + i, &bits, sizeof bits);
     }
 }
 
@@ -263,12 +266,17 @@ static PyObject *register_counts(PyObject *module, PyObject *registers) {
     if (!are_registers(registers)) {
         return PyErr_Format(PyExc_ValueError, "expected register_counts(registers)");
     }
-    long counts[256] = {0};
+    long counts[LANES][256] = {0};
     const unsigned char *data = (const unsigned char *)PyBytes_AS_STRING(registers);
-    for (int i = 0; i < REGISTERS; i++) {
-        counts[data[i]]++;
+    for (int i = 0; i < REGISTERS; i += LANES) {
+        for (int lane = 0; lane < LANES; lane++) {
+            counts[lane][data[i + lane]]++;
+        }
     }
-    return list_of_counts(counts);
+    for (int i = 64; i < LANES * 64; i++) {
+        counts[0][i % 64] += counts[i / 64][i % 64];
+    }
+    return list_of_counts(counts[0]);
 }
 
 static PyObject *run_counts(PyObject *module, PyObject *value) {
