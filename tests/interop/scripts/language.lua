@@ -132,6 +132,7 @@ local function f(...) return select('#', ...), ... end return {f(1, nil, 3)}
 return arg == nil
 math.randomseed(42) return {math.random(100), math.random(100), math.random(5, 9)}
 math.randomseed(1) return tostring(math.random())
+local t = {} for i = -20, 20 do math.randomseed(i * 99999989) for j = 1, 50 do t[#t + 1] = math.random(2e9) end end return t
 return math.random(0)
 return math.random(5, 1)
 return os.clock() >= 0

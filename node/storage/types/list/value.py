@@ -208,15 +208,12 @@ class List:
             self._convert_to_fit(elements, fill)
         nodes, end = self.nodes, 0 if left else -1
         unchanged, node = len(nodes) - 1, self._open(end)
-        pushed = 0
-        while pushed < len(elements):
-            if len(node) == NODE_MAX_ELEMENTS:
-                nodes[end] = _packed(node)
-                nodes.insert(0 if left else len(nodes), node := [])
-            batch = elements[pushed : pushed + NODE_MAX_ELEMENTS - len(node)]
-            at = 0 if left else len(node)
-            node[at:at] = batch[::-1] if left else batch
-            pushed += len(batch)
+        spare = NODE_MAX_ELEMENTS - len(node)
+        at, step = (0, -1) if left else (NODE_MAX_ELEMENTS, 1)
+        node[at:at] = elements[:spare][::step]
+        for start in range(spare, len(elements), NODE_MAX_ELEMENTS):
+            nodes[end], node = _packed(node), elements[start : start + NODE_MAX_ELEMENTS][::step]
+            nodes.insert(0 if left else len(nodes), node)
         if len(elements) > NODE_MAX_ELEMENTS:  # A bulk load leaves nothing unpacked.
             nodes[end] = _packed(node)
         if len(nodes) - 1 > unchanged:
