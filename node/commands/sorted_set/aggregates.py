@@ -130,7 +130,7 @@ def _difference(sources: list[_Source]) -> dict[bytes, float]:
 
 def _reply(client: Client, scores: dict[bytes, float], with_scores: bool) -> bytes:
     """Encode the members in score order."""
-    ordered, members = sort_by_score(scores.items())
+    ordered, members = sort_by_score(scores)
     return pairs_reply(client, members, ordered) if with_scores else bulk_array(members)
 
 

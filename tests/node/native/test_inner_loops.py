@@ -49,7 +49,7 @@ def test_bitop_and_bitcount_match(texts: list[bytes], operation: int) -> None:
 def test_geo_search_matches(
     points: list[tuple[float, float]], center: tuple[float, float], width: float, height: float, limit: int
 ) -> None:
-    index = ScoreIndex((b"%d" % number, float(geohash.encode(*point))) for number, point in enumerate(points))
+    index = ScoreIndex({b"%d" % number: float(geohash.encode(*point)) for number, point in enumerate(points)})
     for area in ((center, width, geohash.CIRCLE), (center, width, height)):
         assert geohash.inside(index.blocks, area, limit) == PYTHON_GEOHASH.inside(index.blocks, area, limit)
 

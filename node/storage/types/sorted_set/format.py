@@ -65,7 +65,7 @@ class SortedSetType(ValueType[SortedSet]):
         return read_blob(buffer, position, lambda blob: _build_from_pairs(decode(blob), limits))
 
     def rewrite(self, key: bytes, value: SortedSet) -> Commands:
-        pairs = ((format_double(score), member) for member, score in value.scores.items())
+        pairs = zip(map(format_double, value.scores.values()), value.scores, strict=True)
         return batched_commands([b"ZADD", key], chain.from_iterable(pairs))
 
 

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
 from itertools import chain, islice
-from operator import eq, itemgetter, lt
+from operator import lt
 
 from pyredis_cluster.node.native.binding import overridden_in_c
+
+from ...table import Mapping
 
 BLOCK_MAX_ENTRIES = 384
 """A longer block is split in two."""
@@ -24,8 +25,6 @@ BLOCK_MIN_ENTRIES = 48
 JOINED_MAX_ENTRIES = 256
 BUILT_BLOCK_ENTRIES = 256
 """The length of the blocks of a newly built index."""
-
-_MEMBER, _SCORE = itemgetter(0), itemgetter(1)
 
 Position = tuple[int, int]
 """A position between two entries: the block, and the offset in it."""
@@ -41,21 +40,26 @@ With both, the flag must be False.
 
 
 def _is_sorted(scores: list[float], members: list[bytes]) -> bool:
+    if all(map(lt, scores, islice(scores, 1, None))):
+        return True
     return all(map(lt, zip(scores, members, strict=True), islice(zip(scores, members, strict=True), 1, None)))
 
 
-def sort_by_score(items: Iterable[tuple[bytes, float]]) -> tuple[list[float], list[bytes]]:
+def sort_by_score(by_member: Mapping[float]) -> tuple[list[float], list[bytes]]:
     """Return the scores and the members in order. Sorting by score alone is much faster, and usually enough."""
-    pairs = list(items)
-    if pairs and pairs[0][1] > pairs[-1][1]:
-        pairs.reverse()  # snapshots list the highest score first, so this usually sorts them
-    pairs.sort(key=_SCORE)
-    scores, members = [*map(_SCORE, pairs)], [*map(_MEMBER, pairs)]
-    if any(map(eq, scores, scores[1:])) and not _is_sorted(scores, members):
-        pairs.sort()
-        pairs.sort(key=_SCORE)
-        scores, members = [*map(_SCORE, pairs)], [*map(_MEMBER, pairs)]  # 0 and -0 are equal
-    return scores, members
+    scores, members = [*by_member.values()], [*by_member]
+    if scores and (scores[0], members[0]) > (scores[-1], members[-1]):
+        scores.reverse()  # snapshots list the highest score first, so this usually sorts them
+        members.reverse()
+    if _is_sorted(scores, members):
+        return scores, members
+    order = sorted(range(len(scores)), key=scores.__getitem__)
+    scores, members = [scores[at] for at in order], [members[at] for at in order]
+    if _is_sorted(scores, members):
+        return scores, members
+    order = sorted(range(len(scores)), key=members.__getitem__)
+    order.sort(key=scores.__getitem__)
+    return [scores[at] for at in order], [members[at] for at in order]  # 0 and -0 are equal
 
 
 class ScoreIndex:
@@ -67,8 +71,8 @@ class ScoreIndex:
 
     __slots__ = ("_max_members", "_max_scores", "_members", "_scores", "_size", "_tree")
 
-    def __init__(self, items: Iterable[tuple[bytes, float]]) -> None:
-        scores, members = sort_by_score(items)
+    def __init__(self, by_member: Mapping[float]) -> None:
+        scores, members = sort_by_score(by_member)
         steps = range(0, len(members), BUILT_BLOCK_ENTRIES)
         self._scores = [array("d", scores[at : at + BUILT_BLOCK_ENTRIES]) for at in steps]
         self._members = [members[at : at + BUILT_BLOCK_ENTRIES] for at in steps]
@@ -81,7 +85,7 @@ class ScoreIndex:
         return self._size
 
     def copy(self) -> ScoreIndex:
-        result = ScoreIndex(())
+        result = ScoreIndex({})
         result._scores, result._members = [block[:] for block in self._scores], [block[:] for block in self._members]
         result._max_scores, result._max_members, result._size = self._max_scores[:], self._max_members[:], self._size
         return result

@@ -47,7 +47,7 @@ class SortedSet:
         self.scores: Mapping[float] = fit_mapping(scores, self.encoding is LISTPACK)
         self._index: ScoreIndex | None = None
         if len(scores) > UNORDERED_MAX_ENTRIES:
-            self._index = ScoreIndex(scores.items())
+            self._index = ScoreIndex(scores)
 
     @classmethod
     def of(cls, scores: dict[bytes, float], entries_max: int, value_max: int) -> SortedSet:
@@ -80,7 +80,7 @@ class SortedSet:
         """The ordered index, which is built on first use."""
         index = self._index
         if index is None:
-            self._index = index = ScoreIndex(self.scores.items())
+            self._index = index = ScoreIndex(self.scores)
         return index
 
     @property
@@ -102,7 +102,7 @@ class SortedSet:
         index = self._index
         if index is None:
             if len(scores) > UNORDERED_MAX_ENTRIES:
-                self._index = ScoreIndex(self.scores.items())
+                self._index = ScoreIndex(self.scores)
         elif before is None:
             index.insert(member, score)
         elif before != score:

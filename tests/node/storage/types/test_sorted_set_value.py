@@ -75,14 +75,14 @@ def test_large_set_agrees_with_a_sorted_dict(seed: int, distinct_scores: int) ->
 
 @given(st.dictionaries(MEMBERS, SCORES, max_size=30), SCORES)
 def test_score_bounds_divide_the_order(model: dict[bytes, float], score: float) -> None:
-    index = ScoreIndex(model.items())
+    index = ScoreIndex(model)
     assert index.rank(index.position((score, None, False))) == sum(other < score for other in model.values())
     assert index.rank(index.position((score, None, True))) == sum(other <= score for other in model.values())
 
 
 @given(st.sets(MEMBERS, max_size=30), MEMBERS)
 def test_member_bounds_divide_the_order_of_equal_scores(members: set[bytes], member: bytes) -> None:
-    index = ScoreIndex((each, 0.0) for each in members)
+    index = ScoreIndex(dict.fromkeys(members, 0.0))
     assert index.rank(index.position((None, member, False))) == sum(other < member for other in members)
     assert index.rank(index.position((None, member, True))) == sum(other <= member for other in members)
 
