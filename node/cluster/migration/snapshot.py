@@ -61,9 +61,10 @@ def _steps(databases: Sequence[Database], slots: Sequence[int]) -> Iterator[Step
 
 def _entries(database: Database, slots: Sequence[int]) -> Iterator[Entry]:
     mappings = map(database.slots.__getitem__, slots) if database.pinned_slot is None else database.slots
+    index, get_expiry_ms = database.index, database.expires.get
     for keys in filter(None, mappings):
         for key, value in keys.items():
-            yield database.index, key, value, database.expiry_ms(key)
+            yield index, key, value, get_expiry_ms(key)
 
 
 def _rewrite(entry: Entry) -> Commands:

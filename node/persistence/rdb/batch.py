@@ -15,7 +15,7 @@ from ...storage.codecs.errors import RdbFormatError
 from ...storage.types.base import Commands, Limits, encode_entry
 from ...storage.types.hash.value import Hash
 from ...storage.types.list.value import List
-from ...storage.types.packed import Packed, has_field_ttls, packed
+from ...storage.types.packed import COLLECTIONS, Packed, has_field_ttls, packed
 from ...storage.types.set.value import Set
 from ...storage.types.sorted_set.value import SortedSet
 from .reader import CHECKSUM_BYTES, Entry, SnapshotReader
@@ -38,9 +38,12 @@ def encode_batches(entries: Iterable[Entry], rewrite: Callable[[Entry], Commands
     body, keys = bytearray(), 0
     for entry in entries:
         _, key, value, expiry_ms = entry
-        is_simple = type(value) is bytes or (type(value := packed(value)) is Packed and not has_field_ttls(value))
+        if type(value) in COLLECTIONS:
+            value = packed(value)
+        is_simple = type(value) is bytes or (type(value) is Packed and not has_field_ttls(value))
         if not is_simple or len(key) + len(value) > FULL_BYTES:
-            yield from ((args, int(index == 0)) for index, args in enumerate(rewrite(entry)))
+            for index, args in enumerate(rewrite(entry)):
+                yield args, int(index == 0)
             continue
         body += encode_entry(key, value, expiry_ms)
         keys += 1

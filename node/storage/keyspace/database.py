@@ -294,7 +294,7 @@ class Database:
     def drop(self, key: bytes, counted: int = 0, event: Event = b"del") -> None:
         """Remove a key, even an expired one. A large value is freed lazily, adding `counted` to `lazyfreed_objects`."""
         value = self.remove(key, event)
-        if type(value) is not bytes:
+        if type(value) is not bytes and type(value) is not Packed:
             self.keyspace.lazy_free.add(value, counted)
 
     @overridden_in_c("database_remove")

@@ -40,10 +40,9 @@ def unseal(payload: bytes, *, verify_checksum: bool = True, accepts_newer: bool 
     body_bytes = len(payload) - _FOOTER_BYTES
     if body_bytes < 0:
         raise PayloadFooterError("payload has no footer")
-    checksum = int.from_bytes(payload[body_bytes + 2 :], "little")
-    intact = not verify_checksum or checksum == crc64(memoryview(payload)[: body_bytes + 2])
+    intact = not verify_checksum or crc64(payload) == 0  # Data that is followed by its CRC has the CRC 0.
     if has_newer_version(payload):  # Redis 8.10 replicates HIMPORT as a RESTORE without a checksum.
-        intact = accepts_newer and (intact or not checksum)
+        intact = accepts_newer and (intact or not any(payload[body_bytes + 2 :]))
     if not intact:
         raise PayloadFooterError("payload has a wrong version or checksum", body_bytes)
     return payload[:body_bytes]
