@@ -13,13 +13,14 @@ from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
 from pyredis_cluster.node.storage.keyspace.database import Value
 from pyredis_cluster.node.storage.keyspace.sizes import value_bytes
 from pyredis_cluster.node.storage.types.array.value import Array
-from pyredis_cluster.node.storage.types.base import Limits, encode_value, type_of
+from pyredis_cluster.node.storage.types.base import Limits, type_of
 from pyredis_cluster.node.storage.types.hash.value import Hash
 from pyredis_cluster.node.storage.types.module import Box, OpaqueValue, PassThroughLimits, describe_type_id, read_parts
 from pyredis_cluster.node.storage.types.packed import Packed, has_field_ttls, kind_of, unpacked
 from pyredis_cluster.node.storage.types.payload import dump_value, load_value, seal
 from pyredis_cluster.node.storage.types.set.value import Set
 from pyredis_cluster.node.storage.types.sizes import entry_bytes
+from pyredis_cluster.node.storage.types.stream.format import oldest_rdb_type
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
 AnyValue = Value | OpaqueValue
@@ -52,10 +53,9 @@ def to_payload(value: AnyValue) -> bytes:
 
 def format_of(value: AnyValue) -> object:
     """Return what a server must support to restore a value."""
-    if isinstance(value, OpaqueValue):
+    if type(value) is OpaqueValue:
         return "module", value.type_id
-    # A stream's RDB type depends on the features that it uses.
-    return encode_value(value)[0] if isinstance(value, Stream) else kind_of(value)
+    return oldest_rdb_type(value) if type(value) is Stream else kind_of(value)
 
 
 def estimate_bytes(key: bytes, value: AnyValue) -> int:

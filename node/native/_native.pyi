@@ -140,11 +140,11 @@ def rdb_strings(buffer: bytes, position: int, count: int, texts: list[bytes], sc
 def rdb_array_elements(buffer: bytes, at: int, count: int, after: int, indexes: list[int], found: list[bytes]) -> int:
     """Append up to `count` valid elements with indexes above `after`, stopping at a double. Return the position."""
 
-def rdb_value(body: bytes, thresholds: tuple[int, ...]) -> bytes | str | None:
-    """Decode the body of a DUMP payload. Return None unless it is valid, and is a string or can be packed."""
+def rdb_value(body: bytes, thresholds: tuple[int, ...]) -> object:
+    """Decode the body of a DUMP payload. Return None unless it is valid, and is a string or a small collection."""
 
 def put_entries(databases: list[Any], entries: list[Any], expired_before_ms: int | None = None) -> list[Any]:
-    """Store the strings and packed values of a snapshot. Return the other, expired and duplicated entries."""
+    """Store the strings, streams and packed values of a snapshot. Return the other, expired and duplicated entries."""
 
 def stream_blocks(block_ids: list[int], blocks: Sequence[object], place: int) -> tuple[bytes, int]:
     """Encode about 64 KB of packed stream blocks as RDB, from index `place`. Return the data and the next index."""

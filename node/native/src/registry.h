@@ -77,7 +77,7 @@
     X(_events_max) X(_handlers) X(_pending) X(_poller_fd) X(_woken) X(_working) X(before_send) X(busy_ns) \
     X(clock) X(commit_barrier) X(cycles) X(flush_or_hold) X(linger_ms) X(update_clock)
 #define OPEN_BLOCK_SLOTS(X) X(bytes_max) X(deleted) X(entries) X(ids)
-#define STREAM_VALUE_SLOTS(X) X(_blocks) X(entries_added) X(last_id) X(length)
+#define STREAM_VALUE_SLOTS(X) X(_blocks) X(_starts) X(entries_added) X(first_id) X(last_id) X(length) X(max_deleted_id)
 #define RUNNER_SLOTS(X) X(_client) X(_wrote)
 #define HASH_SLOTS(X) X(encoding) X(expiries) X(fields)
 #define SCORE_INDEX_SLOTS(X) X(_max_members) X(_max_scores) X(_members) X(_scores) X(_size) X(_tree)
@@ -87,7 +87,7 @@
 #define USER_SLOTS(X) X(permits)
 #define PERMIT_SLOTS(X) X(action) X(check_mask) X(command) X(is_routed) X(patterns)
 #define TRANSACTION_SLOTS(X) X(input_bytes)
-#define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_position) X(_thresholds)
+#define SNAPSHOT_READER_SLOTS(X) X(_buffer) X(_database) X(_expiry_ms) X(_is_valkey) X(_position) X(_thresholds)
 #define STATS_SLOTS(X) X(net_input_bytes) X(net_output_bytes) X(reads_processed)
 
 /* X(class alias, C function, calling convention): the C functions that override methods. Which method each one
@@ -216,6 +216,10 @@
     X("storage.codecs.rdb", TYPE_SET) \
     X("storage.codecs.rdb", TYPE_SET_INTSET) \
     X("storage.codecs.rdb", TYPE_SET_LISTPACK) \
+    X("storage.codecs.rdb", TYPE_STREAM_LISTPACKS_2) \
+    X("storage.codecs.rdb", TYPE_STREAM_LISTPACKS_3) \
+    X("storage.codecs.rdb", TYPE_STREAM_LISTPACKS_4) \
+    X("storage.codecs.rdb", TYPE_STREAM_LISTPACKS_5) \
     X("storage.codecs.rdb", TYPE_STRING) \
     X("storage.codecs.rdb", TYPE_ZSET_2) \
     X("storage.codecs.rdb", TYPE_ZSET_LISTPACK) \
@@ -246,6 +250,8 @@
     X("storage.types.stream.block", SHORT_MAX_BYTES) \
     X("storage.types.stream.block", SHORT_OVERHEAD) \
     X("storage.types.stream.block", DATA_MAX_BYTES) \
+    X("storage.types.stream.idempotency", DURATION_DEFAULT_SECONDS) \
+    X("storage.types.stream.idempotency", ENTRIES_DEFAULT) \
     X("storage.table", DEPTH_MAX) \
     X("storage.table", DICT_MAX_ENTRIES) \
     X("storage.table", MERGED_MAX_ENTRIES) \

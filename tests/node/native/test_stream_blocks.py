@@ -11,14 +11,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.node.native.binding import native
+from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.protocol.reply import array, bulk, bulk_array
+from pyredis_cluster.node.storage.codecs import rdb
 from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
+from pyredis_cluster.node.storage.types.base import DefaultLimits, encode_value, packing_limits
 from pyredis_cluster.node.storage.types.stream import block
 from pyredis_cluster.node.storage.types.stream import ids as stream_ids
 from pyredis_cluster.node.storage.types.stream.block import ID_MAX, UINT64_MAX, Entry, OpenBlock, decode_entries
 from pyredis_cluster.node.storage.types.stream.ids import id_or_none
+from pyredis_cluster.node.storage.types.stream.value import Stream
 
-from .pure_python import in_python
+from .pure_python import in_python, python_methods
 
 PYTHON_STREAM_BLOCK = in_python(block)
 PYTHON_IDS = in_python(stream_ids)
@@ -118,3 +122,32 @@ def test_block_functions_do_not_leak() -> None:
 
     before = rounds(20)
     assert rounds(400) - before < 50
+
+
+def read_streams(snapshot: bytes) -> object:
+    try:
+        found = SnapshotReader(DefaultLimits(), 1).feed(snapshot)
+    except RdbFormatError as error:
+        return str(error)
+    return [b"".join(encode_value(value)[1]) for _, _, value, _ in found]
+
+
+@pytest.mark.parametrize("header", [b"REDIS0012", b"VALKEY080"])
+@pytest.mark.parametrize("rdb_type", [19, 21, 26, 27])
+def test_small_stream_loads_alike_after_any_damage(header: bytes, rdb_type: int) -> None:
+    assert native is not None
+    stream = Stream()
+    for sequence, entry in enumerate([(b"f", b"1"), (b"f", b"\0\xff\xfe"), (b"g", b"")], 1):
+        stream.append(1 << 104 | sequence, entry, 0, 0)
+    stream.pack_open_blocks()
+    body = b"".join(encode_value(stream)[1])
+    assert isinstance(native.rdb_value(b"\x13" + body, packing_limits(DefaultLimits())), Stream)
+    if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_4:
+        body += b"".join(map(rdb.encode_length, (100, 100, 0, 0, 0)))
+    bodies = [body[:size] for size in range(len(body) + 1)]
+    for at, old in enumerate(body):
+        bodies += [b"%b%c%b" % (body[:at], new % 256, body[at + 1 :]) for new in (0, old - 1, old + 1, 128, 255)]
+    snapshots = [b"%b%c\1k%b" % (header, rdb_type, each) for each in bodies]
+    with python_methods():
+        expected = [*map(read_streams, snapshots)]
+    assert [*map(read_streams, snapshots)] == expected

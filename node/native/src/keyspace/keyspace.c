@@ -303,15 +303,15 @@ PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t
 
 /* -- Loading */
 
-/* Return a snapshot entry's database (borrowed) if it is a string or packed value, else NULL. */
+/* Return a snapshot entry's database (borrowed) if its value needs no packing, else NULL. Streams load packed. */
 static PyObject *database_for(PyObject *databases, PyObject *entry) {
     if (!PyTuple_CheckExact(entry) || PyTuple_GET_SIZE(entry) != 4) {
         return NULL;
     }
     PyObject *value = PyTuple_GET_ITEM(entry, 2);
     Py_ssize_t index = PyLong_AsSsize_t(PyTuple_GET_ITEM(entry, 0));
-    bool is_simple =
-        (PyBytes_CheckExact(value) || PyUnicode_CheckExact(value)) && index >= 0 && index < PyList_GET_SIZE(databases);
+    bool is_simple = (PyBytes_CheckExact(value) || PyUnicode_CheckExact(value) || IS(value, stream_value)) && index >= 0
+        && index < PyList_GET_SIZE(databases);
     PyObject *database = is_simple ? PyList_GET_ITEM(databases, index) : NULL;
     return IS(database, database) ? database : NULL;
 }

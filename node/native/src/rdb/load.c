@@ -1,7 +1,7 @@
 /* Loading snapshot entries (node/persistence/rdb/reader.py) and DUMP payloads.
 
-   Strings and small collections are read here, the latter directly into packed form (node/storage/types/packed.py). Python
-   continues at the first entry that is unsupported, invalid or incomplete. */
+   Strings and small collections are read here, directly into packed form if they have one (node/storage/types/packed.py).
+   Python continues at the first entry that is unsupported, invalid or incomplete. */
 
 #include "rdb.h"
 #include <math.h>
@@ -35,6 +35,7 @@ typedef struct {
     size_t names_mask;
     Py_ssize_t count, longest, list_bytes;
     bool valid;
+    bool is_redis; /* known not to be from Valkey, which numbers the newer types differently */
 } Loader;
 
 static Loader open_loader(PyObject *buffer, Py_ssize_t position, PyObject *thresholds) {
@@ -300,6 +301,11 @@ static PyObject *read_value(Loader *loader, Py_ssize_t type) {
         return native_read_rdb_string(&loader->in, &string) ? PyBytes_FromStringAndSize(string.data, string.size)
                                                             : NULL;
     }
+    bool has_idmp =
+        loader->is_redis && (type == constants.TYPE_STREAM_LISTPACKS_4 || type == constants.TYPE_STREAM_LISTPACKS_5);
+    if (has_idmp || type == constants.TYPE_STREAM_LISTPACKS_2 || type == constants.TYPE_STREAM_LISTPACKS_3) {
+        return native_read_stream(&loader->in, has_idmp);
+    }
     loader->body.size = 0;
     loader->count = loader->longest = 0;
     loader->valid = true;
@@ -382,6 +388,7 @@ PyObject *snapshot_reader__read_entries(PyObject *self, PyObject *entries) {
              *thresholds = FIELD(self, snapshot_reader, _thresholds);
     Py_ssize_t position = PyLong_AsSsize_t(FIELD(self, snapshot_reader, _position));
     Loader loader = open_loader(buffer, position, thresholds);
+    loader.is_redis = FIELD(self, snapshot_reader, _is_valkey) == Py_False;
     const unsigned char *start = (const unsigned char *)PyBytes_AS_STRING(buffer);
     while (loader.in.at < loader.in.end && !PyErr_Occurred()) {
         bool is_opcode = *loader.in.at >= constants.OPCODE_SLOT_INFO;

@@ -71,6 +71,9 @@ Slice native_format_integer(Input *in, int64_t number);
 bool native_open_listpack(Slice blob, Input *in, Py_ssize_t *count);
 bool native_next_listpack_string(Input *in, Slice *string);
 
+/* Read a stream of one block, without groups or producers (types/stream.c). Returns NULL if Python must read it. */
+PyObject *native_read_stream(Input *in, bool has_idmp);
+
 /* -- CPython internals (internals.c) */
 
 /* Return the items of an array("d"), or NULL if the object is not an array. */

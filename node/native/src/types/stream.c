@@ -287,16 +287,10 @@ static int64_t decode_entry(Input *in, const Id *block, PyObject *fields, PyObje
     return valid ? elements + 1 : 0;
 }
 
-static PyObject *stream_decoded(PyObject *module, PyObject *args) {
-    Id block;
-    PyObject *block_id, *blob;
-    Py_ssize_t start = 0, stop = PY_SSIZE_T_MAX;
-    if (!PyArg_ParseTuple(args, "OS|nn", &block_id, &blob, &start, &stop) || !read_id(block_id, &block)) {
-        return NULL;
-    }
+static PyObject *decode_block(Id block, Slice blob, Py_ssize_t start, Py_ssize_t stop) {
     Input in = {0};
     Py_ssize_t header_count;
-    if (!native_open_listpack(slice_of(blob), &in, &header_count)) {
+    if (!native_open_listpack(blob, &in, &header_count)) {
         return Py_NewRef(Py_None);
     }
     int64_t live, deleted, width, zero;
@@ -320,6 +314,16 @@ static PyObject *stream_decoded(PyObject *module, PyObject *args) {
     Py_XDECREF(ids);
     Py_XDECREF(entries);
     return result;
+}
+
+static PyObject *stream_decoded(PyObject *module, PyObject *args) {
+    Id block;
+    PyObject *block_id, *blob;
+    Py_ssize_t start = 0, stop = PY_SSIZE_T_MAX;
+    if (!PyArg_ParseTuple(args, "OS|nn", &block_id, &blob, &start, &stop) || !read_id(block_id, &block)) {
+        return NULL;
+    }
+    return decode_block(block, slice_of(blob), start, stop);
 }
 
 /* -- Snapshots */
@@ -351,6 +355,70 @@ static PyObject *stream_blocks(PyObject *module, PyObject *const *args, Py_ssize
                                   : Py_BuildValue("(y#n)", out.size > 0 ? out.data : "", (Py_ssize_t)out.size, place);
     PyMem_RawFree(out.data);
     return result;
+}
+
+/* The numbers after the blocks of a stream without groups. The IDMP ones came with Redis 8.6. */
+enum { LENGTH, LAST_MS, LAST_SEQUENCE, FIRST_MS, FIRST_SEQUENCE, DELETED_MS, DELETED_SEQUENCE, ADDED, GROUPS };
+enum { IDMP_DURATION = GROUPS + 1, IDMP_ENTRIES, IDMP_PRODUCERS, IDMP_ADDED, IDMP_DUPLICATES, NUMBERS };
+
+/* Whether the IDs ascend, and lie between `first` and `last`. */
+static bool are_ordered(PyObject *first, PyObject *ids, PyObject *last) {
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(ids); first = PyList_GET_ITEM(ids, i++)) {
+        if (PyObject_RichCompareBool(first, PyList_GET_ITEM(ids, i), i == 0 ? Py_LE : Py_LT) != 1) {
+            return false;
+        }
+    }
+    return PyObject_RichCompareBool(first, last, Py_LE) == 1;
+}
+
+static PyObject *build_stream(Id block, Slice blob, PyObject *ids, const uint64_t *numbers) {
+    PyObject *start = new_id(block.ms, block.sequence), *last = new_id(numbers[LAST_MS], numbers[LAST_SEQUENCE]);
+    bool is_valid = start != NULL && last != NULL && are_ordered(start, ids, last);
+    PyObject *stream = is_valid ? PyObject_CallNoArgs((PyObject *)stream_value_layout.type) : NULL;
+    if (stream != NULL) {
+        store(&FIELD(stream, stream_value, _starts), Py_BuildValue("[O]", start));
+        store(&FIELD(stream, stream_value, _blocks), Py_BuildValue("[y#]", blob.data, blob.size));
+        store(&FIELD(stream, stream_value, length), PyLong_FromSsize_t(PyList_GET_SIZE(ids)));
+        store_ref(&FIELD(stream, stream_value, first_id), PyList_GET_ITEM(ids, 0));
+        store_ref(&FIELD(stream, stream_value, last_id), last);
+        store(&FIELD(stream, stream_value, max_deleted_id), new_id(numbers[DELETED_MS], numbers[DELETED_SEQUENCE]));
+        store(&FIELD(stream, stream_value, entries_added),
+              PyLong_FromUnsignedLongLong(Py_MIN(numbers[ADDED], INT64_MAX)));
+    }
+    Py_XDECREF(start);
+    Py_XDECREF(last);
+    if (PyErr_Occurred()) {
+        Py_CLEAR(stream);
+    }
+    return stream;
+}
+
+PyObject *native_read_stream(Input *in, bool has_idmp) {
+    uint64_t blocks, name[2], numbers[NUMBERS];
+    const uint64_t defaults[NUMBERS] = {[IDMP_DURATION] = constants.DURATION_DEFAULT_SECONDS,
+                                        constants.ENTRIES_DEFAULT};
+    Slice blob;
+    if (!native_read_rdb_length(in, &blocks) || blocks != 1 || !native_read_rdb_string(in, &blob)
+        || blob.size != ID_BYTES) {
+        return NULL;
+    }
+    memcpy(name, blob.data, ID_BYTES);
+    Id block = {.ms = __builtin_bswap64(name[0]), .sequence = __builtin_bswap64(name[1])};
+    bool is_simple = native_read_rdb_string(in, &blob);
+    for (int i = 0; is_simple && i < (has_idmp ? NUMBERS : IDMP_DURATION); i++) {
+        is_simple = native_read_rdb_length(in, &numbers[i]) && (i < GROUPS || numbers[i] == defaults[i]);
+    }
+    /* The block must be canonical, as in `validate_block`, and start with the stream's length. */
+    if (!is_simple || numbers[LENGTH] == 0 || numbers[LENGTH] >= 128 || blob.size < LISTPACK_HEADER_BYTES + 4
+        || memcmp(blob.data + LISTPACK_HEADER_BYTES, (char[]){(char)numbers[LENGTH], 1, 0, 1}, 4) != 0
+        || memmem(blob.data, (size_t)blob.size, "\0\xff\xff", 3) != NULL) {
+        return NULL;
+    }
+    PyObject *decoded = decode_block(block, blob, 0, PY_SSIZE_T_MAX);
+    PyObject *stream =
+        decoded == NULL || decoded == Py_None ? NULL : build_stream(block, blob, PyTuple_GET_ITEM(decoded, 0), numbers);
+    Py_XDECREF(decoded);
+    return stream;
 }
 
 /* -- Adding */

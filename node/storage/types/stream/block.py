@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 from itertools import chain
+from operator import ge
 from typing import Final
 
 from pyredis_cluster.node.native.binding import native, overridden_in_c
@@ -146,7 +147,7 @@ def validate_block(block_id: int, blob: bytes) -> tuple[bytes | None, list[int]]
         RdbFormatError: If the block is malformed.
     """
     ids, entries = _decode(block_id, blob)
-    if any(later <= earlier for earlier, later in zip([block_id - 1, *ids], ids, strict=False)):
+    if any(map(ge, [block_id - 1, *ids], ids)):
         raise RdbFormatError("stream entries out of order")
     if not ids:
         return None, ids

@@ -64,7 +64,8 @@ class StreamType(ValueType[Stream]):
         return digest
 
     def save(self, value: Stream) -> Encoded:
-        return _oldest_rdb_type(value), _write_stream(value)
+        rdb_type = oldest_rdb_type(value)
+        return rdb_type, _write_stream(value, rdb_type)
 
     def load(self, rdb_type: int, buffer: bytes, position: int, limits: Limits) -> Loaded:
         count, position = rdb.read_length(buffer, position)
@@ -89,21 +90,19 @@ def _halves(entry_id: int) -> tuple[int, int]:
     return entry_id >> SEQUENCE_BITS, entry_id & UINT64_MAX
 
 
-def _oldest_rdb_type(value: Stream) -> int:
+def oldest_rdb_type(value: Stream) -> int:
     """Return the oldest RDB type that can represent the stream. O(consumers)."""
-    if any(group.released for group in value.groups.values()):
-        return rdb.TYPE_STREAM_LISTPACKS_5
-    if value.producers is not None:
-        return rdb.TYPE_STREAM_LISTPACKS_4
-    consumers = (consumer for group in value.groups.values() for consumer in group.consumers.values())
-    if any(consumer.active_ms != consumer.seen_ms for consumer in consumers):
-        return rdb.TYPE_STREAM_LISTPACKS_3
-    return rdb.TYPE_STREAM_LISTPACKS_2
+    rdb_type = rdb.TYPE_STREAM_LISTPACKS_2
+    for group in value.groups.values():
+        if group.released:
+            return rdb.TYPE_STREAM_LISTPACKS_5
+        if any(consumer.active_ms != consumer.seen_ms for consumer in group.consumers.values()):
+            rdb_type = rdb.TYPE_STREAM_LISTPACKS_3
+    return rdb_type if value.producers is None else rdb.TYPE_STREAM_LISTPACKS_4
 
 
-def _write_stream(value: Stream) -> Iterator[bytes]:
-    """Yield the stream's encoding as `_oldest_rdb_type(value)`, in chunks. O(n)."""
-    rdb_type = _oldest_rdb_type(value)
+def _write_stream(value: Stream, rdb_type: int) -> Iterator[bytes]:
+    """Yield the stream's encoding in chunks. O(n)."""
     yield rdb.encode_length(len(value.block_ids()))
     yield from _write_blocks(value)
     ids = (*_halves(value.last_id), *_halves(value.first_id), *_halves(value.max_deleted_id))
@@ -134,7 +133,7 @@ def _write_blocks(value: Stream) -> Iterator[bytes]:
         if not chunk:
             break
         yield chunk
-    for block_id, block in value.packed_blocks(index):
+    for block_id, block in value.packed_blocks(index) if index < len(blocks) else ():
         yield b"\x10%b%b" % (block_id.to_bytes(ID_BYTES), rdb.encode_string(block))
 
 
@@ -173,7 +172,7 @@ def _id(buffer: bytes, position: int) -> tuple[bytes, int]:
 
 
 class _StreamReader(PartsReader):
-    """Decodes a stream of `count` blocks."""
+    """Decodes a stream of `count` blocks. The C extension repeats these checks in `native_read_stream`."""
 
     def __init__(self, rdb_type: int, count: int) -> None:
         super().__init__(1)
