@@ -180,6 +180,10 @@ return {struct.unpack('>i4', '\255\255\255\255')}
 return {struct.unpack('>i8', '\255\255\255\255\255\255\255\255')}
 return {struct.unpack('d', struct.pack('d', 2.5))}
 return {struct.unpack('>I4x', '\0\0\0\1\0')}
+local s, t = ('\3ab\200' .. ('x'):rep(299) .. '\0'):rep(20), {} for at = 1, 5000, 37 do t[#t + 1] = {struct.unpack('!8 b i4 s B c0 h', s, at)} end return t
+return {struct.unpack('s', ('x'):rep(5000), 2)}
+return {struct.unpack('h', ('x'):rep(5000), 4999.5)}
+return {struct.unpack('h', ('x'):rep(5000), 5000)}
 return struct.size('>I4I8b')
 return struct.size('!8bi8')
 return struct.size('s')
