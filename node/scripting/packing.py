@@ -110,8 +110,9 @@ class _Format:
 
 
 def _padding(position: int, alignment: int) -> int:
-    """Return the distance from `position` to the next multiple of `alignment`, a power of 2."""
-    return -position & (alignment - 1)
+    """Return the distance from `position` to the next multiple of `alignment`, if that is a power of 2."""
+    mask = max(0, alignment - 1)
+    return (alignment - (position & mask)) & mask
 
 
 def _number(values: list[Value], position: int) -> float:

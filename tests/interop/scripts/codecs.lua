@@ -184,6 +184,7 @@ local s, t = ('\3ab\200' .. ('x'):rep(299) .. '\0'):rep(20), {} for at = 1, 5000
 return {struct.unpack('s', ('x'):rep(5000), 2)}
 return {struct.unpack('h', ('x'):rep(5000), 4999.5)}
 return {struct.unpack('h', ('x'):rep(5000), 5000)}
+local t = {} for n = 0, 7 do for at = 1, 9 do t[#t + 1] = struct.size('!8 c' .. at .. 'I' .. n) end end return t
 return struct.size('>I4I8b')
 return struct.size('!8bi8')
 return struct.size('s')
