@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..host.files import write_atomically
 from ..host.system import HOST
-from ..protocol.quoting import split_args
+from ..protocol.quoting import quote_if_needed, split_args
 from .kinds import Directive, quote_text
 from .text import hide_from_redis, strip_line
 
@@ -93,6 +93,7 @@ def rewrite(config: Config, path: PurePath, users: Iterable[bytes] = (), *, ever
             value: Any = getattr(config, directive.attribute)
             file.put(directive.name, directive.lines(value), everything)
     file.put(_LOADMODULE, [(f"loadmodule {quote_text(source)}", True) for source in config.modules], everything)
+    users = (b" ".join(map(quote_if_needed, line.split(b" "))) for line in users)  # An ACL file has no quoting.
     file.put(_USER, [(line.decode("utf-8", "surrogateescape"), True) for line in users], everything)
     options: dict[str, list[tuple[str, bool]]] = {name: [] for name in file.positions if name.startswith(_SENTINEL)}
     for each in config.sentinel_lines:

@@ -53,3 +53,8 @@ def quote(value: bytes) -> bytes:
     if not value.translate(None, _UNESCAPED):
         return b'"%b"' % value
     return b'"%b"' % b"".join(map(_QUOTED.__getitem__, value))
+
+
+def quote_if_needed(value: bytes) -> bytes:
+    """Return the value itself if `split_args` would read it unchanged, or else its quoted form."""
+    return value if split_args(value) == [value] else quote(value)

@@ -249,7 +249,7 @@ def _apply_password(users: dict[bytes, User], entries: Mapping[Key, Entry | None
 
 
 def _index_lines(text: bytes) -> dict[bytes, bytes]:
-    return {words[1]: line for line in text.split(b"\n") if (words := line.split())[1:]}
+    return {words[1]: line for line in text.split(b"\n") if (words := line.strip().split(b" "))[1:]}
 
 
 def _keeps_access(before: User, after: User, commands: tuple[bytes, ...]) -> bool:

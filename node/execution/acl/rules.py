@@ -11,7 +11,7 @@ from enum import IntFlag
 from functools import lru_cache
 
 from ...protocol.arguments.glob import matches, matches_all_with_prefix
-from ...protocol.quoting import split_args
+from ...protocol.quoting import quote, quote_if_needed, split_args
 from ..command import WRITING_KEY_FLAGS, Command, CommandTable, KeyAccess
 from ..interfaces import Denial, Reason
 from .categories import all_categories, find_category
@@ -192,7 +192,7 @@ class Selector:
             raise RuleError(UNKNOWN_COMMAND)
         elif parent.parent is not None:
             raise RuleError("Allowing first-arg of a subcommand is not supported")
-        elif not argument:
+        elif not argument or has_blanks(argument):
             raise RuleError(SYNTAX_ERROR)
         else:
             self.first_arguments.setdefault(parent, set()).add(argument)
@@ -221,7 +221,8 @@ class Selector:
         """The key rules, such as `~a* %R~b*`."""
         if self.all_keys:
             return b"~*"
-        return b" ".join(_SIGNS[permission] + pattern for pattern, permission in self.patterns.items())
+        rules = (_SIGNS[permission] + pattern for pattern, permission in self.patterns.items())
+        return b" ".join(b"%RW~*" if rule == b"~*" else rule for rule in rules)  # No pattern may follow `~*`.
 
     @property
     def channels_text(self) -> bytes:
@@ -302,6 +303,12 @@ class Selector:
                 if not self.allows_channel(args[position], is_pattern=is_pattern):
                     return Reason.CHANNEL, position
         return None
+
+
+def format_selector(selector: Selector) -> bytes:
+    """Return the text from which `merge_selector_args` and `parse_selector` make an equal selector."""
+    rules = selector.describe().split(b" ")
+    return b"(%b)" % b" ".join(quote(rule) if rule.endswith(b")") else quote_if_needed(rule) for rule in rules)
 
 
 def parse_selector(string: bytes, commands: CommandTable, *, all_channels: bool) -> Selector:

@@ -9,7 +9,7 @@ from hashlib import sha256
 from ..command import Command, CommandTable
 from ..interfaces import Denial, Patterns, Permit
 from .database_rules import names_databases
-from .rules import CHANNEL_COMMANDS, Permission, RuleError, Selector, parse_selector
+from .rules import CHANNEL_COMMANDS, Permission, RuleError, Selector, format_selector, parse_selector
 
 _HASH = re.compile(rb"[0-9a-f]{64}")
 _FULL = Permission.READ | Permission.WRITE
@@ -119,7 +119,7 @@ class User:
     def describe(self) -> bytes:
         """Return all rules in the format of ACL LIST."""
         words = [*self.flags, *(b"#" + each for each in self.passwords), self.selectors[0].describe()]
-        return b" ".join([*words, *(b"(%b)" % selector.describe() for selector in self.selectors[1:])])
+        return b" ".join([*words, *map(format_selector, self.selectors[1:])])
 
     @property
     def line(self) -> bytes:

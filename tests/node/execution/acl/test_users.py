@@ -12,9 +12,11 @@ from typing import Any
 import hiredis
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
+from pyredis_cluster.node.config.rewrite import rewrite
 from pyredis_cluster.node.execution.acl.failed_logins import FREE_FAILURES
 from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.main import create_server
+from pyredis_cluster.node.protocol.quoting import quote
 
 from tests.support.processes import wait_until
 
@@ -294,3 +296,35 @@ def test_feed_ends_with_its_permission(processes: Any, command: str, rule: str) 
         for change in ("-get", rule):
             server.call("ACL", "SETUSER", "alice", change)
             assert (b"user=alice" in server.call("CLIENT", "LIST")) == (change != rule)
+
+
+def test_any_accepted_rules_survive_saving_and_loading(node: Any, tmp_path: Path) -> None:
+    rng, users, path = Random(0), node.server.users, tmp_path / "redis.conf"
+
+    def draw_text() -> bytes:
+        return b"".join(rng.choices([*b"* * a ' \" ( ) \\ # | \xff".split(), b" ~*", b"\n"], k=rng.randrange(4)))
+
+    def draw_rule() -> bytes:
+        fixed = rng.choice(b"+select -select +@all -@connection +config -config|set db=1 %RW~*".split())
+        return rng.choice([fixed, *(sign + draw_text() for sign in b"~ %R~ %W~ & +select|".split())])
+
+    def read_state(name: bytes) -> object:
+        return [[getattr(each, slot) for slot in each.__slots__] for each in users.get(name).selectors]
+
+    accepted = 0
+    for _ in range(400):
+        selectors = (b"(%b %b)" % (quote(draw_rule()), quote(draw_rule())) for _ in range(rng.randrange(3)))
+        if node.ask("ACL", "SETUSER", name := draw_text(), draw_rule(), draw_rule(), *selectors) != b"OK":
+            continue
+        accepted += 1
+        expected, lines = read_state(name), node.ask("ACL", "LIST")
+        users.delete([name])
+        users.replace_all(users.parse(b"\n".join(lines), "file"))
+        assert read_state(name) == expected, lines
+        if accepted % 4 == 0:
+            rewrite(config := Config(), path, lines)
+            config.load_file(path)
+            users.set(name, [b"reset", *config.users[name]])
+            assert read_state(name) == expected, lines
+        users.delete([name])
+    assert accepted > 100
