@@ -176,7 +176,7 @@ def find_leak(world: World) -> str | None:
             "sockets": [each.address for each in descriptions if isinstance(each, StreamSocket) and each.is_dead],
             "clients": [c.id for c in node.server.clients.values() if c.connection and c.connection.closed],
             "temporary files": [
-                name for name in names if any(int(pid) >= process.pid for pid in re.findall(r"\d+", name))
+                name for name in names if any(int(pid) >= process.pid for pid in re.findall(r"\d+", name)[:1])
             ]
             * (not node.machine.disk.has_failed),
         }

@@ -56,6 +56,8 @@ class Losses:
         self._erased: list[Node] = []
         self._replaced: list[Node] = []
         self._killed: list[Node] = []
+        self._absent: set[Node] = set()
+        """The nodes that were down when a migration began. Its handoff does not wait for them."""
         self._moved: set[int] = set()
         self._moved_by_key: set[int] = set()
         self._shards = [
@@ -81,6 +83,7 @@ class Losses:
 
     def on_migration(self, slots: Iterable[int], *, is_atomic: bool) -> None:
         (self._moved if is_atomic else self._moved_by_key).update(slots)
+        self._absent.update(node for node in self._world.data_nodes if not node.is_running)
 
     def on_regrouping(self) -> None:
         """Record that nodes may change shards."""
@@ -145,7 +148,8 @@ class Losses:
                 world.timeline.note("", f"[{shard.members} may have lost their writes since {since_s:.4f}]")
                 # The keys that MIGRATE moves are part of the tail, however old they are. So are those of any
                 # migration, if no member still has the disk that they arrived on.
-                has_disk = not {*shard.members} <= {*self._replaced, *self._erased}
+                wiped = {*self._replaced, *self._erased}.intersection(shard.members)
+                has_disk = not (wiped and {*shard.members} <= wiped | self._absent)
                 arrived = self._moved_by_key if has_disk else self._moved_by_key | self._moved
                 for slots, start_s in ((shard.slots | self._moved, since_s), (arrived, 0.0)):
                     ranges = tuple((slot, slot) for slot in slots)
