@@ -177,10 +177,12 @@ class Heap:
                 while True:
                     end = library.sbrk(0)
                     address = library.malloc(size)
+                    # Leave the end of the heap free, or the next probe would extend it, and so would every scan.
+                    if not 0 < address < end - 2 * size - mmap.PAGESIZE:
+                        library.free(address)
+                        break
                     blocks.append((address, size))
                     self.held_bytes += size
-                    if not address < end == library.sbrk(0):
-                        break
                     if drop_pages:
                         first = -(-address // mmap.PAGESIZE) * mmap.PAGESIZE
                         last = (address + size) // mmap.PAGESIZE * mmap.PAGESIZE

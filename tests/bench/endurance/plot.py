@@ -24,9 +24,10 @@ class Resource(NamedTuple):
 
 
 RESOURCES = (
-    Resource("rss", "Resident memory, MB", 0.02, 1e6),
+    Resource("rss", "Resident anonymous memory, MB", 0.02, 1e6),
+    Resource("vms", "Virtual memory, GB", 0.002, 1e9),  # Most of it is the allocator's fixed reservation.
     Resource("used_memory", "used_memory, MB", 0.02, 1e6),
-    # Eviction hides a leak from the two above, but leaves fewer keys.
+    # Eviction hides a leak from those above, but leaves fewer keys.
     Resource("bytes_per_key", "used_memory per key, KB", 0.05, 1e3),
     Resource("descriptors", "File descriptors", 0.1),
     Resource("threads", "Threads", 0),

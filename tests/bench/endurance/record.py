@@ -74,9 +74,10 @@ def _read_cpu_s(node: Server) -> float:
 
 
 def _read_resources(node: Server) -> Sample:
-    info = node.info()
+    info, memory = node.info(), node.process.memory_info()
     return {
-        "rss": node.rss_bytes(),
+        "rss": memory.rss - memory.shared,  # The kernel may drop the pages of files, which would hide a leak.
+        "vms": memory.vms,
         "descriptors": node.process.num_fds(),
         "threads": node.process.num_threads(),
         "keys": node.link.call("DBSIZE"),

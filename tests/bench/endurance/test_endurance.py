@@ -11,7 +11,7 @@ import pytest
 from .plot import find_problems, write_page
 from .record import record
 
-NODE_FIELDS = "rss", "used_memory", "descriptors", "threads", "cpu_us"
+NODE_FIELDS = "rss", "vms", "used_memory", "descriptors", "threads", "cpu_us"
 FIELDS = ["client.p99_ms", *(f"{node}.{field}" for node in ("primary", "replica") for field in NODE_FIELDS)]
 
 

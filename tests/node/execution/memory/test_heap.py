@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -63,3 +65,21 @@ def test_scan_does_not_count_as_used_memory(processes: Any, monkeypatch: pytest.
         return resident_bytes(server) < empty_bytes + KEPT_MAX_BYTES
 
     wait_until(is_released, "the memory is given back")
+
+
+@pytest.mark.parametrize("maxmemory", ["0", "1gb"])
+def test_scans_do_not_grow_the_heap(maxmemory: str) -> None:
+    program = f"""
+import ctypes, random
+from pyredis_cluster.node.config.config import Config
+from pyredis_cluster.node.main import create_server
+
+heap, values = create_server(Config(maxmemory="{maxmemory}")).heap, {{}}
+heap.enable()
+start = heap._library.sbrk(0)
+for number in range(300):
+    values[number % 10] = ctypes.create_string_buffer(random.randrange(50_000))
+    sum(heap._free_blocks(heap._library, drop_pages=True))
+print(heap._library.sbrk(0) - start)
+"""
+    assert int(subprocess.check_output([sys.executable, "-c", program])) < 4 << 20
