@@ -85,7 +85,10 @@ class AdmissionChecks:
         wanted = [(command, args)]
         if command.name == "exec" and client.transaction is not None and not client.transaction.aborted:
             wanted += client.queued_commands()
-        for bits, check in self._checks.values():
+        for step, (bits, check) in self._checks.items():
+            # 1. MULTI is rejected. 2. The node recovers. 3. The commands pipelined behind it run one by one.
+            if command.name in ("multi", "discard") and step is not Admission.INJECTED_ERROR:
+                continue
             for each, each_args in wanted:
                 if each.check_mask & bits and (error := check(client, each, each_args)) is not None:
                     return error

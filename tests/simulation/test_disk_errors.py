@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from itertools import count
 
 import pytest
+from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.errors import NodeRefused, NodeUnreachable, OperatorError
 
 from tests.simulator.nodes.script import settle, wait_for
@@ -180,3 +181,17 @@ def test_failed_fsync_keeps_what_the_kernel_has_written_back(world: World) -> No
         node.machine.disk.sync_all()
         cut_power(world, node)
         assert int(node.call("GET", "n")) == expected
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_transaction_that_begins_during_a_disk_error_stays_one(world: World) -> None:
+    [node] = world.nodes
+    with AdminConnection(node.address, world.access) as session:
+        with failing_disk(node, range(1000)):
+            with pytest.raises(NodeUnreachable):
+                node.call("SET", "k", "v")
+            *_, rejected = session.pipeline([("MULTI",), ("GET", "k"), ("EXEC",)])
+            assert rejected.code == "EXECABORT"
+            assert session.pipeline([("MULTI",), ("DISCARD",), ("MULTI",)]) == [b"OK"] * 3
+        settle(world)
+        assert session.pipeline([("INCR", "n"), ("EXEC",)]) == [b"QUEUED", [1]]
