@@ -48,7 +48,8 @@ def measure_sizes(programs: Programs, calls: Mapping[str, Sequence[str]], sizes:
         with run_pinned(programs, {}) as servers:
             # Linux reports a running process's CPU time only by the tick. On our core, no server runs while we read it.
             os.sched_setaffinity(0, os.sched_getaffinity(next(iter(servers.values())).process.pid))
-            readings = _measure_calls(servers, letter, size, [*calls[letter]] * rounds)
+            repeats = 1 if size == sweep.SIZES[-1] else rounds  # Copying the largest values takes most of the time.
+            readings = _measure_calls(servers, letter, size, [*calls[letter]] * repeats)
             if fixture.element:
                 readings = chain(_measure_loading(servers, fixture, size, keys=max(sizes) // size), readings)
             for metric, label, values in readings:

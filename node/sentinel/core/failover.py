@@ -86,9 +86,15 @@ class Failover:
         if self._needs_handover():
             new = yield from self._select_follower()
             yield from self._hand_over(new)
+            yield from self._promote(new)
         else:
             new = self._select(choose_replacement(self._group, self._context.now_ms, is_forced=self.is_forced))
-        yield from self._promote(new)
+            is_absent = not self._old.is_fresh
+            yield from self._promote(new)
+            # Redis has no epochs. If it returned empty and were kept, it would erase its replicas.
+            if is_absent and self._group.latest_epoch and not self.is_forced:
+                yield from self._confirm_absence(new)
+        self._group.notify("+promoted-slave", new)
         self._announce(new, epoch)
         yield from self._reconfigure_replicas(new)
 
@@ -247,7 +253,19 @@ class Failover:
         # A server that has restarted may no longer have the data for which it was chosen.
         if not (new.is_fresh and new.report.is_primary and new.report.run_id == run_id):
             raise _Abort("slave-timeout")
-        self._group.notify("+promoted-slave", new)
+
+    def _confirm_absence(self, new: DataServer) -> Steps[None]:
+        """Undo the promotion, of which no client has been told, if the old primary has returned meanwhile."""
+        # 1. A stops, and B is selected. 2. A returns, and a Sentinel that has not voted for this one lets it serve.
+        # That Sentinel asks B after A's return, and this one asks A after B's promotion, so one of them gives way.
+        old = self._old
+        old.disconnect()  # The link may be backing off after lost packets, or an earlier refusal may be on its way.
+        old.recheck()
+        timeout_ms = min(REPORTS_TIMEOUT_MS, self._group.settings.down_after_ms // 2)
+        yield from self._wait(timeout_ms, lambda: old.is_fresh or old.is_refusing)
+        if not old.is_down:
+            new.reconfigure(old)
+            raise _Abort("master-recovered")
 
     def _announce(self, new: DataServer, epoch: int) -> None:
         """Direct the peers to the new primary, and then the clients of the old one."""

@@ -87,8 +87,13 @@ class Monitor:
                 )
             case LeaderState.WAITING:
                 # 1. A stops. 2. Another Sentinel is elected, and selects B. 3. A returns. Its writes would now be lost.
-                return not self.election.has_rival and choose_replacement(group, self._context.now_ms) is primary
+                is_contested = self.election.has_rival or any(map(self._is_being_promoted, group.replicas))
+                return not is_contested and choose_replacement(group, self._context.now_ms) is primary
         return primary.report.leader_state == LeaderState.NONE
+
+    def _is_being_promoted(self, replica: DataServer) -> bool:
+        is_recent = self._context.age_ms(replica.role_since_ms) < self.election.timeout_ms
+        return is_recent and replica.report.is_primary and not replica.report.is_recovering
 
     def _seems_down(self, instance: Instance) -> bool:
         context, settings, primary = self._context, self.group.settings, self.group.primary

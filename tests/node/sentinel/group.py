@@ -88,12 +88,12 @@ class Group:
     def count(self, event: str) -> int:
         return self.list_events().count(event)
 
-    def wait_for_event(self, event: str) -> Node:
+    def wait_for_event(self, event: str, round_trips_max: int = 4) -> Node:
         """Return the next Sentinel that logs an event, up to a few round trips later."""
         timeline = self._world.timeline
         assert timeline.wait_for_line(event, 60)
         sentinel = next(each for each in self.sentinels if each.machine is timeline.last_writer)
-        self.sleep(self.rng.uniform(0, 8 * self._world.network.latency_s))
+        self.sleep(self.rng.uniform(0, 2 * round_trips_max * self._world.network.latency_s))
         return sentinel
 
     def wait_until_stable(self) -> Node:

@@ -216,6 +216,26 @@ def test_planned_restart_loses_no_write_wherever_it_meets_a_failover(world: Worl
     assert not group.find_lost_writes()
 
 
+@with_seeds(0, 8, 60)
+@simulated_group(replicas=1, quorum=1, persistence="rdb")
+def test_planned_restart_loses_no_write_if_a_sentinel_misses_the_election(world: World, seed: int) -> None:
+    """That Sentinel sees the primary return while the leader stalls, as when both share a host that reboots."""
+    group = Group(world)
+    group.vary_latency()
+    primary, absent = group.servers[0], group.sentinels[0]
+    primary.is_supervised = False
+    kill(absent)
+    with suppress(NodeUnreachable):
+        primary.call("SHUTDOWN", timeout_ms=20_000)
+    leader = group.wait_for_event(["+elected-leader", "+selected-slave"][seed % 2], round_trips_max=seed % 4)
+    leader.process.freeze()
+    primary.start()
+    absent.start()
+    group.sleep(1.5)
+    leader.process.thaw()
+    assert not group.find_lost_writes()
+
+
 @exhaustive
 @simulated_group(replicas=1, persistence="rdb")
 def test_replica_that_a_planned_stop_has_left_behind_is_not_promoted(world: World) -> None:
