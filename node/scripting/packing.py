@@ -7,11 +7,13 @@ http://www.inf.puc-rio.br/~roberto/struct/.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
 
 from ..protocol.arguments.numbers import INT_MAX
 
 FORMAT_MAX_BYTES = 1 << 16
+CACHED_FORMAT_MAX_BYTES = 64
 RESULTS_MAX = 7000
 """Lua's stack holds 8,000 values."""
 
@@ -22,7 +24,8 @@ WORD_BITS = 64
 DIGITS = {digit: value for value, digit in enumerate("0123456789")}
 
 Value = int | float | bytes
-Failure = tuple[None, bytes]
+_Field = tuple[str, int, int, str]
+"""The option, size, alignment and byte order of a value."""
 
 
 class _Malformed(Exception):
@@ -65,7 +68,7 @@ class _Format:
         self._text = format_string.partition(b"\0")[0].decode("latin-1")
         self._at = 0
         self._alignment = 1
-        self.order = "<"
+        self._order = "<"
 
     def _number(self, default: int) -> int:
         start = self._at
@@ -77,8 +80,7 @@ class _Format:
                 raise _Malformed("integral size overflow")
         return number if self._at > start else default
 
-    def options(self) -> Iterator[tuple[str, int, int]]:
-        """Yield (option, size, alignment) for each value."""
+    def __iter__(self) -> Iterator[_Field]:
         while self._at < len(self._text):
             option = self._text[self._at]
             self._at += 1
@@ -95,11 +97,11 @@ class _Format:
             else:
                 self._control(option)
                 continue
-            yield option, size, min(size, self._alignment) if option not in "cs" else 1
+            yield option, size, min(size, self._alignment) if option not in "cs" else 1, self._order
 
     def _control(self, option: str) -> None:
         if option in "<>":
-            self.order = option
+            self._order = option
         elif option == "!":
             alignment = self._number(NATIVE_ALIGNMENT)
             if alignment < 1 or alignment & (alignment - 1):
@@ -109,9 +111,23 @@ class _Format:
             raise _Malformed(f"bad argument #1 to '{{name}}' (invalid format option '{option}')")
 
 
+@lru_cache
+def _list_fields(format_string: bytes) -> tuple[_Field, ...]:
+    return (*_Format(format_string),)
+
+
+def _parse(format_string: bytes) -> Iterable[_Field]:
+    if len(format_string) > CACHED_FORMAT_MAX_BYTES:
+        return _Format(format_string)
+    try:
+        return _list_fields(format_string)
+    except _Malformed:  # An error in an earlier value takes precedence.
+        return _Format(format_string)
+
+
 def _padding(position: int, alignment: int) -> int:
     """Return the distance from `position` to the next multiple of `alignment`, if that is a power of 2."""
-    mask = max(0, alignment - 1)
+    mask = alignment and alignment - 1
     return (alignment - (position & mask)) & mask
 
 
@@ -138,18 +154,19 @@ def _as_bytes(value: Value) -> bytes:
 
 
 def _pack(format_string: bytes, *arguments: Value) -> bytes:
-    data, values, form = bytearray(), [*arguments], _Format(format_string)
-    for option, size, alignment in form.options():
-        data += bytes(_padding(len(data), alignment))
+    data, values = bytearray(), [*arguments]
+    for option, size, alignment, order in _parse(format_string):
+        if alignment > 1:
+            data += bytes(_padding(len(data), alignment))
         position = len(arguments) - len(values) + 2
         if option == "x":
             data += b"\0"
         elif option in "fd":
             number = _number(values, position)
             try:
-                data += struct.pack(form.order + option, number)
+                data += struct.pack(order + option, number)
             except OverflowError:
-                data += struct.pack(form.order + option, float("inf") if number > 0 else float("-inf"))
+                data += struct.pack(order + option, float("inf") if number > 0 else float("-inf"))
         elif option in "cs":
             if not values:
                 raise _Malformed(f"bad argument #{position} to 'pack' (string expected, got no value)")
@@ -162,7 +179,7 @@ def _pack(format_string: bytes, *arguments: Value) -> bytes:
         else:
             number = _number(values, position)
             bits = int(number) & (1 << WORD_BITS) - 1 if number == number and abs(number) < 1 << WORD_BITS else 0
-            data += bits.to_bytes(INTEGER_MAX_BYTES, "little")[:size][:: 1 if form.order == "<" else -1]
+            data += bits.to_bytes(INTEGER_MAX_BYTES, "little")[:size][:: 1 if order == "<" else -1]
     return bytes(data)
 
 
@@ -178,8 +195,7 @@ def _unpack(format_string: bytes, data: Value = b"", start: Value = 1, *_: Value
     if at < 0:
         raise _Malformed("bad argument #3 to 'unpack' (offset must be 1 or greater)")
     found: list[Value] = []
-    form = _Format(format_string)
-    for option, size, alignment in form.options():
+    for option, size, alignment, order in _parse(format_string):
         if len(found) > RESULTS_MAX:
             raise _Malformed("too many results")
         at += _padding(at, alignment)
@@ -199,16 +215,16 @@ def _unpack(format_string: bytes, data: Value = b"", start: Value = 1, *_: Value
             found.append(data[at:end])
             size = end - at + 1
         elif option in "fd":
-            found.append(struct.unpack(form.order + option, field)[0])
+            found.append(struct.unpack(order + option, field)[0])
         elif option != "x":
-            found.append(float(_integer(field, form.order, option.islower())))
+            found.append(float(_integer(field, order, option.islower())))
         at += size
     return (*found, at + 1)
 
 
 def _size(format_string: bytes, *_: Value) -> int:
     total = 0
-    for option, size, alignment in _Format(format_string).options():
+    for option, size, alignment, _order in _parse(format_string):
         if option == "s" or (option == "c" and size == 0):
             name = "s" if option == "s" else "c0"
             raise _Malformed(f"bad argument #1 to 'size' (option '{name}' has no fixed size)")

@@ -6,8 +6,8 @@ import operator
 from collections.abc import Callable
 from decimal import Context, Decimal
 from fractions import Fraction
-from functools import partial, reduce
-from math import inf
+from functools import reduce
+from math import inf, isfinite
 from typing import Any, Final
 
 from ...execution.client import Client
@@ -21,7 +21,7 @@ from ...storage.types.array.format import inline_double_or_none
 from ._common import parse_index
 
 _Number = int | Fraction | float
-"""The exact value of a long double. It is a float only if it is infinite, NaN or negative zero."""
+"""The exact value of a long double. Positive zero is always an int."""
 
 _DIGITS: Final = 17
 _ROUNDED_MIN: Final = 10**_DIGITS
@@ -31,7 +31,7 @@ def _number_or_none(element: bytes) -> _Number | None:
     if (whole := integer_or_none(element)) is not None:
         return whole
     if double := inline_double_or_none(element):
-        return Fraction(double)
+        return double
     try:
         parsed = long_double.parse_long_double(element)
     except NotFloatError:
@@ -47,22 +47,26 @@ def _exact(number: long_double.LongDouble) -> int | Fraction:
     return mantissa << exponent if exponent >= 0 else Fraction(mantissa, 1 << -exponent)
 
 
-def _add(first: _Number, second: _Number) -> _Number:
-    if isinstance(first, float):
-        return first + second if isinstance(second, float) else first or second
-    if isinstance(second, float):
-        return second or first
-    total = first + second
-    rounded = long_double.from_ratio(total.numerator, total.denominator)
-    if long_double.overflows(rounded):
-        return inf if total > 0 else -inf
-    return _exact(rounded)
+def _sum(numbers: list[_Number]) -> _Number:
+    """Add in order, and round after each step."""
+    if all(isinstance(number, float) and not number for number in numbers):
+        return -0.0
+    total, infinite = (0, 0), 0.0
+    for number in numbers:
+        if isinstance(number, float) and not isfinite(number):
+            infinite += number
+        elif not infinite:
+            numerator, denominator = number.as_integer_ratio()
+            total = long_double.add(total, (numerator, 1 - denominator.bit_length()))
+            if long_double.overflows(total):
+                infinite = inf if total[0] > 0 else -inf
+    return infinite or _exact(total)
 
 
 def _format(number: _Number) -> bytes:
     """Format a number as %.17Lg does."""
     if isinstance(number, float):
-        return b"%g" % number
+        return b"%.*g" % (_DIGITS, number)
     if isinstance(number, int) and abs(number) < _ROUNDED_MIN:
         return b"%d" % number
     context = Context(prec=_DIGITS)
@@ -74,7 +78,7 @@ def _format(number: _Number) -> bytes:
 
 
 _ARITHMETIC: Final[dict[bytes, Callable[[list[_Number]], _Number]]] = {
-    b"SUM": partial(reduce, _add),
+    b"SUM": _sum,
     b"MIN": min,
     b"MAX": max,
 }
