@@ -65,12 +65,14 @@ FIXTURES = {
     "h": Fixture("Hash", "HSET $key", " $m $i"),
     "v": Fixture("Hash with TTLs", "HSETEX $key EX 86400 FIELDS $count", " $m $i"),
     "l": Fixture("List", "RPUSH $key", " $m", is_sequence=True),
+    "k": Fixture("List of integers", "RPUSH $key", " $i", is_sequence=True),
     "t": Fixture("Set", "SADD $key", " $m"),
     "n": Fixture("Set of integers", "SADD $key", " $i"),
     "z": Fixture("Sorted set", "ZADD $key", " $i.5 $m"),
     "a": Fixture("Sorted set, equal scores", "ZADD $key", " 0 $m"),
     "g": Fixture("Geospatial index", "GEOADD $key", " $place $m"),
     "r": Fixture("Array", "ARINSERT $key", " $i", is_sequence=True),
+    "d": Fixture("Array of decimals", "ARINSERT $key", " $i.5", is_sequence=True),
     "x": Fixture(
         "Stream",
         "XADD $key",
@@ -136,7 +138,7 @@ XSETID x: $size-0; XTRIM x: MAXLEN $half
 
 ARCOUNT r:; ARDEL r: $i; ARDELRANGE r: 0 $half; ARGET r: $i; ARGETRANGE r: $i $j; ARGREP r: 0 $size MATCH $i; ARINFO r:
 ARINSERT r: element; ARLASTITEMS r: 5; ARLEN r:; ARMGET r: $i $j; ARMSET r: $i a $j b; ARNEXT r:; AROP r: 0 $size SUM
-ARRING r: $size element; ARSCAN r: $i $j; ARSEEK r: $i; ARSET r: $i element
+ARRING r: $size element; ARSCAN r: $i $j; ARSEEK r: $i; ARSET r: $i element; AROP d: 0 $size SUM
 """
 _CALLS_ON_EVERY_TYPE = "COPY @ new: REPLACE", "DEL @", "DUMP @", "RESTORE @ 0 $dump REPLACE", "UNLINK @"
 
