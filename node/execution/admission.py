@@ -57,6 +57,9 @@ WRITE_ERRORS = {
 }
 """The checks that reject a primary's writes until something is repaired, with their error codes."""
 
+# 1. MULTI or WATCH is rejected. 2. The node recovers. 3. The commands pipelined behind it run unprotected.
+_TRANSACTION_CONTROL = frozenset({"watch", "multi", "discard"})
+
 
 class AdmissionChecks:
     """The checks that apply now. `mask` combines their bits, and is normally 0."""
@@ -86,8 +89,7 @@ class AdmissionChecks:
         if command.name == "exec" and client.transaction is not None and not client.transaction.aborted:
             wanted += client.queued_commands()
         for step, (bits, check) in self._checks.items():
-            # 1. MULTI is rejected. 2. The node recovers. 3. The commands pipelined behind it run one by one.
-            if command.name in ("multi", "discard") and step is not Admission.INJECTED_ERROR:
+            if command.name in _TRANSACTION_CONTROL and step is not Admission.INJECTED_ERROR:
                 continue
             for each, each_args in wanted:
                 if each.check_mask & bits and (error := check(client, each, each_args)) is not None:

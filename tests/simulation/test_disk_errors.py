@@ -192,6 +192,6 @@ def test_transaction_that_begins_during_a_disk_error_stays_one(world: World) -> 
                 node.call("SET", "k", "v")
             *_, rejected = session.pipeline([("MULTI",), ("GET", "k"), ("EXEC",)])
             assert rejected.code == "EXECABORT"
-            assert session.pipeline([("MULTI",), ("DISCARD",), ("MULTI",)]) == [b"OK"] * 3
+            assert session.pipeline([("MULTI",), ("DISCARD",), ("WATCH", "w"), ("MULTI",)]) == [b"OK"] * 4
         settle(world)
         assert session.pipeline([("INCR", "n"), ("EXEC",)]) == [b"QUEUED", [1]]
