@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NoReturn, TypeVar
 
 from ...replication.leadership import BEHIND
 from .context import Context
@@ -43,7 +43,7 @@ class Failover:
         is_forced: Whether an operator has asked while the primary was down, and so accepts any replica.
         state: Redis's name for the current stage.
         progress: How far each replica is in following the new primary, by Redis's flag for it.
-        paused: The old primary while its writes are paused. A hello would block the link to it.
+        paused: The server whose writes are paused. A hello would block the link to it.
     """
 
     def __init__(self, context: Context, group: Group, election: Election, *, is_manual: bool) -> None:
@@ -82,18 +82,14 @@ class Failover:
         epoch = yield from self._win_election()
         yield from self._collect_reports()
         if not (self.is_manual or self._old.is_down):
-            raise _Abort("master-recovered")
+            self._give_way()
         if self._needs_handover():
             new = yield from self._select_follower()
             yield from self._hand_over(new)
             yield from self._promote(new)
         else:
             new = self._select(choose_replacement(self._group, self._context.now_ms, is_forced=self.is_forced))
-            is_absent = not self._old.is_fresh
-            yield from self._promote(new)
-            # Redis has no epochs. If it returned empty and were kept, it would erase its replicas.
-            if is_absent and self._group.latest_epoch and not self.is_forced:
-                yield from self._confirm_absence(new)
+            yield from self._promote_tentatively(new) if self._may_be_restarting() else self._promote(new)
         self._group.notify("+promoted-slave", new)
         self._announce(new, epoch)
         yield from self._reconfigure_replicas(new)
@@ -189,10 +185,10 @@ class Failover:
         The pause only spares the clients errors while the replica catches up. Safety rests on the fence, which does
         not expire however long this Sentinel stalls.
         """
-        self._pause()
+        self._pause(self._old)
         paused, _ = yield from self._run_on_primary()
         yield from self._catch_up(new, paused)
-        self._pause()
+        self._pause(self._old)
         fence = ("SLAVEOF", self._context.hosts.numeric(new.address).host, FENCE_PORT)
         final, fenced = yield from self._run_on_primary(fence, ("CLIENT", "KILL", "TYPE", "normal"))
         self._has_fenced = True
@@ -232,9 +228,9 @@ class Failover:
         if not (yield from self._wait(HANDOVER_TIMEOUT_MS, has_caught_up)):
             raise _Abort("slave-timeout")
 
-    def _pause(self) -> None:
-        self.paused = self._old
-        self._old.send("CLIENT", "PAUSE", HANDOVER_TIMEOUT_MS, "WRITE")
+    def _pause(self, node: DataServer) -> None:
+        self.paused = node
+        node.send("CLIENT", "PAUSE", HANDOVER_TIMEOUT_MS, "WRITE")
 
     def _unpause(self) -> None:
         if self.paused is not None:
@@ -254,18 +250,33 @@ class Failover:
         if not (new.is_fresh and new.report.is_primary and new.report.run_id == run_id):
             raise _Abort("slave-timeout")
 
-    def _confirm_absence(self, new: DataServer) -> Steps[None]:
-        """Undo the promotion, of which no client has been told, if the old primary has returned meanwhile."""
+    def _may_be_restarting(self) -> bool:
+        """Return whether the old primary's process has ended, and a Sentinel could grant its next one an epoch."""
+        group, old = self._group, self._old
+        has_ended = group.floor.offset or old.refused_ms >= old.replied_ms
+        return bool(has_ended and group.latest_epoch) and not (old.is_fresh or self.is_forced)
+
+    def _promote_tentatively(self, new: DataServer) -> Steps[None]:
+        """Promote with writes paused, and undo that if the old primary has returned meanwhile."""
         # 1. A stops, and B is selected. 2. A returns, and a Sentinel that has not voted for this one lets it serve.
         # That Sentinel asks B after A's return, and this one asks A after B's promotion, so one of them gives way.
-        old = self._old
+        old, floor = self._old, self._group.floor
+        self._pause(new)
+        yield from self._promote(new)
         old.disconnect()  # The link may be backing off after lost packets, or an earlier refusal may be on its way.
         old.recheck()
-        timeout_ms = min(REPORTS_TIMEOUT_MS, self._group.settings.down_after_ms // 2)
-        yield from self._wait(timeout_ms, lambda: old.is_fresh or old.is_refusing)
-        if not old.is_down:
+        for _ in range(2):  # A stall of this Sentinel can use up one wait, with the reply unread.
+            yield from self._wait(REPORTS_TIMEOUT_MS // 2, lambda: old.is_fresh or old.is_refusing)
+        if not old.is_down or self._group.floor > floor:
             new.reconfigure(old)
-            raise _Abort("master-recovered")
+            self._give_way()
+        self._unpause()
+
+    def _give_way(self) -> NoReturn:
+        """Keep the old primary, and be ready to stand again as soon as it fails."""
+        if not self._election.has_rival:
+            self._election.reset()
+        raise _Abort("master-recovered")
 
     def _announce(self, new: DataServer, epoch: int) -> None:
         """Direct the peers to the new primary, and then the clients of the old one."""

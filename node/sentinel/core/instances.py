@@ -58,7 +58,7 @@ class Instance:
         self.down_since_ms: int | None = None
         self.is_refusing = False
         self.alive_ms = self.replied_ms = context.now_ms
-        self.greeted_ms = self._pinged_ms = self._opened_ms = NEVER
+        self.refused_ms = self.greeted_ms = self._pinged_ms = self._opened_ms = NEVER
         self._context = context
         self._owner = owner
         self._last_error = ""
@@ -93,6 +93,8 @@ class Instance:
         period_ms = min(context.timing.ping_period_ms, down_after_ms)
         if not self.link.is_open:
             self.is_refusing = self._opened_ms != NEVER and not self.link.local_ip
+            if self.is_refusing:
+                self.refused_ms = context.now_ms
             # Every reconfiguration kills the links that work, so those are replaced at once.
             if self.ping_status in _SIGNS_OF_LIFE or context.is_due(self._opened_ms, period_ms):
                 self._connect()

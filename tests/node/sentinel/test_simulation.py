@@ -237,6 +237,27 @@ def test_planned_restart_loses_no_write_if_a_sentinel_misses_the_election(world:
 
 
 @exhaustive
+@simulated_group(sentinels=1, quorum=1, replicas=1, persistence="rdb")
+def test_promotion_that_is_undone_has_taken_no_write(world: World) -> None:
+    group = Group(world)
+    (leader,), (primary, replica) = group.sentinels, group.servers
+    primary.is_supervised = False
+    with suppress(NodeUnreachable):
+        primary.call("SHUTDOWN", timeout_ms=20_000)
+    group.sleep(0.5)
+    with partitioned(world, [primary], [leader, replica]):
+        assert world.timeline.wait_for_line("MASTER MODE enabled", 10)
+        world.operator.spawn("write", partial(group.write, replica, -1))
+        group.sleep(0.3)
+        leader.process.freeze()
+        primary.start()
+    group.sleep(1.5)
+    leader.process.thaw()
+    assert group.wait_until_stable() is primary
+    assert not group.find_lost_writes()
+
+
+@exhaustive
 @simulated_group(replicas=1, persistence="rdb")
 def test_replica_that_a_planned_stop_has_left_behind_is_not_promoted(world: World) -> None:
     group = Group(world)
@@ -512,6 +533,8 @@ def test_primary_that_recovers_during_the_election_is_kept(world: World) -> None
     disk.free_bytes = inf
     assert group.wait_until_stable() is primary
     assert group.count("-failover-abort-master-recovered") == 1
+    kill(primary)
+    assert world.timeline.wait_for_line("+switch-master", 2 * DOWN_AFTER_S)
 
 
 # Hellos and addresses
