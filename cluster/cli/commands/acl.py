@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from typing import IO
 
@@ -38,7 +39,10 @@ def apply(operator: Operator, target: Target, file: IO[bytes], **login: str | No
     Each line has the form `user NAME RULE ...`. Users that are not in the file are deleted, except the default user.
     Use `-` to read from standard input.
     """
-    text = b"\n".join(b" ".join(line.split()) for line in file.read().splitlines())
+    content = file.read()
+    if re.search(rb"^user  (on|off) ", content, re.MULTILINE):  # As ACL LIST writes it.
+        raise click.ClickException("the file has a user with an empty name: give it a name, or remove its line")
+    text = b"\n".join(b" ".join(line.split()) for line in content.splitlines())
     settings = {name: value for name, value in login.items() if value is not None}
     change_values(operator, target, {USERS: os.fsdecode(text), **settings})
 

@@ -154,6 +154,7 @@ def test_standalone_server_gets_all_users_or_none() -> None:
     create("--standalone")
     result = run("acl", "apply", "-", answer="user bob on\nuser carl on <hunter2\n")
     assert "user carl" in result.output and "hunter2" not in result.output
+    assert "empty name" in run("acl", "apply", "-", answer="user  on nopass\n").output
     assert succeed("call", "acl", "users") == "default\n"
     apply_users("user default on >pw ~* &* +@all\nuser app on")
     succeed("restart")
