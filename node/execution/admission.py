@@ -35,7 +35,7 @@ class Admission(IntEnum):
     READ_ONLY = auto()  # READONLY
     STALE_REPLICA = auto()  # MASTERDOWN
     DAMAGED = auto()  # MASTERDOWN
-    RESTARTED_PRIMARY = auto()  # LOADING, MASTERDOWN, or BEHIND for PING
+    UNCONFIRMED_PRIMARY = auto()  # LOADING, MASTERDOWN, READONLY, or BEHIND for PING
     LOADING = auto()  # LOADING
     ASYNC_LOADING = auto()  # LOADING
     SYNC_HALTED = auto()  # CLUSTERDOWN
@@ -52,7 +52,7 @@ WRITE_ERRORS = {
     Admission.MIN_REPLICAS: "NOREPLICAS",
     Admission.MIN_SYNC_REPLICAS: "NOREPLICAS",
     Admission.DAMAGED: "MASTERDOWN",
-    Admission.RESTARTED_PRIMARY: "MASTERDOWN",
+    Admission.UNCONFIRMED_PRIMARY: "MASTERDOWN",
     Admission.SYNC_HALTED: "CLUSTERDOWN",
 }
 """The checks that reject a primary's writes until something is repaired, with their error codes."""

@@ -31,6 +31,7 @@ log = logging.getLogger("pyredis")
 HELLO_CHANNEL: Final = "__sentinel__:hello"
 """Every Sentinel subscribes to this on the servers that it monitors."""
 WAIT: Final = "wait"
+HOLD: Final = "hold"
 LEAD: Final = "lead"
 """Our Sentinel's orders. It publishes them on that channel, so that it needs no other permissions than Redis's."""
 STOPPED: Final = "stopped "
@@ -51,6 +52,9 @@ _GRANT: Final = re.compile(LEAD.encode() + rb" (\d{1,19}) (\d{1,19})")
 _WAITING: Final = CommandError(
     "This master has restarted, and waits for Sentinel. REPLICAOF NO ONE overrides that.", "LOADING"
 )
+_UNANNOUNCED: Final = CommandError(
+    "Sentinel has not announced this master yet. REPLICAOF NO ONE overrides that.", "READONLY"
+)
 _BEHIND_TEXT: Final = (
     "This master has restarted with less data than a replica, and waits for Sentinel to replace it. "
     "To keep its data instead, run REPLICAOF NO ONE."
@@ -66,8 +70,10 @@ class LeaderState(enum.StrEnum):
     """It has restarted under Sentinel, and serves neither clients nor replicas."""
     BEHIND = "behind"
     """Like WAITING, but a replica has later data. Any Sentinel sees it as down, and there is no deadline."""
+    PROMOTED = "promoted"
+    """Our Sentinel has promoted it. That failover may still be abandoned, so it takes no writes before its epoch."""
     NONE = "none"
-    """It has no epoch of its own. It is a replica, has just been promoted, or has none of our Sentinels."""
+    """It has no epoch of its own. It is a replica, has been promoted in another way, or has none of our Sentinels."""
     LEADING = "leading"
 
 
@@ -132,13 +138,15 @@ class Leadership:
 
     def _become(self, state: LeaderState) -> None:
         self.state, self._deadline_ms = state, self._clock.monotonic_ms + DEADLINE_MS
-        if state in (LeaderState.WAITING, LeaderState.BEHIND):
-            self._context.admission.add(Admission.RESTARTED_PRIMARY, CHECK_ANY, self._reject)
+        if state in (LeaderState.WAITING, LeaderState.BEHIND, LeaderState.PROMOTED):
+            self._context.admission.add(Admission.UNCONFIRMED_PRIMARY, CHECK_ANY, self._reject)
         else:
-            self._context.admission.remove(Admission.RESTARTED_PRIMARY)
+            self._context.admission.remove(Admission.UNCONFIRMED_PRIMARY)
 
     def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         uses_data = command.is_data_command and command.group not in ("pubsub", "transactions")  # Sentinels need these.
+        if self.state is LeaderState.PROMOTED:
+            return _UNANNOUNCED if uses_data and "readonly" not in command.flags else None
         is_rejected = uses_data or command.name == "sync"
         if self.state is LeaderState.WAITING:
             return _WAITING if is_rejected else None
@@ -192,6 +200,10 @@ class Leadership:
             return True
         context, grant = self._context, _GRANT.fullmatch(message)
         can_lead = not (context.state.is_replica or context.state.is_loading or context.config.cluster_enabled)
+        if message == HOLD.encode():
+            if can_lead and self.state is LeaderState.NONE:
+                self._become(LeaderState.PROMOTED)
+            return True
         if grant and can_lead and self.state not in (LeaderState.BEHIND, LeaderState.LEADING):
             self._lead(int(grant[1]), int(grant[2]))
         return grant is not None

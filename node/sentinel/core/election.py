@@ -76,6 +76,11 @@ class Election:
         for peer in self._group.peers.values():
             peer.sees_primary_down, peer.asked_ms = False, NEVER
 
+    def withdraw(self) -> None:
+        """End this Sentinel's own attempt, so that it may stand again at once."""
+        if self.vote.leader == self._context.my_id:
+            self._attempt_ms = NEVER
+
     # Failure detection
 
     def update_odown(self) -> None:

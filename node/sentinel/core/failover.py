@@ -43,7 +43,7 @@ class Failover:
         is_forced: Whether an operator has asked while the primary was down, and so accepts any replica.
         state: Redis's name for the current stage.
         progress: How far each replica is in following the new primary, by Redis's flag for it.
-        paused: The server whose writes are paused. A hello would block the link to it.
+        paused: The old primary while its writes are paused. A hello would block the link to it.
     """
 
     def __init__(self, context: Context, group: Group, election: Election, *, is_manual: bool) -> None:
@@ -86,10 +86,12 @@ class Failover:
         if self._needs_handover():
             new = yield from self._select_follower()
             yield from self._hand_over(new)
-            yield from self._promote(new)
         else:
             new = self._select(choose_replacement(self._group, self._context.now_ms, is_forced=self.is_forced))
-            yield from self._promote_tentatively(new) if self._may_be_restarting() else self._promote(new)
+        may_be_restarting = self._may_be_restarting()
+        yield from self._promote(new)
+        if may_be_restarting:
+            yield from self._confirm_absence(new)
         self._group.notify("+promoted-slave", new)
         self._announce(new, epoch)
         yield from self._reconfigure_replicas(new)
@@ -185,10 +187,10 @@ class Failover:
         The pause only spares the clients errors while the replica catches up. Safety rests on the fence, which does
         not expire however long this Sentinel stalls.
         """
-        self._pause(self._old)
+        self._pause()
         paused, _ = yield from self._run_on_primary()
         yield from self._catch_up(new, paused)
-        self._pause(self._old)
+        self._pause()
         fence = ("SLAVEOF", self._context.hosts.numeric(new.address).host, FENCE_PORT)
         final, fenced = yield from self._run_on_primary(fence, ("CLIENT", "KILL", "TYPE", "normal"))
         self._has_fenced = True
@@ -228,9 +230,9 @@ class Failover:
         if not (yield from self._wait(HANDOVER_TIMEOUT_MS, has_caught_up)):
             raise _Abort("slave-timeout")
 
-    def _pause(self, node: DataServer) -> None:
-        self.paused = node
-        node.send("CLIENT", "PAUSE", HANDOVER_TIMEOUT_MS, "WRITE")
+    def _pause(self) -> None:
+        self.paused = self._old
+        self._old.send("CLIENT", "PAUSE", HANDOVER_TIMEOUT_MS, "WRITE")
 
     def _unpause(self) -> None:
         if self.paused is not None:
@@ -242,7 +244,7 @@ class Failover:
     def _promote(self, new: DataServer) -> Steps[None]:
         run_id = new.report.run_id
         self._enter("send_slaveof_noone", new)
-        new.reconfigure(new)
+        new.reconfigure(new, holds_writes=True)
         self._enter("wait_promotion", new)
         timeout_ms = HANDOVER_TIMEOUT_MS if self._has_fenced else self._group.settings.failover_timeout_ms
         yield from self._wait(timeout_ms, lambda: new.is_fresh)
@@ -254,15 +256,13 @@ class Failover:
         """Return whether the old primary's process has ended, and a Sentinel could grant its next one an epoch."""
         group, old = self._group, self._old
         has_ended = group.floor.offset or old.refused_ms >= old.replied_ms
-        return bool(has_ended and group.latest_epoch) and not (old.is_fresh or self.is_forced)
+        return bool(has_ended and group.latest_epoch) and not (old.is_fresh or self._has_fenced or self.is_forced)
 
-    def _promote_tentatively(self, new: DataServer) -> Steps[None]:
-        """Promote with writes paused, and undo that if the old primary has returned meanwhile."""
+    def _confirm_absence(self, new: DataServer) -> Steps[None]:
+        """Undo the promotion, before the first write, if the old primary has returned meanwhile."""
         # 1. A stops, and B is selected. 2. A returns, and a Sentinel that has not voted for this one lets it serve.
         # That Sentinel asks B after A's return, and this one asks A after B's promotion, so one of them gives way.
         old, floor = self._old, self._group.floor
-        self._pause(new)
-        yield from self._promote(new)
         old.disconnect()  # The link may be backing off after lost packets, or an earlier refusal may be on its way.
         old.recheck()
         for _ in range(2):  # A stall of this Sentinel can use up one wait, with the reply unread.
@@ -270,12 +270,9 @@ class Failover:
         if not old.is_down or self._group.floor > floor:
             new.reconfigure(old)
             self._give_way()
-        self._unpause()
 
     def _give_way(self) -> NoReturn:
-        """Keep the old primary, and be ready to stand again as soon as it fails."""
-        if not self._election.has_rival:
-            self._election.reset()
+        self._election.withdraw()
         raise _Abort("master-recovered")
 
     def _announce(self, new: DataServer, epoch: int) -> None:

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 
-from ...replication.leadership import BEHIND, HELLO_CHANNEL
+from ...replication.leadership import BEHIND, HELLO_CHANNEL, HOLD
 from .context import NEVER, Context
 from .effects import InstanceLink, OnReply, ignore
 from .messages import Address, Report, parse_report
@@ -232,12 +232,16 @@ class DataServer(Instance):
             self.send(*command)
         self.send("EXEC", on_reply=on_reply)
 
-    def reconfigure(self, primary: DataServer) -> None:
-        """Make it follow `primary`, or be the primary. Its clients are disconnected, so that they ask again."""
+    def reconfigure(self, primary: DataServer, *, holds_writes: bool = False) -> None:
+        """Make it follow `primary`, or be the primary. Its clients are disconnected, so that they ask again.
+
+        With `holds_writes`, a pyredis-cluster server rejects writes until it is granted an epoch.
+        """
         host, port = ("NO", "ONE") if self.is_same_server(primary) else self._context.hosts.announced(primary.address)
         kills = [("CLIENT", "KILL", "TYPE", kind) for kind in ("normal", "pubsub")]
+        orders = [("PUBLISH", HELLO_CHANNEL, HOLD)] if holds_writes and self.report.epoch else []
         # ACL rules and `rename-command` lines that were written for Redis's Sentinel name SLAVEOF, not REPLICAOF.
-        self.transact([("SLAVEOF", host, port), *kills], lambda _: self._subscribe())
+        self.transact([("SLAVEOF", host, port), *orders, *kills], lambda _: self._subscribe())
         # Hardened servers reject CONFIG. That must not abort the transaction, which may be lifting a fence.
         self.send("CONFIG", "REWRITE")
         self.role_since_ms = self._context.now_ms

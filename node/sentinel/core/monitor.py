@@ -89,7 +89,7 @@ class Monitor:
                 # 1. A stops. 2. Another Sentinel is elected, and selects B. 3. A returns. Its writes would now be lost.
                 is_contested = self.election.has_rival or any(map(self._is_being_promoted, group.replicas))
                 return not is_contested and choose_replacement(group, self._context.now_ms) is primary
-        return primary.report.leader_state == LeaderState.NONE
+        return primary.report.leader_state in (LeaderState.NONE, LeaderState.PROMOTED)
 
     def _is_being_promoted(self, replica: DataServer) -> bool:
         is_recent = self._context.age_ms(replica.role_since_ms) < self.election.timeout_ms

@@ -45,6 +45,7 @@ class Sentinel:
             context.emit(Event("+tilt", "#tilt mode entered"))
             for monitor in self.monitors.values():
                 monitor.failover = None  # Even a rollback could undo the work of a later leader.
+                monitor.election.withdraw()
         elif context.tilt_since_ms is not None and now_ms - context.tilt_since_ms >= context.timing.tilt_period_ms:
             context.tilt_since_ms = None
             context.emit(Event("-tilt", "#tilt mode exited"))

@@ -64,10 +64,10 @@ class Group:
     def _keep_writing(self) -> None:
         for number in count():
             if (sentinel := self.rng.choice(self.sentinels)).is_ready:
-                self._world.applications[0].spawn("write", partial(self.write, self.primary_of(sentinel), number))
+                self._world.applications[0].spawn("write", partial(self._write, self.primary_of(sentinel), number))
             self.sleep(self.rng.uniform(0, WRITE_PAUSE_MAX_S))
 
-    def write(self, server: Node, number: int) -> None:
+    def _write(self, server: Node, number: int) -> None:
         with suppress(OperatorError):
             server.call("SADD", "writes", number, timeout_ms=60_000)
             self.acknowledged.add(number)

@@ -237,8 +237,9 @@ def test_planned_restart_loses_no_write_if_a_sentinel_misses_the_election(world:
 
 
 @exhaustive
+@pytest.mark.parametrize("stall_s", [1.5, 12])
 @simulated_group(sentinels=1, quorum=1, replicas=1, persistence="rdb")
-def test_promotion_that_is_undone_has_taken_no_write(world: World) -> None:
+def test_promotion_that_is_undone_has_taken_no_write(world: World, stall_s: float) -> None:
     group = Group(world)
     (leader,), (primary, replica) = group.sentinels, group.servers
     primary.is_supervised = False
@@ -247,11 +248,11 @@ def test_promotion_that_is_undone_has_taken_no_write(world: World) -> None:
     group.sleep(0.5)
     with partitioned(world, [primary], [leader, replica]):
         assert world.timeline.wait_for_line("MASTER MODE enabled", 10)
-        world.operator.spawn("write", partial(group.write, replica, -1))
         group.sleep(0.3)
         leader.process.freeze()
         primary.start()
-    group.sleep(1.5)
+    group.sleep(stall_s)
+    assert not is_writable(replica)
     leader.process.thaw()
     assert group.wait_until_stable() is primary
     assert not group.find_lost_writes()
@@ -506,6 +507,21 @@ def test_stalled_sentinel_does_not_act_until_tilt_ends(world: World) -> None:
     group.sleep(29)
     assert group.count("+tilt") == 1 and not group.count("+sdown")
     assert group.wait_until_stable() is replica
+
+
+@exhaustive
+@simulated_group(sentinels=1, quorum=1, replicas=1)
+def test_leader_that_has_stalled_stands_again_when_tilt_ends(world: World) -> None:
+    group = Group(world)
+    (leader,), (primary, replica) = group.sentinels, group.servers
+    leader.call("SENTINEL", "SET", SERVICE_NAME, "failover-timeout", 180_000)
+    kill(primary)
+    assert world.timeline.wait_for_line("MASTER MODE enabled", 10)
+    leader.process.freeze()
+    group.sleep(3)
+    leader.process.thaw()
+    group.sleep(32)
+    assert is_writable(replica) and group.count("+elected-leader") == 2
 
 
 @exhaustive
