@@ -7,6 +7,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+from contextlib import ExitStack
 from importlib.metadata import metadata
 from importlib.resources import files
 from pathlib import Path
@@ -27,14 +28,18 @@ def test_readme_examples_run(tmp_path: Path) -> None:
         ports = claims.choose(6)
     readme = metadata("pyredis-cluster")["Description"]
     readme = re.sub(r"\b700([0-5])\b", lambda found: str(ports[int(found[1])]), readme)
-    create, *commands = (shlex.split(line, True) for line in re.findall(r"^pyredis-cluster .*", readme, re.M))
+    commands = [shlex.split(line, True) for line in re.findall(r"^pyredis-cluster .*", readme, re.M)]
     programs = re.findall(r"^```python\n(.*?)^```", readme, re.M | re.S)
     assert commands
     assert programs
-    run(tmp_path, *create, "--port", str(ports[0]))
-    try:
-        for command in commands:
-            run(tmp_path, *command)
+    with ExitStack() as stack:
+        for number, command in enumerate(commands):
+            if command[1] == "create":  # Only the first cluster has the ports that the examples use.
+                (directory := tmp_path / str(number)).mkdir()
+                run(directory, *command, "--port", "0" if number else str(ports[0]))
+                stack.callback(run, directory, "pyredis-cluster", "destroy", "--yes")
+            else:
+                run(directory, *command)
         for code in programs:
             (tmp_path / "example.py").write_text(code)
             if "def test_" in code:
@@ -42,8 +47,6 @@ def test_readme_examples_run(tmp_path: Path) -> None:
             else:
                 output = run(tmp_path, sys.executable, "example.py")
                 assert output.splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
-    finally:
-        run(tmp_path, "pyredis-cluster", "destroy", "--yes")
 
 
 def test_extras_work(redis_node: Any) -> None:
