@@ -160,6 +160,8 @@ class Losses:
         """Allow that any node may have been in any shard, with the files of another."""
         self.saved_s = dict.fromkeys(self.saved_s, 0.0)
         restarted = {node: 0.0 for shard in self._shards for node in shard.restarted}
+        if self._is_forced:  # FORCE also promotes a new member that has not synced yet.
+            restarted = self.saved_s.copy()
         has_unplanned_fault = any(shard.has_unplanned_fault for shard in self._shards)
         for shard in self._shards:
             shard.members += self._world.data_nodes
