@@ -118,6 +118,7 @@ def render_commands(results: sizes.Results, chart: Path | None) -> str:
 
 Each command runs on values of each size. `tests/bench/sweep.py` explains the arguments. A string has 8 bytes per
 element. Each cell is the ratio to Redis, with this server's own figure in parentheses. The highest ratios come first.
+Values of a million elements get only one round.
 {picture}
 ### Bytes per element
 
