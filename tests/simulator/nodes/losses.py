@@ -147,9 +147,9 @@ class Losses:
             if (since_s := self._find_loss(shard)) != NOTHING_LOST:
                 world.timeline.note("", f"[{shard.members} may have lost their writes since {since_s:.4f}]")
                 # The keys that MIGRATE moves are part of the tail, however old they are. So are those of any
-                # migration, if no member still has the disk that they arrived on.
+                # migration, if no member still has the disk that they arrived on, or FORCE has passed it over.
                 wiped = {*self._replaced, *self._erased}.intersection(shard.members)
-                has_disk = not (wiped and {*shard.members} <= wiped | self._absent)
+                has_disk = not (self._is_forced or (wiped and {*shard.members} <= wiped | self._absent))
                 arrived = self._moved_by_key if has_disk else self._moved_by_key | self._moved
                 for slots, start_s in ((shard.slots | self._moved, since_s), (arrived, 0.0)):
                     ranges = tuple((slot, slot) for slot in slots)
