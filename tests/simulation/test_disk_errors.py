@@ -11,6 +11,7 @@ import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.errors import NodeRefused, NodeUnreachable, OperatorError
 
+from tests.simulator.nodes.checks import fingerprint
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
@@ -195,3 +196,26 @@ def test_transaction_that_begins_during_a_disk_error_stays_one(world: World) -> 
             assert session.pipeline([("MULTI",), ("DISCARD",), ("WATCH", "w"), ("MULTI",)]) == [b"OK"] * 4
         settle(world)
         assert session.pipeline([("INCR", "n"), ("EXEC",)]) == [b"QUEUED", [1]]
+
+
+@pytest.mark.parametrize("remainder", [b"", b"#TS:1\r\n"], ids=["empty", "torn"])
+@simulated(topology="standalone", persistence="always", directives={"aof-checksum": "no"})
+def test_replica_that_restarts_with_a_new_increment_stays_in_its_database(world: World, remainder: bytes) -> None:
+    primary, replica = world.nodes
+    with AdminConnection(primary.address, world.access) as session:
+        session.pipeline([("SELECT", 1), ("INCR", "n")])
+        settle(world)
+        replica.call("BGREWRITEAOF")
+        wait_for(world, lambda: not replica.data.append_only.rewriting.active)
+        files = replica.data.append_only.files
+        increment = replica.machine.disk.find(f"/data/{files.path(files.manifest.increments[-1])}")
+        replica.machine.cut_power()
+        increment.data[:] = remainder
+        replica.start()
+        session.call("INCR", "n")
+    settle(world)
+    assert remainder or b"SELECT" in increment.data  # Redis starts each file in database 0.
+    shut_down(world, replica, "NOSAVE")
+    replica.start()
+    settle(world)
+    assert fingerprint(replica) == fingerprint(primary)

@@ -93,7 +93,7 @@ class AofLoad:
                     rest = load.reader.leftover
                 else:
                     file.seek(0)
-                commands = _CommandReader(self._create_client(), entry.name, file.tell() - len(rest), self._select)
+                commands = _CommandReader(self._resume_stream(), entry.name, file.tell() - len(rest), self._select)
                 reader = BlockReader(file, commands.applied)
                 yield from self._replay(reader, commands)
                 is_invalid = commands.is_malformed or reader.offset < reader.end
@@ -112,6 +112,13 @@ class AofLoad:
             raise DamageError(path, commands.applied, f"it had {size} bytes, according to {self._files.name}.inventory")
         if commands.applied < reader.size:
             self._handle_truncation(entry, commands.applied, is_last)
+
+    def _resume_stream(self) -> Client:
+        """Return a client in the database that was last selected. A crash may have torn off a file's own SELECT."""
+        client, index = self._create_client(), self.aux.get(b"repl-stream-db", b"")
+        if index.isdigit() and int(index) < len(self._context.keyspace.databases):
+            client.select(int(index))
+        return client
 
     def _replay(self, reader: BlockReader, commands: _CommandReader) -> Iterator[int]:
         """Replay up to the end of the file, or to its first invalid part."""

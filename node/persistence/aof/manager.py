@@ -150,7 +150,7 @@ class AppendOnlyFile:
 
     def _write_to(self, path: PurePath, *, is_new: bool = False) -> None:
         """Switch to writing to `path` and close the previous file. Raises OSError."""
-        writer = AofWriter(self, self._disk, path, header=self._select_header() if is_new else b"", is_new=is_new)
+        writer = AofWriter(self, self._disk, path, header=self._select_header(), is_new=is_new)
         if self._writer is None:
             self.reactor.commit_barrier.append(self.flush)
         else:
@@ -158,7 +158,7 @@ class AppendOnlyFile:
         self._writer = writer
 
     def _select_header(self) -> bytes:
-        """Return the SELECT that starts a new file on a replica. On a primary, make the journal emit one."""
+        """Return the SELECT that starts an empty file on a replica. On a primary, make the journal emit one."""
         database = self.hooks.replication.link_database
         if database is None:
             self._journal.database = -1
