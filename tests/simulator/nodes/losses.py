@@ -52,7 +52,8 @@ class Losses:
 
     def begin_episode(self) -> None:
         self._start_s = self._world.scheduler.now_s
-        self._is_regrouped = self._is_forced = False
+        self._is_regrouped = False
+        self._forced: set[Node] = set()
         self._erased: list[Node] = []
         self._replaced: list[Node] = []
         self._killed: list[Node] = []
@@ -99,8 +100,8 @@ class Losses:
         self._fall_back_to_disk(node)
         self._erased.append(node)
 
-    def on_forced_failover(self) -> None:
-        self._is_forced = True
+    def on_forced_failover(self, replica: Node) -> None:
+        self._forced.add(replica)
 
     def _on_exit(self, node: Node, status: int) -> None:
         for shard in self._shards:
@@ -136,7 +137,7 @@ class Losses:
         for shard in self._shards:
             # In a cluster, a node that has lost its files waits for the other copies, unless an operator interferes.
             others_s = [self.saved_s[node] for node in shard.members if node not in self._erased]
-            kept_s = min(others_s, default=0.0) if world.settings.is_cluster and not self._is_forced else 0.0
+            kept_s = min(others_s, default=0.0) if world.settings.is_cluster and not self._is_forced(shard) else 0.0
             shard.restarted |= {
                 node: min(kept_s, self.saved_s[node]) for node in self._erased if node in shard.restarted
             }
@@ -149,24 +150,30 @@ class Losses:
                 # The keys that MIGRATE moves are part of the tail, however old they are. So are those of any
                 # migration, if no member still has the disk that they arrived on, or FORCE has passed it over.
                 wiped = {*self._replaced, *self._erased}.intersection(shard.members)
-                has_disk = not (self._is_forced or (wiped and {*shard.members} <= wiped | self._absent))
+                has_disk = not (self._is_forced(shard) or (wiped and {*shard.members} <= wiped | self._absent))
                 arrived = self._moved_by_key if has_disk else self._moved_by_key | self._moved
                 for slots, start_s in ((shard.slots | self._moved, since_s), (arrived, 0.0)):
                     ranges = tuple((slot, slot) for slot in slots)
                     for node in world.data_nodes if slots else ():
                         yield LossWindow("faults", node.address.port, ranges, start_s, world.scheduler.now_s)
 
+    def _is_forced(self, shard: _Shard) -> bool:
+        return not self._forced.isdisjoint(shard.members)
+
     def _share_faults(self) -> None:
         """Allow that any node may have been in any shard, with the files of another."""
         self.saved_s = dict.fromkeys(self.saved_s, 0.0)
         restarted = {node: 0.0 for shard in self._shards for node in shard.restarted}
-        if self._is_forced:  # FORCE also promotes a new member that has not synced yet.
-            restarted = self.saved_s.copy()
         has_unplanned_fault = any(shard.has_unplanned_fault for shard in self._shards)
+        # FORCE also promotes a new member that has not synced yet.
+        joined = [members for members in self._world.list_shards() if not self._forced.isdisjoint(members)]
+        forced_slots = {slot for members in joined for slot in self._find_slots(members[0])}
         for shard in self._shards:
+            is_forced = self._is_forced(shard) or not forced_slots.isdisjoint(shard.slots | self._moved)
+            shard.restarted = self.saved_s.copy() if is_forced else restarted
             shard.members += self._world.data_nodes
             shard.faults += 2
-            shard.has_unplanned_fault, shard.restarted = has_unplanned_fault, restarted
+            shard.has_unplanned_fault = has_unplanned_fault
 
     def _find_loss(self, shard: _Shard) -> float:
         settings, primary = self._world.settings, shard.members[0].data

@@ -57,8 +57,9 @@ def failover(run: Injection) -> None:
 
 @fault(0.5, applies=_has_elections)
 def forced_failover(run: Injection) -> None:
-    run.losses.on_forced_failover()
-    run.hit_one(run.world.list_replicas()).call("CLUSTER", "FAILOVER", "FORCE")
+    replica = run.hit_one(run.world.list_replicas())
+    run.losses.on_forced_failover(replica)
+    replica.call("CLUSTER", "FAILOVER", "FORCE")
 
 
 @fault(2, is_planned=True, applies=lambda settings: settings.topology == "sentinel")
