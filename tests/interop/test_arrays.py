@@ -18,7 +18,7 @@ Links = tuple[Connection, Connection]
 Words = Sequence[Any]
 
 LAST = 2**64 - 2
-NUMBERS = "0 1 -7 12 05 +3 -0 -0.0 0.0 1.0 1.5 0.07 0.1 -2.75 1e3 1e-7 1e400 1e4932 0x1f inf -inf nan"
+NUMBERS = "0 1 -7 12 05 +3 -0 -0.0 0.0 1.0 1.5 0.07 0.1 -2.75 1e3 1e-7 1e400 1e4932 1e-4940 -3e-4951 0x1f inf -inf nan"
 ELEMENTS = [
     *NUMBERS.split(),
     *(2**61 - 1, 2**61, -(2**61), 2**63 - 1, 2**63, -(2**63), "9223372036854775807.5"),

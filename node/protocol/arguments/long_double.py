@@ -124,7 +124,7 @@ def from_ratio(numerator: int, denominator: int) -> LongDouble:
     size = abs(numerator)
     if denominator == 1 and size.bit_length() <= MANTISSA_BITS:
         return numerator, 0
-    exponent = size.bit_length() - denominator.bit_length() - MANTISSA_BITS
+    exponent = max(size.bit_length() - denominator.bit_length() - MANTISSA_BITS, UNDERFLOW_EXPONENT + 1)
     if exponent >= 0:
         denominator <<= exponent
     else:

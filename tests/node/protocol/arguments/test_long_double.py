@@ -77,6 +77,11 @@ def test_numbers_may_have_more_digits_than_python_converts() -> None:
     assert total(largest, b"1") == largest
 
 
+def test_subnormals_round_to_a_multiple_of_the_smallest() -> None:
+    assert parse_long_double(b"0x1.1p-16446") == (1, -16445)
+    assert parse_long_double(b"0x1.8p-16445") == parse_long_double(b"0x2.8p-16445") == (2, -16445)
+
+
 def test_infinities_and_overflows_are_detected() -> None:
     assert parse_long_double(b"-inf") is None
     large = parse_long_double(b"4e4931")
