@@ -1,6 +1,6 @@
 """The interface of the C extension. Start reading its sources at src/native.h."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 SOURCES_DIGEST: str
@@ -130,6 +130,9 @@ def lzf_compressed(text: bytes | bytearray) -> bytes | None:
 
 def lzf_decompressed(data: bytes, size: int) -> bytes | None:
     """Decompress LZF data. Return None unless it expands to exactly `size` bytes."""
+
+def listpack_encoded(strings: Iterable[bytes]) -> bytes | None:
+    """Return a listpack of the strings, or None unless they are a list of bytes."""
 
 def listpack_decoded(blob: bytes) -> list[bytes] | None:
     """Return a listpack's elements, or None if it is invalid."""

@@ -69,6 +69,9 @@ def _long_string_entry(string: bytes) -> bytes:
 
 def encode(items: Iterable[bytes]) -> bytes:
     """Encode strings as a listpack, storing integers as such. O(n)."""
+    encoded: bytes | None = None if native is None else native.listpack_encoded(items)
+    if encoded is not None:
+        return encoded
     parts: list[bytes] = []
     append = parts.append
     small = _SMALL_INTEGERS

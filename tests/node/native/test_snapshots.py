@@ -158,6 +158,14 @@ def test_sorted_set_is_packed_in_order_whatever_the_order_of_its_listpack(order:
     assert ranked_in(packed(loaded.databases[0].get_raw(b"z")), 0, 3) == ([b"a", b"b", b"c"], [1, 2, 2])
 
 
+@pytest.mark.parametrize("count", [0, 1, 1000, listpack.COUNT_UNKNOWN + 1])
+def test_listpacks_equal_those_that_python_encodes(count: int) -> None:
+    elements = [b"%d" % (sign * 2**bits - less) for bits in range(65) for sign in (1, -1) for less in (0, 1)]
+    elements += [b"x" * size for size in (0, 63, 64, 125, 126, 4095, 4096, 16378, 16379)]
+    elements = [*elements, b"-0", b"01", *[b"a"] * count][:count]
+    assert listpack.encode(elements) == listpack.encode(iter(elements))  # C takes only lists.
+
+
 def strings(target: Keyspace) -> None:
     for number in range(60_000):
         target.databases[0].store(b"key:%d" % number, b"value:%d" % number * 9)

@@ -193,6 +193,8 @@ typedef struct ValueWriter {
 /* Prepare to write a value. Returns its RDB type, or -1 if Python must write it. Changes only `writer`. */
 int native_begin_value(ValueWriter *writer, const Entry *entry);
 
+PyObject *native_listpack_encoded(PyObject *module, PyObject *strings);
+
 extern PyTypeObject native_snapshot_type;
 
 #endif

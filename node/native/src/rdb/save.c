@@ -191,6 +191,7 @@ static PyObject *rdb_entry(PyObject *module, PyObject *const *args, Py_ssize_t c
 }
 
 PyMethodDef native_rdb_save_functions[] = {
+    {"listpack_encoded", native_listpack_encoded, METH_O},
     {"rdb_entry", (PyCFunction)rdb_entry, METH_FASTCALL},
     {NULL},
 };

@@ -91,6 +91,21 @@ static void end_listpack(Output *blob, Py_ssize_t count) {
     }
 }
 
+PyObject *native_listpack_encoded(PyObject *module, PyObject *strings) {
+    if (native_listpack_bytes(strings) < 0) {
+        Py_RETURN_NONE;
+    }
+    Output blob = {0};
+    begin_listpack(&blob);
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(strings); i++) {
+        add_element(&blob, slice_of(PyList_GET_ITEM(strings, i)));
+    }
+    end_listpack(&blob, PyList_GET_SIZE(strings));
+    PyObject *result = blob.failed ? PyErr_NoMemory() : PyBytes_FromStringAndSize(blob.data, (Py_ssize_t)blob.size);
+    PyMem_RawFree(blob.data);
+    return result;
+}
+
 static int begin_as_listpack(ValueWriter *writer, Py_ssize_t type) {
     Py_ssize_t count = 0;
     begin_listpack(&writer->scratch);
