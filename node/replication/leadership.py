@@ -3,6 +3,8 @@
 A primary that restarts may have lost data, or have been replaced. So our Sentinel compares the copies and grants it an
 epoch, as the voters of a cluster do. Replicas also report their positions to the primary itself, which protects them
 when the Sentinels are Redis's, or are late.
+
+A primary's writes must count toward its position. So one that may serve without a grant starts the next epoch itself.
 """
 
 from __future__ import annotations
@@ -19,8 +21,9 @@ from pyredis_cluster.gossip.model.position import NO_DATA, Position
 
 from ..execution.admission import Admission
 from ..execution.client import Client
-from ..execution.command import CHECK_ANY, Command
+from ..execution.command import CHECK_ANY, CHECK_WRITE, Command
 from ..execution.context import NodeContext
+from ..execution.pausing import Pauses
 from ..execution.pubsub.channels import PubSub
 from ..host.files import write_atomically
 from ..host.system import HOST
@@ -52,9 +55,7 @@ _GRANT: Final = re.compile(LEAD.encode() + rb" (\d{1,19}) (\d{1,19})")
 _WAITING: Final = CommandError(
     "This master has restarted, and waits for Sentinel. REPLICAOF NO ONE overrides that.", "LOADING"
 )
-_UNANNOUNCED: Final = CommandError(
-    "Sentinel has not announced this master yet. REPLICAOF NO ONE overrides that.", "READONLY"
-)
+_UNANNOUNCED: Final = CommandError("Sentinel has not announced this master yet.", "READONLY")
 _BEHIND_TEXT: Final = (
     "This master has restarted with less data than a replica, and waits for Sentinel to replace it. "
     "To keep its data instead, run REPLICAOF NO ONE."
@@ -73,7 +74,7 @@ class LeaderState(enum.StrEnum):
     PROMOTED = "promoted"
     """Our Sentinel has promoted it. That failover may still be abandoned, so it takes no writes before its epoch."""
     NONE = "none"
-    """It has no epoch of its own. It is a replica, has been promoted in another way, or has none of our Sentinels."""
+    """It has no grant. It is a replica, has been promoted in another way, or has none of our Sentinels."""
     LEADING = "leading"
 
 
@@ -85,13 +86,14 @@ class Leadership:
             While it waits, INFO lists them, so that even a new Sentinel compares all copies.
     """
 
-    def __init__(self, context: NodeContext, pubsub: PubSub, open_backlog: Callable[[], None]) -> None:
+    def __init__(self, context: NodeContext, pubsub: PubSub, pauses: Pauses, open_backlog: Callable[[], None]) -> None:
         self.state = LeaderState.NONE
         self.replicas: dict[tuple[str, int], bool] = {}
         self._context = context
         self._clock = context.clock
         self._journal = context.journal
         self._pubsub = pubsub
+        self._pauses = pauses
         self._open_backlog = open_backlog
         self._monitored_until_ms = self._deadline_ms = 0
         self._loaded: Position | None = None
@@ -122,6 +124,10 @@ class Leadership:
             self._monitored_until_ms = self._clock.monotonic_ms + DEADLINE_MS
 
     @property
+    def _can_lead(self) -> bool:
+        return not (self._context.state.is_replica or self._context.config.cluster_enabled)
+
+    @property
     def _is_undecided(self) -> bool:
         return self.state in (LeaderState.STARTING, LeaderState.WAITING)
 
@@ -138,10 +144,20 @@ class Leadership:
 
     def _become(self, state: LeaderState) -> None:
         self.state, self._deadline_ms = state, self._clock.monotonic_ms + DEADLINE_MS
+        admission = self._context.admission
+        admission.remove(Admission.UNCONFIRMED_PRIMARY)
+        admission.remove(Admission.FIRST_WRITE)
         if state in (LeaderState.WAITING, LeaderState.BEHIND, LeaderState.PROMOTED):
-            self._context.admission.add(Admission.UNCONFIRMED_PRIMARY, CHECK_ANY, self._reject)
-        else:
-            self._context.admission.remove(Admission.UNCONFIRMED_PRIMARY)
+            admission.add(Admission.UNCONFIRMED_PRIMARY, CHECK_ANY, self._reject)
+        elif state is LeaderState.NONE and self._can_lead and self.has_epoch:
+            admission.add(Admission.FIRST_WRITE, CHECK_WRITE, self._start_epoch_on_write)
+
+    def _start_epoch_on_write(self, client: Client, command: Command, args: list[bytes]) -> None:
+        # 1. Redis's Sentinel promotes B. 2. B saves, writes, and crashes. If those writes did not count, B's file would
+        # tie with its replica, and overwrite it. Hellos do not count, or an aborted failover would favor B.
+        if command.group != "pubsub" and not self._pauses.active:  # A paused write is checked again.
+            self._context.admission.remove(Admission.FIRST_WRITE)
+            self._start_epoch(self.position.config_epoch, self.position.epoch + 1)
 
     def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         uses_data = command.is_data_command and command.group not in ("pubsub", "transactions")  # Sentinels need these.
@@ -170,6 +186,8 @@ class Leadership:
         self._end_epoch()
         if self.state is LeaderState.WAITING and not (self._context.state.is_replica or self._has_sentinels):
             self._give_up_epochs()
+        elif self._can_lead and self.has_epoch and self._has_sentinels:
+            self._create_marker()
         self._become(LeaderState.NONE)
 
     def _end_epoch(self) -> None:
@@ -198,15 +216,19 @@ class Leadership:
             if self._is_undecided:
                 self._become(LeaderState.WAITING)
             return True
-        context, grant = self._context, _GRANT.fullmatch(message)
-        can_lead = not (context.state.is_replica or context.state.is_loading or context.config.cluster_enabled)
+        grant, can_lead = _GRANT.fullmatch(message), self._can_lead and not self._context.state.is_loading
         if message == HOLD.encode():
             if can_lead and self.state is LeaderState.NONE:
+                self._create_marker()
                 self._become(LeaderState.PROMOTED)
             return True
         if grant and can_lead and self.state not in (LeaderState.BEHIND, LeaderState.LEADING):
             self._lead(int(grant[1]), int(grant[2]))
         return grant is not None
+
+    def _create_marker(self) -> None:
+        if not HOST.exists(self._marker):
+            self._save_marker()
 
     def _save_marker(self) -> None:
         try:
@@ -216,13 +238,15 @@ class Leadership:
         except OSError as error:
             log.warning("Cannot write %s: %s. A restart may not wait for Sentinel.", self._marker, error.strerror)
 
-    def _lead(self, config_epoch: int, epoch: int) -> None:
-        self.replicas = {}  # The file keeps the old ones until a replica has this epoch.
-        if not HOST.exists(self._marker):
-            self._save_marker()
+    def _start_epoch(self, config_epoch: int, epoch: int) -> None:
         self._open_backlog()
         self._journal.epoch.start(_GROUP_ID, config_epoch, epoch, may_drop_tail=False)
         self._journal.append_control(self._journal.epoch.entry())
+
+    def _lead(self, config_epoch: int, epoch: int) -> None:
+        self.replicas = {}  # The file keeps the old ones until a replica has this epoch.
+        self._create_marker()
+        self._start_epoch(config_epoch, epoch)
         self._become(LeaderState.LEADING)
         log.info("Sentinel has confirmed this master at %s.", self.position)
 
@@ -239,14 +263,16 @@ class Leadership:
         if self.state is LeaderState.WAITING and (self.lacks_files or not self._has_sentinels):
             self._deadline_ms = self._clock.monotonic_ms + DEADLINE_MS
         elif self._is_undecided and self._clock.monotonic_ms >= self._deadline_ms:
-            self._give_up_epochs()
+            if self.state is LeaderState.WAITING:  # It keeps its epoch, or any older copy would outrank it.
+                log.warning("No pyredis-sentinel has been in touch since the restart. Serving without its grant.")
+            else:
+                self._give_up_epochs()
             self._become(LeaderState.NONE)
 
     def _give_up_epochs(self) -> None:
-        if self.state is LeaderState.WAITING:
-            log.warning("No pyredis-sentinel has been in touch since the restart. Serving without its confirmation.")
-            with suppress(OSError):
-                HOST.unlink(self._marker)
-        if self.has_epoch:  # Otherwise the position would never advance again.
+        """Become a server that no Sentinel has monitored."""
+        with suppress(OSError):
+            HOST.unlink(self._marker)
+        if self.has_epoch:
             self._journal.epoch.clear()
             self._journal.append_control(self._journal.epoch.entry())

@@ -115,7 +115,7 @@ class Replication:
         self.on_replica_lost: list[Callable[[], None]] = []
         """Called in the next event-loop iteration after a replica's connection has closed."""
         self.failover = Failover(self)
-        self.leadership = Leadership(self.context, self.pubsub, self.primary.open_backlog)
+        self.leadership = Leadership(self.context, self.pubsub, self.blocking.pauses, self.primary.open_backlog)
         self.set_aside = SetAsideFiles(self.persistence)
         self.has_synced = False
         """Whether this process has ever been in sync with a primary."""

@@ -74,9 +74,9 @@ class Failover:
 
     def roll_back(self) -> None:
         """Let the old primary take writes again, unless it has been replaced."""
+        self._unpause()
         if self._has_fenced and self._old is self._group.primary:
             self._old.reconfigure(self._old)
-        self._unpause()
 
     def _run(self) -> Steps[None]:
         epoch = yield from self._win_election()
@@ -244,7 +244,7 @@ class Failover:
     def _promote(self, new: DataServer) -> Steps[None]:
         run_id = new.report.run_id
         self._enter("send_slaveof_noone", new)
-        new.reconfigure(new, holds_writes=True)
+        new.reconfigure(new)
         self._enter("wait_promotion", new)
         timeout_ms = HANDOVER_TIMEOUT_MS if self._has_fenced else self._group.settings.failover_timeout_ms
         yield from self._wait(timeout_ms, lambda: new.is_fresh)

@@ -232,14 +232,14 @@ class DataServer(Instance):
             self.send(*command)
         self.send("EXEC", on_reply=on_reply)
 
-    def reconfigure(self, primary: DataServer, *, holds_writes: bool = False) -> None:
+    def reconfigure(self, primary: DataServer) -> None:
         """Make it follow `primary`, or be the primary. Its clients are disconnected, so that they ask again.
 
-        With `holds_writes`, a pyredis-cluster server rejects writes until it is granted an epoch.
+        As the primary, a pyredis-cluster server rejects writes until it is granted an epoch.
         """
         host, port = ("NO", "ONE") if self.is_same_server(primary) else self._context.hosts.announced(primary.address)
         kills = [("CLIENT", "KILL", "TYPE", kind) for kind in ("normal", "pubsub")]
-        orders = [("PUBLISH", HELLO_CHANNEL, HOLD)] if holds_writes and self.report.epoch else []
+        orders = [("PUBLISH", HELLO_CHANNEL, HOLD)] if self.is_same_server(primary) and self.report.epoch else []
         # ACL rules and `rename-command` lines that were written for Redis's Sentinel name SLAVEOF, not REPLICAOF.
         self.transact([("SLAVEOF", host, port), *orders, *kills], lambda _: self._subscribe())
         # Hardened servers reject CONFIG. That must not abort the transaction, which may be lifting a fence.

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import signal
+from contextlib import ExitStack
 
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.gossip.model.position import Position, parse_position
+from pyredis_cluster.node.replication.leadership import HELLO_CHANNEL, HOLD, LEAD
 
 from tests.support.processes import in_sync, wait_until
-from tests.support.simulated_processes import SimulatedProcesses, in_virtual_time
+from tests.support.simulated_processes import SimulatedProcesses, SimulatedServer, in_virtual_time
 
 pytestmark = pytest.mark.exhaustive
 
@@ -98,3 +101,62 @@ def test_replica_keeps_serving_while_it_sets_aside_what_its_primary_has_lost(pro
     assert replica.info("stats")["total_forks"] == "1"
     [saved] = replica.read_files(replica.info("replication")["set_aside_files"].rpartition("/")[2]).values()
     assert b"precious" in saved
+
+
+def read_position(server: SimulatedServer) -> Position:
+    return parse_position(server.info("replication")["data_position"])
+
+
+def start_pair_with_epoch(processes: SimulatedProcesses) -> tuple[SimulatedServer, SimulatedServer]:
+    """Return a primary and its replica, each of which restarts as a primary."""
+    primary, replica = processes.node(**OPTIONS), processes.node(**OPTIONS)
+    primary.call("PUBLISH", HELLO_CHANNEL, f"{LEAD} 0 1")
+    replica.call("REPLICAOF", primary.host, primary.port)
+    wait_until(lambda: in_sync(primary, replica), "the replica follows")
+    return primary, replica
+
+
+@pytest.mark.parametrize(
+    "write", ["INCR n", "MULTI;INCR n;EXEC", "EVAL redis.call('INCR','n') 0", "CLIENT PAUSE 50 WRITE;INCR n"]
+)
+@pytest.mark.parametrize("restarts", [0, 2])
+@in_virtual_time
+def test_writes_count_under_sentinels_that_grant_no_epoch(
+    processes: SimulatedProcesses, write: str, restarts: int
+) -> None:
+    old, new = start_pair_with_epoch(processes)
+    with ExitStack() as sentinels:
+        sentinels.enter_context(new.connect()).call("SUBSCRIBE", HELLO_CHANNEL)
+        new.call("REPLICAOF", "NO", "ONE")
+        for _ in range(restarts):
+            new.call("SAVE")
+            new.kill()
+            new.start()
+            sentinels.enter_context(new.connect()).call("SUBSCRIBE", HELLO_CHANNEL)
+            wait_until(lambda: new.info("replication")["leader_state"] == "none", "the wait ends")
+        old.call("SET", "tail", "x" * 1000)
+        new.call("PUBLISH", HELLO_CHANNEL, "x" * 2000)
+        assert read_position(new) < read_position(old)
+        for _ in range(2):
+            before = max(read_position(old), read_position(new))
+            new.call("SAVE")
+            with new.connect() as client:
+                client.pipeline([command.split() for command in write.split(";")])
+            assert read_position(new) > before
+    old.call("REPLICAOF", new.host, new.port)
+    wait_until(lambda: in_sync(new, old), "the old primary follows")
+    new.kill()
+    new.start()
+    wait_until(lambda: "restarted with less data" in new.log(), "the replica reconnects")
+    assert old.call("GET", "n") == b"2"
+
+
+@in_virtual_time
+def test_restart_does_not_let_an_unannounced_primary_serve(processes: SimulatedProcesses) -> None:
+    _, promoted = start_pair_with_epoch(processes)
+    promoted.call("REPLICAOF", "NO", "ONE")
+    promoted.call("PUBLISH", HELLO_CHANNEL, HOLD)
+    promoted.kill()
+    promoted.start()
+    with pytest.raises(ResponseError, match="waits for Sentinel"):
+        promoted.call("SET", "key", 1)
