@@ -89,7 +89,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("output", type=Path)
     parser.add_argument("--minutes", type=float, default=120)
-    parser.add_argument("--rate", type=float, default=30, help="operations a second, of a few commands each")
+    parser.add_argument("--rate", type=float, default=60, help="operations a second, of a few commands each")
     parser.add_argument("--samples", type=int, default=240)
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Stop the nodes, too.
