@@ -115,7 +115,7 @@ def publish(server: Server, client: Client, args: list[bytes]) -> bytes:
         if client.flags & CLIENT_PRIMARY:  # Redis does not check the sender. Sentinels greet each replica themselves.
             return ZERO
         server.users.check_sentinel(client, args[1], b"slaveof", b"replicaof")
-        if server.obey_sentinel(args[2]):
+        if server.obey_sentinel(client, args[2]):
             return ZERO
     pubsub = server.pubsub
     count = pubsub.publish(args[1], args[2])

@@ -4,7 +4,8 @@ A primary that restarts may have lost data, or have been replaced. So our Sentin
 epoch, as the voters of a cluster do. Replicas also report their positions to the primary itself, which protects them
 when the Sentinels are Redis's, or are late.
 
-A primary's writes must count toward its position. So one that may serve without a grant starts the next epoch itself.
+A primary's writes must count toward its position. Redis's Sentinels grant nothing, so their primary starts the next
+epoch itself: when a hello announces it, or with its first write.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from pyredis_cluster.gossip.model.position import NO_DATA, Position
 
 from ..execution.admission import Admission
 from ..execution.client import Client
+from ..execution.client_info import local_address
 from ..execution.command import CHECK_ANY, CHECK_WRITE, Command
 from ..execution.context import NodeContext
 from ..execution.pausing import Pauses
@@ -52,6 +54,7 @@ _ADDRESS: Final = re.compile(r"^([\w.:%-]+) (\d{1,5})$", re.ASCII | re.MULTILINE
 _GROUP_ID: Final = "0" * 40
 """The shard ID of the epochs that Sentinels grant."""
 _GRANT: Final = re.compile(LEAD.encode() + rb" (\d{1,19}) (\d{1,19})")
+_HELLO: Final = re.compile(rb"(?:[^,]+,){5}(?P<host>[^,]+),(?P<port>\d{1,5}),(?P<config_epoch>\d{1,19})")
 _WAITING: Final = CommandError(
     "This master has restarted, and waits for Sentinel. REPLICAOF NO ONE overrides that.", "LOADING"
 )
@@ -156,7 +159,6 @@ class Leadership:
         # 1. Redis's Sentinel promotes B. 2. B saves, writes, and crashes. If those writes did not count, B's file would
         # tie with its replica, and overwrite it. Hellos do not count, or an aborted failover would favor B.
         if command.group != "pubsub" and not self._pauses.active:  # A paused write is checked again.
-            self._context.admission.remove(Admission.FIRST_WRITE)
             self._start_epoch(self.position.config_epoch, self.position.epoch + 1)
 
     def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
@@ -210,7 +212,7 @@ class Leadership:
         if self.state is LeaderState.WAITING:
             raise CommandError(_WAITING.message, "LOADING")
 
-    def obey(self, message: bytes) -> bool:
+    def obey(self, client: Client, message: bytes) -> bool:
         """Act on a Sentinel's message, and return whether it was an order rather than a hello."""
         if message == WAIT.encode():
             if self._is_undecided:
@@ -224,7 +226,26 @@ class Leadership:
             return True
         if grant and can_lead and self.state not in (LeaderState.BEHIND, LeaderState.LEADING):
             self._lead(int(grant[1]), int(grant[2]))
+        hello = _HELLO.fullmatch(message)
+        if hello and can_lead and self.has_epoch and self._has_address(client, hello["host"], int(hello["port"])):
+            self._on_announced(int(hello["config_epoch"]))
         return grant is not None
+
+    def _has_address(self, client: Client, host: bytes, port: int) -> bool:
+        """Return whether this is the address that the client has reached, or the one that this server announces."""
+        config = self._context.config
+        local_host, _, local_port = local_address(client).rpartition(b":")
+        local = local_host.strip(b"[]"), int(local_port or 0)
+        announced = config.replica_announce_ip.encode() or local[0], config.replica_announce_port or local[1]
+        return (host, port) in (local, announced)
+
+    def _on_announced(self, config_epoch: int) -> None:
+        own, is_overdue = self.position, self._clock.monotonic_ms >= self._deadline_ms
+        if self.state is LeaderState.PROMOTED and is_overdue and config_epoch >= own.config_epoch:
+            self._become(LeaderState.NONE)  # Our Sentinel has died before its grant.
+        # 1. B is promoted, and crashes. 2. C is promoted without having followed B. Only the config epoch orders them.
+        if self.state is LeaderState.NONE and config_epoch > own.config_epoch:
+            self._start_epoch(config_epoch, own.epoch + 1)
 
     def _create_marker(self) -> None:
         if not HOST.exists(self._marker):
@@ -239,6 +260,7 @@ class Leadership:
             log.warning("Cannot write %s: %s. A restart may not wait for Sentinel.", self._marker, error.strerror)
 
     def _start_epoch(self, config_epoch: int, epoch: int) -> None:
+        self._context.admission.remove(Admission.FIRST_WRITE)
         self._open_backlog()
         self._journal.epoch.start(_GROUP_ID, config_epoch, epoch, may_drop_tail=False)
         self._journal.append_control(self._journal.epoch.entry())

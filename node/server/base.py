@@ -217,7 +217,7 @@ class Server(KeyspaceHooks, ABC):
     def _serve_gateway(self, sock: socket.socket | TlsSocket, peer: bytes) -> None:
         self._serve(sock, peer, self.gateway)
 
-    def obey_sentinel(self, message: bytes) -> bool:
+    def obey_sentinel(self, client: Client, message: bytes) -> bool:
         """Act on a message to the hello channel, and return whether it was meant for this server."""
         return False
 

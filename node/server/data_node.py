@@ -328,8 +328,8 @@ class DataNode(Server):
 
     # Clients
 
-    def obey_sentinel(self, message: bytes) -> bool:
-        return self.replication.leadership.obey(message)
+    def obey_sentinel(self, client: Client, message: bytes) -> bool:
+        return self.replication.leadership.obey(client, message)
 
     def on_replica_ack(self) -> None:
         if self._migrations is not None:

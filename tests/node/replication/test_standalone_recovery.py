@@ -160,3 +160,32 @@ def test_restart_does_not_let_an_unannounced_primary_serve(processes: SimulatedP
     promoted.start()
     with pytest.raises(ResponseError, match="waits for Sentinel"):
         promoted.call("SET", "key", 1)
+
+
+def announce(server: SimulatedServer, primary: SimulatedServer, config_epoch: int) -> None:
+    hello = f"10.0.0.9,26379,{'a' * 40},9,mymaster,{primary.host},{primary.port},{config_epoch}"
+    server.call("PUBLISH", HELLO_CHANNEL, hello)
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+@in_virtual_time
+def test_primary_that_was_announced_last_outranks_one_that_it_never_followed(
+    processes: SimulatedProcesses, is_held: bool
+) -> None:
+    stale, current = start_pair_with_epoch(processes)
+    stale.call("REPLICAOF", current.host, 0)
+    for server in (current, stale):
+        server.call("REPLICAOF", "NO", "ONE")
+    if is_held:
+        current.call("PUBLISH", HELLO_CHANNEL, HOLD)
+    announce(stale, stale, 1)
+    stale.call("SET", "tail", "x" * 100_000)
+
+    def is_ahead_after_hellos() -> bool:
+        for server in (stale, current):
+            announce(server, current, 2)
+        return read_position(current) > read_position(stale)
+
+    wait_until(is_ahead_after_hellos, "the announcement counts")
+    assert current.call("INCR", "n") == 1
+    assert (read_position(stale)[:2], read_position(current)[:2]) == ((1, 2), (2, 2))
