@@ -43,7 +43,6 @@ class Admission(IntEnum):
     CATALOG = auto()  # CLUSTERDOWN
     BUSY_SCRIPT = auto()  # BUSY
     PAUSE = auto()  # Postpones the command, for a pause or an injected delay.
-    FIRST_WRITE = auto()  # Rejects nothing: starts the epoch of a primary that has not been granted one.
 
 
 WRITE_ERRORS = {
@@ -77,9 +76,8 @@ class AdmissionChecks:
         self._update_mask()
 
     def remove(self, step: Admission) -> None:
-        """Remove a check, if it exists. A running check may remove itself."""
-        if step in self._checks:
-            self._checks = {each: check for each, check in self._checks.items() if each is not step}
+        """Remove a check, if it exists."""
+        if self._checks.pop(step, None) is not None:
             self._update_mask()
 
     def has(self, step: Admission) -> bool:

@@ -4,8 +4,7 @@ A primary that restarts may have lost data, or have been replaced. So our Sentin
 epoch, as the voters of a cluster do. Replicas also report their positions to the primary itself, which protects them
 when the Sentinels are Redis's, or are late.
 
-A primary's writes must count toward its position. Redis's Sentinels grant nothing, so their primary starts the next
-epoch itself: when a hello announces it, or with its first write.
+Redis's Sentinels grant nothing, so a hello that names this server as the primary counts as their grant.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from __future__ import annotations
 import enum
 import logging
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import PurePath
 from typing import Final
@@ -23,9 +22,8 @@ from pyredis_cluster.gossip.model.position import NO_DATA, Position
 from ..execution.admission import Admission
 from ..execution.client import Client
 from ..execution.client_info import local_address
-from ..execution.command import CHECK_ANY, CHECK_WRITE, Command
+from ..execution.command import CHECK_ANY, Command
 from ..execution.context import NodeContext
-from ..execution.pausing import Pauses
 from ..execution.pubsub.channels import PubSub
 from ..host.files import write_atomically
 from ..host.system import HOST
@@ -54,7 +52,7 @@ _ADDRESS: Final = re.compile(r"^([\w.:%-]+) (\d{1,5})$", re.ASCII | re.MULTILINE
 _GROUP_ID: Final = "0" * 40
 """The shard ID of the epochs that Sentinels grant."""
 _GRANT: Final = re.compile(LEAD.encode() + rb" (\d{1,19}) (\d{1,19})")
-_HELLO: Final = re.compile(rb"(?:[^,]+,){5}(?P<host>[^,]+),(?P<port>\d{1,5}),(?P<config_epoch>\d{1,19})")
+_HELLO: Final = re.compile(rb"(?:[^,]+,){5}(?P<host>[^,]+),(?P<port>\d{1,5}),(?P<config_epoch>\d{1,18})")
 _WAITING: Final = CommandError(
     "This master has restarted, and waits for Sentinel. REPLICAOF NO ONE overrides that.", "LOADING"
 )
@@ -89,16 +87,15 @@ class Leadership:
             While it waits, INFO lists them, so that even a new Sentinel compares all copies.
     """
 
-    def __init__(self, context: NodeContext, pubsub: PubSub, pauses: Pauses, open_backlog: Callable[[], None]) -> None:
+    def __init__(self, context: NodeContext, pubsub: PubSub, open_backlog: Callable[[], None]) -> None:
         self.state = LeaderState.NONE
         self.replicas: dict[tuple[str, int], bool] = {}
         self._context = context
         self._clock = context.clock
         self._journal = context.journal
         self._pubsub = pubsub
-        self._pauses = pauses
         self._open_backlog = open_backlog
-        self._monitored_until_ms = self._deadline_ms = 0
+        self._monitored_until_ms = self._deadline_ms = self._dirty_before = 0
         self._loaded: Position | None = None
         self._marker = PurePath(f"monitored-by-sentinel-{context.config.port or context.config.tls_port}")
         """Lists `replicas`. Unlike the epoch, it survives without persistence, and is not copied with a snapshot."""
@@ -128,7 +125,8 @@ class Leadership:
 
     @property
     def _can_lead(self) -> bool:
-        return not (self._context.state.is_replica or self._context.config.cluster_enabled)
+        state = self._context.state
+        return not (state.is_replica or state.is_loading or self._context.config.cluster_enabled)
 
     @property
     def _is_undecided(self) -> bool:
@@ -147,19 +145,11 @@ class Leadership:
 
     def _become(self, state: LeaderState) -> None:
         self.state, self._deadline_ms = state, self._clock.monotonic_ms + DEADLINE_MS
-        admission = self._context.admission
-        admission.remove(Admission.UNCONFIRMED_PRIMARY)
-        admission.remove(Admission.FIRST_WRITE)
+        self._dirty_before = self._context.keyspace.dirty
         if state in (LeaderState.WAITING, LeaderState.BEHIND, LeaderState.PROMOTED):
-            admission.add(Admission.UNCONFIRMED_PRIMARY, CHECK_ANY, self._reject)
-        elif state is LeaderState.NONE and self._can_lead and self.has_epoch:
-            admission.add(Admission.FIRST_WRITE, CHECK_WRITE, self._start_epoch_on_write)
-
-    def _start_epoch_on_write(self, client: Client, command: Command, args: list[bytes]) -> None:
-        # 1. Redis's Sentinel promotes B. 2. B saves, writes, and crashes. If those writes did not count, B's file would
-        # tie with its replica, and overwrite it. Hellos do not count, or an aborted failover would favor B.
-        if command.group != "pubsub" and not self._pauses.active:  # A paused write is checked again.
-            self._start_epoch(self.position.config_epoch, self.position.epoch + 1)
+            self._context.admission.add(Admission.UNCONFIRMED_PRIMARY, CHECK_ANY, self._reject)
+        else:
+            self._context.admission.remove(Admission.UNCONFIRMED_PRIMARY)
 
     def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         uses_data = command.is_data_command and command.group not in ("pubsub", "transactions")  # Sentinels need these.
@@ -218,18 +208,20 @@ class Leadership:
             if self._is_undecided:
                 self._become(LeaderState.WAITING)
             return True
-        grant, can_lead = _GRANT.fullmatch(message), self._can_lead and not self._context.state.is_loading
         if message == HOLD.encode():
-            if can_lead and self.state is LeaderState.NONE:
+            if self._can_lead and self.state is LeaderState.NONE:
                 self._create_marker()
                 self._become(LeaderState.PROMOTED)
             return True
-        if grant and can_lead and self.state not in (LeaderState.BEHIND, LeaderState.LEADING):
-            self._lead(int(grant[1]), int(grant[2]))
-        hello = _HELLO.fullmatch(message)
-        if hello and can_lead and self.has_epoch and self._has_address(client, hello["host"], int(hello["port"])):
-            self._on_announced(int(hello["config_epoch"]))
-        return grant is not None
+        if grant := _GRANT.fullmatch(message):
+            if self._can_lead and self.state not in (LeaderState.BEHIND, LeaderState.LEADING):
+                self._lead(int(grant[1]), int(grant[2]))
+            return True
+        if (hello := _HELLO.fullmatch(message)) and self._has_address(client, hello["host"], int(hello["port"])):
+            if self.state is LeaderState.PROMOTED and self._clock.monotonic_ms >= self._deadline_ms:
+                self._become(LeaderState.NONE)  # Our Sentinel has died before its grant.
+            self._renew_epoch(int(hello["config_epoch"]))
+        return False
 
     def _has_address(self, client: Client, host: bytes, port: int) -> bool:
         """Return whether this is the address that the client has reached, or the one that this server announces."""
@@ -239,13 +231,14 @@ class Leadership:
         announced = config.replica_announce_ip.encode() or local[0], config.replica_announce_port or local[1]
         return (host, port) in (local, announced)
 
-    def _on_announced(self, config_epoch: int) -> None:
-        own, is_overdue = self.position, self._clock.monotonic_ms >= self._deadline_ms
-        if self.state is LeaderState.PROMOTED and is_overdue and config_epoch >= own.config_epoch:
-            self._become(LeaderState.NONE)  # Our Sentinel has died before its grant.
-        # 1. B is promoted, and crashes. 2. C is promoted without having followed B. Only the config epoch orders them.
-        if self.state is LeaderState.NONE and config_epoch > own.config_epoch:
-            self._start_epoch(config_epoch, own.epoch + 1)
+    def _renew_epoch(self, config_epoch: int = 0) -> None:
+        """Let the writes of a primary without a grant count toward its position."""
+        # 1. Redis's Sentinel promotes B. 2. B saves, writes, and crashes. Its file must not tie with its replica.
+        # 3. C is promoted without having followed B. Only the config epoch orders these two.
+        own = self.position
+        is_outdated = self._journal.epoch.end_offset is not None or config_epoch > own.config_epoch
+        if self.state is LeaderState.NONE and self._can_lead and self.has_epoch and is_outdated:
+            self._start_epoch(max(config_epoch, own.config_epoch), own.epoch + 1)
 
     def _create_marker(self) -> None:
         if not HOST.exists(self._marker):
@@ -260,7 +253,6 @@ class Leadership:
             log.warning("Cannot write %s: %s. A restart may not wait for Sentinel.", self._marker, error.strerror)
 
     def _start_epoch(self, config_epoch: int, epoch: int) -> None:
-        self._context.admission.remove(Admission.FIRST_WRITE)
         self._open_backlog()
         self._journal.epoch.start(_GROUP_ID, config_epoch, epoch, may_drop_tail=False)
         self._journal.append_control(self._journal.epoch.entry())
@@ -276,10 +268,13 @@ class Leadership:
         if self.has_epoch:
             self._pubsub.publish(HELLO_CHANNEL.encode(), f"{STOPPED}{self.position}".encode())
 
-    def cron(self, followers: Iterable[tuple[str, int]]) -> None:
+    def cron(self, followers: Collection[tuple[str, int]]) -> None:
         if self.state is LeaderState.LEADING and (new := [each for each in followers if each not in self.replicas]):
             self.replicas = dict.fromkeys([*self.replicas, *new][-REPLICAS_MAX:], False)
             self._save_marker()
+        # Hellos may name it by an address that it does not know. Writes alone prove nothing: it may be a stray.
+        if followers and self._context.keyspace.dirty != self._dirty_before:
+            self._renew_epoch()
         self._look_for_sentinels()
         # 1. B replaces A. 2. All stop. 3. A returns long before the others. If it served, B could be made to copy it.
         if self.state is LeaderState.WAITING and (self.lacks_files or not self._has_sentinels):

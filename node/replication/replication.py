@@ -115,7 +115,7 @@ class Replication:
         self.on_replica_lost: list[Callable[[], None]] = []
         """Called in the next event-loop iteration after a replica's connection has closed."""
         self.failover = Failover(self)
-        self.leadership = Leadership(self.context, self.pubsub, self.blocking.pauses, self.primary.open_backlog)
+        self.leadership = Leadership(self.context, self.pubsub, self.primary.open_backlog)
         self.set_aside = SetAsideFiles(self.persistence)
         self.has_synced = False
         """Whether this process has ever been in sync with a primary."""
@@ -443,7 +443,7 @@ class Replication:
     def cron(self) -> None:
         """Run the periodic work of both roles."""
         if not self.blocking.pauses.is_offset_final:
-            self.leadership.cron(link.address for link in self.primary.links.values() if link.in_sync)
+            self.leadership.cron([link.address for link in self.primary.links.values() if link.in_sync])
         if self.link is not None:
             self.link.cron()
         self.failover.check()

@@ -110,19 +110,22 @@ def read_position(server: SimulatedServer) -> Position:
 def start_pair_with_epoch(processes: SimulatedProcesses) -> tuple[SimulatedServer, SimulatedServer]:
     """Return a primary and its replica, each of which restarts as a primary."""
     primary, replica = processes.node(**OPTIONS), processes.node(**OPTIONS)
-    primary.call("PUBLISH", HELLO_CHANNEL, f"{LEAD} 0 1")
+    primary.call("PUBLISH", HELLO_CHANNEL, f"{LEAD} 5 1")
     replica.call("REPLICAOF", primary.host, primary.port)
     wait_until(lambda: in_sync(primary, replica), "the replica follows")
     return primary, replica
 
 
-@pytest.mark.parametrize(
-    "write", ["INCR n", "MULTI;INCR n;EXEC", "EVAL redis.call('INCR','n') 0", "CLIENT PAUSE 50 WRITE;INCR n"]
-)
+def announce(server: SimulatedServer, primary: SimulatedServer, config_epoch: int) -> None:
+    hello = f"10.0.0.9,26379,{'a' * 40},9,mymaster,{primary.host},{primary.port},{config_epoch}"
+    server.call("PUBLISH", HELLO_CHANNEL, hello)
+
+
+@pytest.mark.parametrize("is_announced", [False, True])
 @pytest.mark.parametrize("restarts", [0, 2])
 @in_virtual_time
 def test_writes_count_under_sentinels_that_grant_no_epoch(
-    processes: SimulatedProcesses, write: str, restarts: int
+    processes: SimulatedProcesses, is_announced: bool, restarts: int
 ) -> None:
     old, new = start_pair_with_epoch(processes)
     with ExitStack() as sentinels:
@@ -135,16 +138,18 @@ def test_writes_count_under_sentinels_that_grant_no_epoch(
             sentinels.enter_context(new.connect()).call("SUBSCRIBE", HELLO_CHANNEL)
             wait_until(lambda: new.info("replication")["leader_state"] == "none", "the wait ends")
         old.call("SET", "tail", "x" * 1000)
-        new.call("PUBLISH", HELLO_CHANNEL, "x" * 2000)
+        new.call("SET", "stray", "x" * 2000)
+        announce(new, old, 5)
+        new.call("BLPOP", "nothing", 1)
         assert read_position(new) < read_position(old)
-        for _ in range(2):
-            before = max(read_position(old), read_position(new))
-            new.call("SAVE")
-            with new.connect() as client:
-                client.pipeline([command.split() for command in write.split(";")])
-            assert read_position(new) > before
+        if is_announced:
+            announce(new, new, 1)  # These Sentinels have started again from new files.
+            assert read_position(new) > read_position(old)
     old.call("REPLICAOF", new.host, new.port)
-    wait_until(lambda: in_sync(new, old), "the old primary follows")
+    wait_until(lambda: read_position(old).epoch == 2, "the old primary follows")
+    new.call("SAVE")
+    new.call("SET", "n", 2)
+    wait_until(lambda: in_sync(new, old), "the write is replicated")
     new.kill()
     new.start()
     wait_until(lambda: "restarted with less data" in new.log(), "the replica reconnects")
@@ -162,11 +167,6 @@ def test_restart_does_not_let_an_unannounced_primary_serve(processes: SimulatedP
         promoted.call("SET", "key", 1)
 
 
-def announce(server: SimulatedServer, primary: SimulatedServer, config_epoch: int) -> None:
-    hello = f"10.0.0.9,26379,{'a' * 40},9,mymaster,{primary.host},{primary.port},{config_epoch}"
-    server.call("PUBLISH", HELLO_CHANNEL, hello)
-
-
 @pytest.mark.parametrize("is_held", [False, True])
 @in_virtual_time
 def test_primary_that_was_announced_last_outranks_one_that_it_never_followed(
@@ -178,14 +178,14 @@ def test_primary_that_was_announced_last_outranks_one_that_it_never_followed(
         server.call("REPLICAOF", "NO", "ONE")
     if is_held:
         current.call("PUBLISH", HELLO_CHANNEL, HOLD)
-    announce(stale, stale, 1)
+    announce(stale, stale, 6)
     stale.call("SET", "tail", "x" * 100_000)
 
     def is_ahead_after_hellos() -> bool:
         for server in (stale, current):
-            announce(server, current, 2)
+            announce(server, current, 7)
         return read_position(current) > read_position(stale)
 
     wait_until(is_ahead_after_hellos, "the announcement counts")
     assert current.call("INCR", "n") == 1
-    assert (read_position(stale)[:2], read_position(current)[:2]) == ((1, 2), (2, 2))
+    assert (read_position(stale)[:2], read_position(current)[:2]) == ((6, 2), (7, 2))
