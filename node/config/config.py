@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ..host.files import TrackedPath
 from ..host.system import HOST
 from ..protocol.arguments.glob import matches
-from ..protocol.errors import CommandError, SyntaxError_, as_text
+from ..protocol.errors import CommandError, LoadingError, SyntaxError_, as_text
 from ..protocol.quoting import split_args
 from ..version import REDIS_VERSION
 from .kinds import ConfigError, Directive, Flags, quote_argument
@@ -330,7 +330,7 @@ class Config:
             if Flags.PROTECTED in directive.flags and not protected:
                 raise _set_error(name, "can't set protected config")
             if Flags.DENY_LOADING in directive.flags and loading:
-                raise CommandError("Redis is loading the dataset in memory", "LOADING")
+                raise LoadingError
             if directive in changes:
                 raise _set_error(name, "duplicate parameter")
             changes[directive] = value

@@ -86,6 +86,13 @@ class NotFloatError(CommandError):
     message = "value is not a valid float"
 
 
+class LoadingError(CommandError):
+    """The command needs the whole dataset."""
+
+    code = "LOADING"
+    message = "Redis is loading the dataset in memory"
+
+
 class NoSuchKeyError(CommandError):
     """The command needs the key to exist."""
 

@@ -25,7 +25,7 @@ from ..persistence.aof.manager import AppendOnlyFile
 from ..persistence.aof.manifest import Manifest
 from ..persistence.set_aside import SetAsideFiles
 from ..persistence.snapshots import Persistence
-from ..protocol.errors import READONLY, CommandError
+from ..protocol.errors import READONLY, CommandError, LoadingError
 from .failover import Failover
 from .identity import Identity
 from .leadership import Leadership, LeaderState
@@ -43,7 +43,7 @@ DAMAGED = CommandError(
     "`pyredis-cluster inspect --repair` on its directory.",
     "MASTERDOWN",
 )
-_LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
+_LOADING = LoadingError()
 _DEMOTED = CommandError(
     "force unblock from blocking operation, instance state changed (master -> replica?)", "UNBLOCKED"
 )

@@ -23,7 +23,7 @@ from ..persistence.latest import Latest, are_related, find_latest, may_hide_late
 from ..persistence.lock import FileInUseError
 from ..persistence.rdb.load import FileLoad, log_metadata
 from ..persistence.snapshots import Persistence
-from ..protocol.errors import CommandError
+from ..protocol.errors import CommandError, LoadingError
 from ..replication.replication import Replication
 from ..scripting.functions import Functions
 from ..storage.codecs.errors import DamageError, LoadError, RdbFormatError
@@ -31,7 +31,7 @@ from ..storage.keyspace import metadata
 
 log = logging.getLogger("pyredis")
 
-_LOADING = CommandError("Redis is loading the dataset in memory", "LOADING")
+_LOADING = LoadingError()
 
 
 @dataclass(eq=False)

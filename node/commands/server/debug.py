@@ -22,7 +22,7 @@ from ...host.system import HOST
 from ...protocol.arguments.glob import matches
 from ...protocol.arguments.numbers import parse_integer, parse_non_negative
 from ...protocol.arguments.options import Options, flag
-from ...protocol.errors import CommandError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
+from ...protocol.errors import CommandError, LoadingError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
 from ...protocol.reply import OK, array, bulk, help_lines, integer, simple
 from ...server.base import Server
 from ...server.data_node import DataNode
@@ -58,6 +58,8 @@ _PACKET_TYPES = {
     8: frozenset({Kind.MF_START}),
 }
 """Maps Redis's cluster packet types (CLUSTERMSG_TYPE_*) to the equivalent messages on our bus."""
+_NEEDS_DATASET = {b"change-repl-id", b"empty", b"expire", b"loadaof", b"populate", b"reload", b"replicate"}
+"""The subcommands that would save or change a partly loaded dataset, or its history."""
 _PROTOCOL_TYPES = "string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false"
 
 DEFAULT_ERROR_CODE = "ERR"
@@ -95,6 +97,8 @@ def debug(server: Server, client: Client, args: list[bytes]) -> bytes:
     found = subcommands.get(args[1].lower())
     if found is None or not found[0] <= len(args) <= found[1] or not isinstance(server, found[4]):
         raise subcommand_error(args)
+    if server.state.is_loading and args[1].lower() in _NEEDS_DATASET:
+        raise LoadingError
     return found[3](server, client, args)
 
 

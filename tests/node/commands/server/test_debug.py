@@ -26,6 +26,15 @@ def test_unknown_subcommands_are_rejected(debug: Any) -> None:
     assert debug.ask("DEBUG", "HELP")[0].startswith(b"DEBUG <subcommand>")
 
 
+@pytest.mark.parametrize(
+    "words", ["RELOAD", "LOADAOF", "EMPTY", "POPULATE 1", "EXPIRE key", "REPLICATE PING", "CHANGE-REPL-ID"]
+)
+def test_partly_loaded_dataset_is_neither_saved_nor_changed(debug: Any, words: str) -> None:
+    debug.server.state.is_loading = True
+    assert debug.error("DEBUG", *words.split()).startswith("LOADING")
+    assert debug.ask("DEBUG", "SLEEP", 0) == b"OK"
+
+
 def test_empty_dataset_has_the_zero_digest(debug: Any) -> None:
     assert debug.ask("DEBUG", "DIGEST") == b"0" * 40
 
