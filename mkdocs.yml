@@ -71,6 +71,7 @@ nav:
       - reference/recovery-details.md
       - reference/platforms.md
       - reference/benchmarks.md
+      - reference/endurance.md
       - reference/failure-detection.md
       - reference/suites.md
       - CHANGELOG.md
