@@ -307,7 +307,7 @@ class Blocking:
                 self._rerun(client, blocked)
 
     def _rerun(self, client: Client, blocked: BlockedState) -> None:
-        if self.pauses.active and self.is_paused(client, blocked.command):
+        if blocked.keys and self.pauses.active and self.is_paused(client, blocked.command):
             self._postponed_keys.update({(blocked.database.index, key): None for key in blocked.keys})
             return
         client.running = True  # so that pushes are queued after the reply

@@ -177,6 +177,7 @@ class Client:
         "flags",
         "frontend",
         "id",
+        "is_stranger",
         "last_command",
         "last_interaction_ms",
         "lib_name",
@@ -220,6 +221,8 @@ class Client:
         self.out = bytearray()
         self.flags = 0
         self.authenticated = True
+        self.is_stranger = False
+        """Whether the client has never logged in, which limits its buffers. RESET does not make it a stranger again."""
         self.user = user
         self.name = b""
         self.lib_name = b""
@@ -236,6 +239,7 @@ class Client:
         self.watch: Watch | None = None
         self.blocked: BlockedState | None = None
         self.peer = b""
+        """The address that CLIENT LIST shows. For a gateway's connection, it is that of the gateway's client."""
         self.propagated: list[list[bytes]] | None = None
         """The commands to journal in place of the running one, or None to journal it unchanged."""
         self.silent = False

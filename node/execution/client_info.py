@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+from ipaddress import IPv4Address, IPv6Address, ip_address
 import sys
 
 from ..host.allocated import buffer_bytes
@@ -144,6 +145,14 @@ def flag_letters(client: Client) -> str:
 def host_of(client: Client) -> bytes:
     """Return the client's address without the port, or the path of its Unix socket."""
     return client.peer.rpartition(b":")[0].strip(b"[]")
+
+
+def ip_address_of(peer: bytes) -> IPv4Address | IPv6Address | None:
+    """Return the IP address in `host:port`, or None for anything else, such as the path of a Unix socket."""
+    try:
+        return ip_address(peer.rpartition(b":")[0].strip(b"[]").decode())
+    except ValueError:
+        return None
 
 
 def info_line(client: Client, running: list[bytes] | None = None) -> bytes:

@@ -60,6 +60,11 @@ QUEUED_COMMANDS_MAX = 100_000
 QUEUED_BYTES_MAX = 16 << 20
 """Limits on the commands queued behind a blocked one. Beyond them, the socket is not read."""
 
+STRANGER_INPUT_MAX_BYTES = 256 * 1024
+STRANGER_COMMANDS_MAX = 2048
+STRANGER_OUTPUT_MAX_BYTES = 64 * 1024
+"""The budget of a client that has never logged in: its unprocessed input, its queued commands and its unsent output."""
+
 MESSAGE_COPIED_MAX_BYTES = 4096
 """Longer messages, and all messages to slow clients, are shared between clients instead of being copied."""
 
@@ -108,6 +113,7 @@ class Connection:
         "messages_bytes",
         "over_soft_since_ms",
         "parser",
+        "peer",
         "queued",
         "queued_bytes",
         "reactor",
@@ -128,6 +134,8 @@ class Connection:
         self.stats = stats
         self.sock = sock
         self.fd = sock.fileno()
+        self.peer = b""
+        """The address of the socket's other end. Unlike `Client.peer`, no command changes it."""
         self.parser = RequestParser(client.config.proto_max_bulk_len)
         self.client = client
         client.connection = self
@@ -165,7 +173,8 @@ class Connection:
         if self.queued and not client.flags & CLIENT_BLOCKED:
             return  # the queued commands run first
         parser = self.parser
-        size = READ_CHUNK_BYTES if parser.pending_bytes < READ_CHUNK_BYTES else READ_CHUNK_LARGE_BYTES
+        is_large = parser.pending_bytes >= READ_CHUNK_BYTES and not client.is_stranger
+        size = READ_CHUNK_LARGE_BYTES if is_large else READ_CHUNK_BYTES
         try:
             data = self.sock.recv(size)
         except (BlockingIOError, InterruptedError):
@@ -177,7 +186,7 @@ class Connection:
             self._on_eof()
             return
         commands = parser.feed(data)
-        if size == READ_CHUNK_LARGE_BYTES:
+        if is_large:
             self.hooks.on_large_request(client, commands)
         self._on_received(commands, len(data))
 
@@ -200,8 +209,22 @@ class Connection:
             stats.query_limit_disconnections += 1
             log.warning("Closing client id=%d that reached max query buffer length.", client.id)
             self.close("query buffer limit")
+        if client.is_stranger:
+            self._enforce_stranger_budget()
         if (client.out or self.close_after_reply) and not self.closed:
             self.reactor.schedule(self)
+
+    def _enforce_stranger_budget(self) -> None:
+        """Close the connection if it holds too much. Nothing is logged, or a stranger could fill the disk."""
+        if self.closed:
+            return
+        input_bytes = self.parser.tail_bytes + self.queued_bytes
+        if input_bytes > STRANGER_INPUT_MAX_BYTES or len(self.queued) > STRANGER_COMMANDS_MAX:
+            self.stats.query_limit_disconnections += 1
+            self.close("query buffer limit before login")
+        elif self.unsent_bytes > STRANGER_OUTPUT_MAX_BYTES:
+            self.stats.output_limit_disconnections += 1
+            self.close("output buffer limit before login")
 
     def _held_input_bytes(self) -> int:
         """Return what counts towards client-query-buffer-limit. As in Redis 8, that includes MULTI's queue."""
@@ -257,6 +280,8 @@ class Connection:
             self._watch()
 
     def _is_full(self) -> bool:
+        if self.client.is_stranger:  # What follows a throttled AUTH waits in the kernel, and costs no budget.
+            return bool(self.queued)
         return len(self.queued) > QUEUED_COMMANDS_MAX or self.queued_bytes > QUEUED_BYTES_MAX
 
     def _on_protocol_error(self) -> None:
@@ -293,6 +318,8 @@ class Connection:
                 queued.extendleft(reversed(batch[done:]))
                 if queued and not client.flags & CLIENT_BLOCKED:
                     self.reactor.continue_later(self)
+        if client.is_stranger:
+            self._enforce_stranger_budget()
         if self.closed:
             return
         if not queued:

@@ -40,15 +40,15 @@ LINES_PER_SECOND_MAX = 5
 class _Handshake:
     """One pending handshake, as a reactor handler."""
 
-    __slots__ = ("_handshakes", "deadline_ms", "fd", "peer", "raw", "serve", "tls")
+    __slots__ = ("_handshakes", "accepted_ms", "fd", "peer", "raw", "serve", "tls")
 
-    def __init__(self, handshakes: Handshakes, raw: socket.socket, peer: bytes, deadline_ms: int, serve: Serve) -> None:
+    def __init__(self, handshakes: Handshakes, raw: socket.socket, peer: bytes, accepted_ms: int, serve: Serve) -> None:
         self.serve = serve
         self._handshakes = handshakes
         self.raw = raw
         self.fd = raw.fileno()
         self.peer = peer
-        self.deadline_ms = deadline_ms
+        self.accepted_ms = accepted_ms
         self.tls: TlsSocket | None = None
 
     def on_readable(self) -> None:
@@ -83,7 +83,7 @@ class Handshakes:
 
     def begin(self, raw: socket.socket, peer: bytes, serve: Serve) -> None:
         """Start the handshake with a new client. `serve` gets the socket once it is complete."""
-        handshake = _Handshake(self, raw, peer, self._clock.monotonic_ms + HANDSHAKE_MAX_MS, serve)
+        handshake = _Handshake(self, raw, peer, self._clock.monotonic_ms, serve)
         self._reactor.add(handshake.fd, handshake)
         self._all[handshake] = None
 
@@ -158,10 +158,13 @@ class Handshakes:
         self._reactor.remove(handshake.fd)
 
     def cron(self) -> None:
+        self.abort_older_than(HANDSHAKE_MAX_MS)
+
+    def abort_older_than(self, age_ms: int) -> None:
         now_ms = self._clock.monotonic_ms
         while self._all:
             oldest = next(iter(self._all))
-            if oldest.deadline_ms > now_ms or self._waiting:
+            if now_ms - oldest.accepted_ms < age_ms or self._waiting:
                 return  # while handshakes are waiting for us, the delay is not the peer's fault
             self.abort(oldest, "the TLS handshake took too long")
 

@@ -10,7 +10,7 @@ import contextlib
 import errno
 import logging
 import socket
-from collections.abc import Callable, Sized
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from ..config.config import Config
@@ -107,7 +107,8 @@ class Listeners:
     reactor: Reactor
     stats: Stats
     handshakes: Handshakes
-    clients: Sized
+    make_capacity: Callable[[], bool]
+    """Returns whether there is capacity for another client."""
     is_allowed: Callable[[str], bool]
     """Returns whether a host may connect."""
     serve: Serve
@@ -190,7 +191,7 @@ class Listeners:
         """Turn an accepted socket into a client, or reject it."""
         sock.setblocking(False)
         self.stats.connections_received += 1
-        if len(self.clients) + len(self.handshakes) >= self.config.maxclients:
+        if not self.make_capacity():
             self._reject(sock, b"" if listener.is_tls else _MAXCLIENTS)
             return
         if listener.path is not None:

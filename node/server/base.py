@@ -14,7 +14,7 @@ from pyredis_cluster.client.transport.tls_socket import TlsSocket
 from ..cluster.gateway.gateway import Gateway
 from ..cluster.gateway.relay import Relay
 from ..config.config import Config, ConfigFileError
-from ..execution.acl.auth import reset_to_default_user
+from ..execution.acl.auth import start_session
 from ..execution.acl.certificate_login import certificate_names, log_in_by_certificate
 from ..execution.acl.users import Users
 from ..execution.admission import AdmissionChecks
@@ -71,6 +71,8 @@ log = logging.getLogger("pyredis")
 CRON_INTERVAL_SECONDS = 0.1
 CRON_LATE_MS = 750
 """A longer gap between two cron runs counts as a stall, after which idle timeouts are skipped once."""
+LOGIN_GRACE_MS = 2_000
+"""At `maxclients`, a connection that has not logged in for this long loses its place to a new one."""
 RUN_ID_BYTES = 20
 _NEVER_IDLE = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_REPLICA | CLIENT_PUBSUB | CLIENT_MONITOR
 
@@ -130,7 +132,7 @@ class Server(KeyspaceHooks, ABC):
         self.client_eviction = ClientEviction(config, reactor, clients, self.allocated, self.output_limits)
         serve_gateway = self._serve_gateway if config.cluster_enabled or config.gateway_nodes else None
         self.listeners = Listeners(
-            config, reactor, stats, self.handshakes, clients, users.allows_host, self._serve, serve_gateway
+            config, reactor, stats, self.handshakes, self._make_capacity, users.allows_host, self._serve, serve_gateway
         )
         self._connection_hooks = ConnectionHooks(
             self._on_large_request, self._check_output, self.handshakes.log_failure, self.forget
@@ -191,11 +193,25 @@ class Server(KeyspaceHooks, ABC):
     def accept(self, connection: Connection, peer: bytes) -> None:
         """Register a new connection as a client and start reading from it."""
         client = connection.client
-        client.peer = peer
+        client.peer = connection.peer = peer
         client.created_ns = HOST.monotonic_ns()
-        reset_to_default_user(self.users, client)
+        start_session(self.users, client)
         self.clients[client.id] = client
         self.reactor.add(connection.fd, connection)
+
+    def _make_capacity(self) -> bool:
+        """Return whether `maxclients` allows another connection, after closing one that is slow to log in if needed."""
+
+        def has_capacity() -> bool:
+            return bool(len(self.clients) + len(self.handshakes) < self.config.maxclients)
+
+        if not has_capacity():
+            self.handshakes.abort_older_than(LOGIN_GRACE_MS)
+        if not has_capacity():
+            oldest = next((client for client in self.clients.values() if client.is_stranger), None)
+            if oldest and oldest.connection and HOST.monotonic_ns() - oldest.created_ns > LOGIN_GRACE_MS * 1_000_000:
+                oldest.connection.close("not logged in at maxclients")
+        return has_capacity()
 
     def _serve(self, sock: socket.socket | TlsSocket, peer: bytes, gateway: Gateway | Relay | None = None) -> None:
         """Start serving a socket that has been accepted and, with TLS, has completed its handshake."""

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 from pyredis_cluster.gossip.model.effects import PauseWrites
 from pyredis_cluster.node.execution.acl.auth import login_delay_ms
-from pyredis_cluster.node.execution.acl.failed_logins import FREE_FAILURES, RECORD_TTL_MS
+from pyredis_cluster.node.execution.acl.login_throttle import FAILURE_INTERVAL_MS, FREE_FAILURES
 from pyredis_cluster.node.host.system import HOST
 
 from tests.support.node import START_MS, Node, wait
@@ -83,7 +83,7 @@ def soft_output_limit(node: Any) -> Timeout:
 def login_throttling(node: Any) -> Timeout:
     for _ in range(FREE_FAILURES):
         node.ask("AUTH", "nobody", "wrong")
-    yield RECORD_TTL_MS, lambda: not login_delay_ms(node.server.users, node.client, b"nobody")
+    yield FAILURE_INTERVAL_MS, lambda: not login_delay_ms(node.server.users, node.client, b"nobody")
 
 
 def silent_replica(node: Any) -> Timeout:

@@ -58,7 +58,7 @@ def log_in(users: Users, client: Client, name: bytes, password: bytes, digest: b
 def proxied_address(client: Client, claimed: bytes, *, is_trusted: bool) -> bytes:
     """Return the address to record for a connection that acts for the client at `claimed`.
 
-    For an untrusted gateway it is not an IP address, so it never counts as local (`enable-debug-command local`).
+    For an untrusted gateway it is not an IP address, so it is never local and gets no login attempts of its own.
 
     Raises:
         CommandError: If the address contains spaces or control characters.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...cluster.gateway import identity
 from ...cluster.gateway.backend import Backend
-from ...execution.acl.auth import block_if_throttled, reset_to_default_user
+from ...execution.acl.auth import block_if_throttled, start_session
 from ...execution.acl.certificate_login import log_in_by_certificate
 from ...execution.client import Client
 from ...protocol.errors import CommandError, SyntaxError_
@@ -44,7 +44,7 @@ def cluster_gateway(server: DataNode, client: Client, args: list[bytes]) -> byte
         case [b"RELAY", *certificate_names]:
             if certificate_names and not is_trusted:
                 raise CommandError("The gateway must log in as masteruser to pass on certificate logins", "NOPERM")
-            reset_to_default_user(server.users, client)
+            start_session(server.users, client)
             log_in_by_certificate(server.users, client, certificate_names)
             gateway.attach(connection)
             reply = OK

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 
-from ..client import CLIENT_CLOSING, Client
+from ..client import Client
+from ..client_info import ip_address_of
 
 NOT_ALLOWED = (
     '{} command not allowed. If the {} option is set to "local", you can run it from a local connection, '
@@ -14,17 +14,22 @@ NOT_ALLOWED = (
 
 
 def is_local(client: Client) -> bool:
-    """Return whether the client is connected over loopback or a Unix socket."""
-    connection = client.connection
+    """Return whether the client is connected over loopback or a Unix socket.
+
+    The socket's peer decides. A gateway on this machine can withdraw that for a remote client, by naming its address,
+    but no name makes a remote socket local. The stream of a primary has no such socket, so it is never local.
+    """
+    connection = client.origin.connection
     if connection is None:
-        return not client.flags & CLIENT_CLOSING
-    if connection.sock.family == socket.AF_UNIX:
-        return True
-    host = client.peer.rpartition(b":")[0].strip(b"[]").decode("ascii", "replace")
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
         return False
+    is_local_socket = connection.sock.family == socket.AF_UNIX or _is_loopback(connection.peer)
+    named = connection.client.peer
+    return is_local_socket and (named == connection.peer or _is_loopback(named))
+
+
+def _is_loopback(peer: bytes) -> bool:
+    address = ip_address_of(peer)
+    return address is not None and address.is_loopback
 
 
 def is_allowed(client: Client, setting: str) -> bool:

@@ -21,8 +21,8 @@ from ..client import CLIENT_AUTH, CLIENT_CLOSING, CLIENT_MONITOR, CLIENT_REPLICA
 from ..command import Command, CommandTable
 from ..interfaces import Reason
 from .categories import acl_categories
-from .failed_logins import FailedLogins
 from .log import AclLog
+from .login_throttle import LoginThrottle
 from .rules import UNKNOWN_COMMAND, RuleError, has_blanks, merge_selector_args
 from .user import User
 
@@ -59,7 +59,7 @@ class Users:
         self._table = table
         self._clients = clients
         self.log = AclLog(config, clock)
-        self.failed_logins = FailedLogins()
+        self.login_throttle = LoginThrottle()
         self.default = self._create_unrestricted(DEFAULT_USER)
         self.superuser = self._create_unrestricted(b"(superuser)")
         """The user that replicated and replayed commands run as. Clients cannot log in as it."""
@@ -358,6 +358,7 @@ def set_authenticated(client: Client, authenticated: bool) -> None:
     client.authenticated = authenticated
     if authenticated:
         client.flags &= ~CLIENT_AUTH
+        client.is_stranger = False
     else:
         client.flags |= CLIENT_AUTH
     if client.connection is not None:

@@ -15,7 +15,7 @@ def debug(node: Any) -> Any:
 
 def test_debug_requires_enable_debug_command(node: Any) -> None:
     assert node.error("DEBUG", "JMAP").startswith("ERR DEBUG command not allowed. If the enable-debug-command option")
-    node.server.config.enable_debug_command = "local"
+    node.server.config.enable_debug_command = "yes"
     assert node.run(b"DEBUG", b"SLEEP", b"0") == b"+OK\r\n"
 
 

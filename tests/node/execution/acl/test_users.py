@@ -13,7 +13,6 @@ import hiredis
 import pytest
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.rewrite import rewrite
-from pyredis_cluster.node.execution.acl.failed_logins import FREE_FAILURES
 from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.protocol.quoting import quote
@@ -168,20 +167,6 @@ def test_errors_do_not_reveal_passwords(node: Any, tmp_path: Path) -> None:
     config.load_file(path)
     with pytest.raises(ConfigFileError, match="Error loading ACL rule '#\\(redacted\\)' for the user named 'alice'"):
         create_server(config)
-
-
-def test_correct_password_is_also_delayed_after_ten_failures(node: Any) -> None:
-    node.ask("ACL", "SETUSER", "alice", "on", ">right")
-    client = node.connect()
-    for _ in range(FREE_FAILURES):
-        assert said(node, client, "AUTH", "alice", "wrong").startswith("WRONGPASS")
-    assert node.run(b"AUTH", b"alice", b"right", client=client) == b""
-    assert said(node, node.connect(), "AUTH", "default", "x") == "b'OK'"
-    node.advance(100)
-    node.server.blocking.expire(node.server.clock.monotonic_ms)
-    assert bytes(client.out) == b"+OK\r\n"
-    assert client.user.name == b"alice"
-    assert node.ask("AUTH", "alice", "right", client=client) == b"OK"
 
 
 def test_acl_load_logs_out_only_the_clients_of_removed_users(tmp_path: Path, make_node: Any) -> None:

@@ -40,7 +40,7 @@ RESET = [
     "CONFIG SET notify-keyspace-events $empty requirepass $empty",
     "ACL SETUSER alice reset on >secret ~* &* +@all",
     "ACL SETUSER bob reset on >secret ~{a}* &a +@all -@admin",
-    *("AUTH alice secret", "AUTH bob secret", "AUTH admin admin"),  # Clears the delay after failed logins.
+    "AUTH admin admin",
 ]
 SHRINKING_TIMEOUT_S = 2
 SWEEP_COMMANDS = 20
