@@ -23,7 +23,6 @@ from ...storage.types.readers import PartsReader
 
 HEADER_BYTES: Final = 9
 CHECKSUM_BYTES: Final = 8
-FUNCTION_LIBRARIES_MAX: Final = 1024
 AUX_FIELDS_MAX: Final = 1024
 EMPTY_KEYS_MAX: Final = 10
 """How many of the skipped empty keys are named in the log."""
@@ -244,8 +243,6 @@ class SnapshotReader:
                 self.aux[name] = value
         elif opcode == rdb.OPCODE_FUNCTION2:
             code, position = rdb.read_string(buffer, position)
-            if len(self.functions) == FUNCTION_LIBRARIES_MAX:
-                raise RdbFormatError("too many function libraries", position)
             self.functions.append(code)
         elif opcode == rdb.OPCODE_MODULE_AUX:
             _, position = read_parts(buffer, rdb.read_length(buffer, position)[1])

@@ -428,3 +428,10 @@ def test_batch_rejects_a_hash_with_field_ttls() -> None:
     batch = batch_command(b"%c\x01k%b" % (rdb_type, b"".join(pieces)))[-1]
     with pytest.raises(RdbFormatError, match="more than strings"):
         decode_batch(batch, 0, Config())
+
+
+def test_snapshot_may_have_as_many_libraries_as_function_load_accepts(node: Any) -> None:
+    codes = [b"library %d" % number for number in range(5000)]
+    reader = SnapshotReader(DefaultLimits(), 1)
+    reader.feed(b"".join(write_snapshot(node.server.keyspace, functions=codes)))
+    assert reader.functions == codes
