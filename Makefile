@@ -17,7 +17,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Use no package from outside the virtual environment.
 unexport PYTHONPATH
 
-.PHONY: help cluster stop test test-fast test-system test-interop test-long coverage check format sanitize docs
+.PHONY: help cluster stop test test-fast test-system test-interop test-long coverage check format sanitize fuzz docs
 .PHONY: redis-8 valkey-9 seaweedfs kubernetes lock bench pictures alerts profile soak simulate simulate-coverage simulate-cores measure release pythons clean
 
 help: ## List these targets
@@ -64,6 +64,9 @@ format: $(BIN)/.lint ## Format the Python and C sources
 
 sanitize: $(BIN)/.test ## Test the C extension under ASan and UBSan [TESTS=, REQUESTS=]
 	scripts/sanitize $(or $(REQUESTS),200000) $(or $(TESTS),tests/node/native)
+
+fuzz: $(BIN)/.fuzz ## Run the coverage-guided fuzzers under ASan and UBSan. Needs clang. [TARGETS="rdb aof", MINUTES=20]
+	scripts/fuzz $(or $(MINUTES),20) $(or $(TARGETS),resp rdb restore aof lua)
 
 docs: $(BIN)/.docs $(PACKAGE_LINKS) ## Build the documentation into build/site
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
@@ -158,7 +161,7 @@ $(BIN)/.pip: constraints.txt | $(BIN)/.runtime
 	$(PIP) --constraint constraints.txt pip
 	touch $@
 
-$(addprefix $(BIN)/.,test interop lint docs): $(BIN)/.%: $(BIN)/.runtime $(BIN)/.pip
+$(addprefix $(BIN)/.,test interop lint docs fuzz): $(BIN)/.%: $(BIN)/.runtime $(BIN)/.pip
 	$(PIP) --constraint constraints.txt --group $*
 	touch $@
 

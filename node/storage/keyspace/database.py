@@ -8,7 +8,7 @@ stored packed (see `types.packed`); packing and unpacking do not count as change
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import compress
+from itertools import chain, compress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
@@ -490,10 +490,8 @@ class Database:
     # Iteration
 
     def keys(self) -> Iterator[bytes]:
-        """Yield all keys, including expired ones. The database must not be modified meanwhile."""
-        for slot in self.slots:
-            if slot:
-                yield from slot
+        """Iterate over all keys, including expired ones. The database must not be modified meanwhile."""
+        return chain.from_iterable(filter(None, self.slots))
 
     def slot_of(self, key: bytes) -> int:
         """Return the cluster slot of a key."""

@@ -23,7 +23,8 @@ COMMAND_MAX_BYTES: Final = 1 << 20
 def rewrite_key(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
     """Yield the commands that recreate a key on a node that lacks it. The value must not change meanwhile."""
     if type(value) is bytes and len(value) <= COMMAND_MAX_BYTES:
-        yield [b"SET", key, value] if expiry_ms is None else [b"SET", key, value, b"PXAT", b"%d" % expiry_ms]
+        ttl = [] if expiry_ms is None else [b"PXAT", b"%d" % max(1, expiry_ms)]  # SET rejects a time before 1970.
+        yield [b"SET", key, value, *ttl]
         return
     if type(value) is Packed and ord(value[0]) == PACKED_HASH and (count := 2 * length_of(value)) <= ELEMENTS_MAX:
         yield [b"HSET", key, *strings_of(value, 0, count)]  # The commonest collection, without unpacking it.
