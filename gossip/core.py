@@ -298,10 +298,10 @@ class ClusterCore:
             self.advance, keyring, initiator=initiator,
         )  # fmt: skip
 
-    def on_refused(self, address: Address, now_ms: float) -> None:
-        """Handle an ICMP "port unreachable" error from a bus address."""
+    def on_refused(self, address: Address, probe: int, now_ms: float) -> None:
+        """Handle an ICMP "port unreachable" error that quotes a datagram of this node, with its `Message.probe`."""
         self.advance(now_ms)
-        self.detector.on_refused(address, is_isolated=self.health.is_isolated)
+        self.detector.on_refused(address, probe, is_isolated=self.health.is_isolated)
 
     def on_resolved(self, node_id: str, ips: Sequence[str], now_ms: float) -> None:
         """Handle the result of a `Resolve` effect."""

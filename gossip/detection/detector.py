@@ -1,6 +1,6 @@
 """SWIM-style failure detection: probes, suspicion, failure reports, and FAIL by a majority of the voters.
 
-A node probes one peer per period, and retries a late probe through other members. It reports a refused datagram at
+A node probes one peer per period, and retries a late probe through other members. It reports a refused probe at
 once, because the process is gone, and silence only after the node timeout. It reports only its own observations, so
 one faulty path is worth one vote.
 
@@ -76,7 +76,7 @@ class Detector:
 
     Attributes:
         unanswered: The members with an outstanding probe, longest silent first. Failed members are excluded.
-        refused: Those of them whose host has refused a datagram.
+        refused: Those of them whose host has refused a probe.
     """
 
     def __init__(
@@ -400,6 +400,11 @@ class Detector:
         probe = self._pending.get(sequence)
         return probe is not None and probe.subject is node
 
+    def _is_open(self, node: ClusterNode, sequence: int) -> bool:
+        """Return whether `node` has answered neither the given probe nor anything else since."""
+        since_ms = node.unanswered_since_ms
+        return self.is_awaiting(node, sequence) and NEVER != since_ms <= self._pending[sequence].sent_at_ms
+
     def on_pong(self, sender: ClusterNode, message: Message) -> bool:
         """Handle a PONG, and return whether it was routine, so that no full update is needed.
 
@@ -501,24 +506,26 @@ class Detector:
             node.reported_at_ms = NEVER  # A report about an earlier version needs no withdrawal.
             self._clear_suspicion(node)
 
-    def on_refused(self, address: Address, *, is_isolated: bool) -> None:
-        """Handle an ICMP refusal from a bus address.
+    def on_refused(self, address: Address, sequence: int, *, is_isolated: bool) -> None:
+        """Handle an ICMP refusal of a datagram. `sequence` is that of the probe, or 0 for any other datagram.
 
+        Only the refusal of a probe that the member has left unanswered is evidence. Any other causes a new probe.
         It counts only for members that this process has heard from. Others may not have been started yet.
         """
         subject = self._view.member_index.at(address)
         if subject is None or subject is self._myself or subject.failed or subject.heard_at_ms == NEVER:
             return
-        if subject.unanswered_since_ms == NEVER:
-            self.probe(subject)
-            return
         is_first_refusal = subject.refused_at_ms == NEVER
+        if not self._is_open(subject, sequence):
+            if is_first_refusal:
+                self.probe(subject)
+            return
         if is_first_refusal and self._view.is_serving() and not self._view.is_large():
             self.probe_voters()  # If they refuse too, this primary is behind a firewall and must stop at once.
         subject.refused_at_ms = self._clock.now_ms
         self.refused[subject.id] = subject
-        for sequence in self._relays.pop(subject.id, ()):
-            probe = self._pending.pop(sequence, None)
+        for relayed in self._relays.pop(subject.id, ()):
+            probe = self._pending.pop(relayed, None)
             if probe is not None and probe.relay is not None:
                 self._relay(probe.relay[0], probe.relay[1], subject, answered=False)
         self._suspect(subject, Evidence.REFUSED)

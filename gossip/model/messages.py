@@ -230,6 +230,11 @@ class Message:
         self.body = body
         self.rumors = rumors
 
+    @property
+    def probe(self) -> int:
+        """The number of the probe if this is a PING, or else 0."""
+        return int(self.body[0]) if self.kind == Kind.PING else 0
+
 
 def rumor_size(rumor: Rumor) -> int:
     """Return an upper bound of a rumor's encoded size in bytes."""

@@ -323,8 +323,8 @@ class Bus(LocalReplication):
                     self.apply_effects()
                 if handled == BATCH_MAX:
                     break
-            for address in self._sockets.read_refusals(sock):
-                core.on_refused(address, self.now_ms())
+            for address, probe in self._sockets.read_refusals(sock):
+                core.on_refused(address, probe, self.now_ms())
         self.apply_effects()
 
     def _poll_urgent(self) -> None:
@@ -494,7 +494,7 @@ class Bus(LocalReplication):
     def _send(self, effect: effects.Send) -> None:
         data = encode(effect.message, self.keyring)
         self.core.stats.sent_bytes[effect.message.kind] += len(data)
-        self._sockets.send(effect.address, data)
+        self._sockets.send(effect.address, data, effect.message.probe)
 
     def cut_off(self, ports: frozenset[int], *, inbound: bool, outbound: bool) -> None:
         """Drop the datagrams from or to the nodes with these client ports (DEBUG CUT-OFF)."""

@@ -1,7 +1,8 @@
 """The UDP sockets of the cluster bus.
 
 On Linux, a socket also reports the addresses that have refused its datagrams. That reveals a dead process within one
-round trip.
+round trip. Anyone can forge such an ICMP error, so it must quote the tag of a recent datagram, which only the hosts on
+that datagram's path have seen.
 """
 
 from __future__ import annotations
@@ -11,9 +12,11 @@ import errno
 import ipaddress
 import select
 import socket
+from collections import OrderedDict
 from collections.abc import Iterator
 
 from pyredis_cluster.gossip.model.member import Address
+from pyredis_cluster.gossip.model.messages import TAG_BYTES
 
 from ..host import platform
 from ..host.system import HOST
@@ -22,6 +25,12 @@ DRAIN_MAX = 1024
 """The most datagrams read from a socket at a time: about 3 ms of work if all are forged."""
 REFUSALS_MAX = 128
 """The most entries read from a socket's error queue at a time."""
+QUOTE_BYTES = 1 + TAG_BYTES
+"""The start of a datagram, which identifies it: the version and the tag."""
+REMEMBERED_MAX = 1024
+"""How many of the latest datagrams a refusal can quote."""
+SEND_ATTEMPTS = 8
+"""Each ICMP error, genuine or not, makes one later call on the socket fail."""
 RECEIVE_MAX_BYTES = 2048
 """Larger than any valid datagram, so that an oversized one is recognized."""
 SOCKET_BUFFER_BYTES = 4 << 20
@@ -35,6 +44,8 @@ class BusSockets:
         self.sockets: list[socket.socket] = []
         self._by_family: dict[int, list[socket.socket]] = {socket.AF_INET: [], socket.AF_INET6: []}
         self._arrivals = HOST.create_poll()
+        self._sent: OrderedDict[bytes, int] = OrderedDict()
+        """The `probe` of each of the latest datagrams, by its start."""
         self.error_seen = False
         """Whether an ICMP error has been reported since the last call of `read_refusals`."""
         self.drop_to: frozenset[int] = frozenset()
@@ -85,20 +96,20 @@ class BusSockets:
         """Block until a datagram or an ICMP error is waiting, or the timeout has passed."""
         self._arrivals.poll(timeout_ms)
 
-    def send(self, address: Address, data: bytes) -> None:
-        """Send a datagram, ignoring full buffers and unreachable hosts."""
+    def send(self, address: Address, data: bytes, probe: int = 0) -> None:
+        """Send a datagram, ignoring full buffers and unreachable hosts. `probe` is the number of a PING."""
         sock = self.socket_for(address)
         if sock is None:
             return
-        for _ in range(2):
+        self._sent[data[:QUOTE_BYTES]] = probe
+        if len(self._sent) > REMEMBERED_MAX:
+            self._sent.popitem(last=False)
+        for _ in range(SEND_ATTEMPTS):
             try:
                 sock.sendto(data, address)
-            except (BlockingIOError, InterruptedError):
+            except (BlockingIOError, InterruptedError, socket.gaierror):
                 return
-            except OSError as error:
-                # The error belongs to an earlier datagram, so retry this one.
-                if error.errno != errno.ECONNREFUSED:
-                    return
+            except OSError:  # The error may belong to an earlier datagram.
                 self.error_seen = True
             else:
                 return
@@ -133,10 +144,11 @@ class BusSockets:
                 continue
             yield data, (source[0], source[1])
 
-    def read_refusals(self, sock: socket.socket) -> list[Address]:
-        """Return up to REFUSALS_MAX addresses that have refused a datagram since the last call."""
+    def read_refusals(self, sock: socket.socket) -> list[tuple[Address, int]]:
+        """Return the destination and the `probe` of up to REFUSALS_MAX refused datagrams. Each is reported once."""
         self.error_seen = False
-        return HOST.read_refusals(sock, REFUSALS_MAX)
+        refusals = HOST.read_refusals(sock, REFUSALS_MAX, QUOTE_BYTES)
+        return [(address, self._sent.pop(quote)) for quote, address in refusals if quote in self._sent]
 
     def close(self) -> None:
         for sock in self.sockets:

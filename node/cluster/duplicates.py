@@ -40,6 +40,6 @@ def is_running_elsewhere(saved: NodeRecord, sockets: BusSockets, keyring: Keyrin
                     # Usually the address is still this node's, and the question itself arrives.
                     if (message := decode(data, keyring)).sender == stranger or message.kind == Kind.PROOF:
                         return message.sender == saved.id
-            if address in sockets.read_refusals(sock):
+            if sockets.read_refusals(sock):
                 return False
     return False

@@ -34,7 +34,7 @@ def reject(simulation: Simulation, observers: list[SimNode], victim: SimNode, du
     while simulation.now_ms < end_ms:
         for node in observers:
             assert node.core is not None
-            node.core.on_refused(victim.address, node.clock())
+            node.core.on_refused(victim.address, node.core.detector.last_probe, node.clock())
             node.apply()
         simulation.run(7)
 

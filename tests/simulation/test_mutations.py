@@ -146,7 +146,7 @@ def refuse_falsely(observer: SimNode, victim: SimNode) -> None:
     """Deliver two false refusals from `victim` to `observer`."""
     assert observer.core is not None
     for _ in range(2):
-        observer.core.on_refused(victim.address, observer.clock())
+        observer.core.on_refused(victim.address, observer.core.detector.last_probe, observer.clock())
         observer.apply()
 
 

@@ -162,7 +162,7 @@ class Network:
                 return
         if simulation.now_ms < self._rejects_until_ms and self.refused(source, target):
             self._count("false refusal", source, target)
-            simulation.at(arrival_ms, self._refuse, source, target.address)
+            simulation.at(arrival_ms, self._refuse, source, target.address, message.probe)
             return
         simulation.sequence += 1
         heappush(self.in_flight, (arrival_ms, simulation.sequence, source, target, message))
@@ -209,7 +209,7 @@ class Network:
         if target.core is None:
             if source.running and not target.gone and self.reachable(target, source):
                 arrival_ms = self._simulation.now_ms + self._delay_ms()
-                self._simulation.at(arrival_ms, self._refuse, source, target.address)
+                self._simulation.at(arrival_ms, self._refuse, source, target.address, message.probe)
         elif target.stopped:
             if len(target.backlog) < SOCKET_BUFFER_MAX:
                 target.backlog.append((source.address, message))
@@ -231,13 +231,13 @@ class Network:
             core.stats.dropped[dropped.reason] += 1
         target.apply_unless_batching()
 
-    def _refuse(self, source: SimNode, address: Address) -> None:
-        self._simulation.cpu.submit_datagram(source, self._read_refusal, source, address)
+    def _refuse(self, source: SimNode, address: Address, probe: int) -> None:
+        self._simulation.cpu.submit_datagram(source, self._read_refusal, source, address, probe)
 
-    def _read_refusal(self, source: SimNode, address: Address) -> None:
+    def _read_refusal(self, source: SimNode, address: Address, probe: int) -> None:
         if source.running and source.core is not None:
             source.process.spend(RECEIVE_MS)
-            source.core.on_refused(address, source.clock())
+            source.core.on_refused(address, probe, source.clock())
             source.apply_unless_batching()
 
     # Syncs

@@ -87,17 +87,17 @@ def enable_refusals(sock: socket.socket) -> None:
         sock.setsockopt(socket.IPPROTO_IP, _IP_RECVERR, 1)
 
 
-def read_refusals(sock: socket.socket, errors_max: int) -> list[tuple[str, int]]:
-    """Take up to `errors_max` errors from a socket's queue, and return the addresses that refused a datagram."""
-    found: list[tuple[str, int]] = []
+def read_refusals(sock: socket.socket, errors_max: int, quote_bytes: int) -> list[tuple[bytes, tuple[str, int]]]:
+    """Take up to `errors_max` errors from a socket's queue. Return each refused datagram's start and destination."""
+    found: list[tuple[bytes, tuple[str, int]]] = []
     for _ in range(errors_max):
         try:
-            _, ancillary, _, address = sock.recvmsg(0, _ANCILLARY_BYTES, socket.MSG_ERRQUEUE)
+            quote, ancillary, _, address = sock.recvmsg(quote_bytes, _ANCILLARY_BYTES, socket.MSG_ERRQUEUE)
         except OSError:
             break
         for _, _, data in ancillary:
             if int.from_bytes(data[:4], sys.byteorder) == errno.ECONNREFUSED:
-                found.append((address[0], address[1]))
+                found.append((quote, (address[0], address[1])))
     return found
 
 

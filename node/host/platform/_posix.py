@@ -110,7 +110,7 @@ def enable_refusals(sock: socket.socket) -> None:
     """Do nothing: only a connected UDP socket gets ICMP errors. A dead node is therefore detected by its silence."""
 
 
-def read_refusals(sock: socket.socket, errors_max: int) -> list[tuple[str, int]]:
+def read_refusals(sock: socket.socket, errors_max: int, quote_bytes: int) -> list[tuple[bytes, tuple[str, int]]]:
     return []
 
 

@@ -35,7 +35,24 @@ def report(bench: Bench, sender: int, evidence: Evidence = Evidence.REFUSED, ver
 def refuse(bench: Bench) -> None:
     """Make node 2's host refuse a probe."""
     bench.core.detector.probe(bench.core.nodes[B])
-    bench.core.on_refused(address(2), bench.now_ms)
+    bench.core.on_refused(address(2), bench.core.detector.last_probe, bench.now_ms)
+
+
+@pytest.mark.parametrize("quoted", ["no probe", "an answered probe", "an overtaken probe", "another member's probe"])
+def test_refusal_of_anything_but_an_open_probe_only_causes_a_probe(quoted: str) -> None:
+    bench, probes = four(), {"no probe": 0}
+    detector = bench.core.detector
+    for name, node_id in {"an overtaken probe": B, "an answered probe": B, "another member's probe": C}.items():
+        detector.probe(bench.core.nodes[node_id])
+        probes[name] = detector.last_probe
+    bench.receive(2, Kind.PONG, probes["an answered probe"], 0)
+    bench.now_ms += 1
+    bench.core.advance(bench.now_ms)
+    detector.probe(bench.core.nodes[B])
+    bench.sent(Kind.PING)
+    bench.core.on_refused(address(2), probes[quoted], bench.now_ms)
+    assert detector.evidence(bench.core.nodes[B]) is Evidence.CLEAR
+    assert [send.address for send in bench.sent(Kind.PING)] == [address(2)]
 
 
 def test_one_refusal_is_reported_at_once_but_does_not_mark_fail() -> None:

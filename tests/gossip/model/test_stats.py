@@ -96,7 +96,7 @@ def test_refuted_suspicion_is_counted() -> None:
     bench.hear_from(2)
     bench.core.detector.probe(node)
     (ping,) = bench.sent(Kind.PING)
-    bench.core.on_refused(("10.0.0.2", 17000), bench.now_ms)
+    bench.core.on_refused(("10.0.0.2", 17000), ping.message.probe, bench.now_ms)
     assert node.suspected_at_ms == bench.now_ms
     bench.now_ms += 3
     bench.receive(2, Kind.PONG, ping.message.body[0], "10.0.0.1")

@@ -8,6 +8,7 @@ import select
 import socket
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import pytest
 from pyredis_cluster.node.cluster.datagrams import BusSockets
@@ -37,9 +38,27 @@ def test_a_datagram_arrives_with_its_source(sockets: BusSockets) -> None:
 def test_datagram_to_a_closed_port_is_refused(sockets: BusSockets) -> None:
     (sock,) = sockets.sockets
     dead = ("127.0.0.1", free_port())
-    sockets.send(dead, b"anybody there?")
-    assert dead in wait_until(lambda: sockets.read_refusals(sock), "the refusal")
+    sockets.send(dead, bytes(1400), probe=7)
+    assert wait_until(lambda: sockets.read_refusals(sock), "the refusal") == [(dead, 7)]
     assert [*sockets.receive(sock)] == []
+
+
+def test_refusal_counts_once_and_only_for_a_datagram_that_was_sent(sockets: BusSockets) -> None:
+    (sock,), dead = sockets.sockets, ("127.0.0.1", free_port())
+    sockets.send(dead, b"genuine", probe=7)
+    wait_until(lambda: sockets.read_refusals(sock), "the refusal")
+    for quote in (b"genuine", b"guessed", b""):
+        sock.sendto(quote, dead)
+        wait_until(lambda: sockets.has_arrivals, "the refusal")
+        assert sockets.read_refusals(sock) == []
+
+
+@pytest.mark.parametrize("code", [errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENOPROTOOPT, errno.EMSGSIZE])
+def test_icmp_errors_of_other_datagrams_do_not_lose_one(sockets: BusSockets, code: int) -> None:
+    sock = Mock(**{"sendto.side_effect": [OSError(code, "forged")] * 3 + [1]})
+    with patch.object(sockets, "socket_for", return_value=sock):
+        sockets.send(("127.0.0.1", 1), b"x")
+    assert sock.sendto.call_count == 4
 
 
 def test_sending_continues_after_a_refusal(sockets: BusSockets) -> None:

@@ -288,7 +288,7 @@ def refuse(stage: Stage, rest: str) -> None:
     def reject_datagram(source: SimNode, send: Send) -> list[Send]:
         def report_refusal() -> None:
             if source.running and source.core is not None:
-                source.core.on_refused(send.address, source.clock())
+                source.core.on_refused(send.address, send.message.probe, source.clock())
                 source.apply()
 
         stage.simulation.at(stage.simulation.now_ms + REFUSAL_MS, report_refusal)

@@ -112,7 +112,7 @@ class Socket(Description):
 class DatagramSocket(Socket):
     def __init__(self, process: Process) -> None:
         super().__init__(process)
-        self.refusals: list[Address] = []
+        self.refusals: list[tuple[bytes, Address]] = []
         self._inbox: deque[tuple[bytes, Address]] = deque()
 
     def bind(self, address: Address) -> None:
@@ -148,8 +148,12 @@ class DatagramSocket(Socket):
                 receiver._inbox.append((data, self.address))
                 receiver.notify()
         elif network.reports_refusals and network.is_open(target, self.machine):
-            self.refusals.append(address)
-            self.notify()
+            self.refuse(data, address)
+
+    def refuse(self, quote: bytes, address: Address) -> None:
+        """Receive an ICMP error which says that `address` has refused a datagram."""
+        self.refusals.append((quote, address))
+        self.notify()
 
 
 class _Control(enum.Enum):

@@ -256,9 +256,9 @@ class Process(Host, Waitable):
             name = found.ip
         return [(socket.AF_INET, type, 0, "", (name, port))]
 
-    def read_refusals(self, sock: DatagramSocket, errors_max: int) -> list[Address]:
+    def read_refusals(self, sock: DatagramSocket, errors_max: int, quote_bytes: int) -> list[tuple[bytes, Address]]:
         found, sock.refusals = sock.refusals[:errors_max], sock.refusals[errors_max:]
-        return found
+        return [(quote[:quote_bytes], address) for quote, address in found]
 
     def read_backlog_limit(self) -> None:
         return None
