@@ -84,8 +84,6 @@ def _complete_catalog(topology: Topology, new_node: AdminConnection) -> list[str
         needed |= login
     if needed := {name: value for name, value in needed.items() if name not in catalog}:
         change_catalog(topology.members.values(), "SET", [*chain.from_iterable(needed.items()), "NX"])
-    if lacks_login and "masterauth" in catalog | needed:  # Without a cluster secret, it needs that to fetch the rest.
-        apply_settings(new_node, login | {"masteruser": login["masteruser"] or DEFAULT_USER})
     return [*needed]
 
 

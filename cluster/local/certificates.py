@@ -1,4 +1,4 @@
-"""A certificate authority for local clusters and tests. Requires `cryptography` (the `tls` extra).
+"""A certificate authority for local clusters and tests.
 
 It is not for production: the CA key is stored next to the certificates that it signs.
 """
@@ -11,8 +11,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
-
-from ..errors import LaunchError
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -35,14 +33,10 @@ class Authority:
     """Creates `ca.crt` and `ca.key` in a directory, and signs certificates with them."""
 
     def __init__(self, directory: Path) -> None:
+        from cryptography import x509
+
         self._directory = directory
         self.certificate_path = directory / "ca.crt"
-        try:
-            from cryptography import x509
-        except ImportError:
-            raise LaunchError(
-                "generating certificates requires the cryptography package: pip install 'pyredis-cluster[tls]'"
-            ) from None
         self._key = _new_key()
         self._name = _common_name("pyredis-cluster local authority")
         builder = _new_builder(self._name, self._name, self._key, VALIDITY)

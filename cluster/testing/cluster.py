@@ -43,7 +43,7 @@ class LocalCluster(Lifecycle):
         durability: With "sync", no failover or crash loses an acknowledged write. See `create --durability sync`.
         settings: redis.conf directives for all nodes.
         port: The first node's port. The others use the following ports. By default, free ports are chosen.
-        tls: Whether to accept only TLS, with generated certificates. This requires the `tls` extra.
+        tls: Whether to accept only TLS, with generated certificates.
         password: The default user's password.
         users: Further ACL users and their rules. Each is enabled and gets a random password: see `url_for`.
         modules: Python modules to load, each as a file, an import path or an imported module.

@@ -221,7 +221,7 @@ class LocalNode(Node, Lifecycle):
     Args:
         settings: redis.conf directives.
         port: The client port. By default, a free port is chosen.
-        tls: Whether to accept only TLS, with generated certificates. This requires the `tls` extra.
+        tls: Whether to accept only TLS, with generated certificates.
         password: The default user's password.
         users: Further ACL users and their rules. Each is enabled and gets a random password: see `url_for`.
         modules: Python modules to load, each as a file, an import path or an imported module.

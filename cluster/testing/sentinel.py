@@ -28,7 +28,7 @@ class LocalSentinel(Lifecycle):
         sentinels: The number of Sentinels. The quorum is a majority of them.
         settings: redis.conf directives for the servers, and options of SENTINEL SET.
         port: The first server's port. The others and the Sentinels follow. By default, free ports are chosen.
-        tls: Whether to accept only TLS, with generated certificates. This requires the `tls` extra.
+        tls: Whether to accept only TLS, with generated certificates.
         password: The default user's password, on the servers and on the Sentinels.
         users: Further ACL users of the servers, and their rules. See `Node.url_for`.
         modules: Python modules to load, each as a file, an import path or an imported module.

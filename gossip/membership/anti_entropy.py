@@ -25,8 +25,6 @@ from .unsharded_databases import UnshardedDatabases, pack_databases
 
 FRAME_MAX_BYTES = 4 * 1024 * 1024
 MEMBERS_MAX = 16_384
-SUMMARY_MAX_BYTES = MEMBERS_MAX * 48
-"""The size limit of the first frame, which is buffered before the peer has been authenticated."""
 _PURPOSE = b"sync"
 _FRAME_TYPES = [bytes, int, int, int, int, bytes, list, list, list, int]
 
@@ -60,8 +58,6 @@ class SyncExchange:
         self._their_durability: list[Any] = []
         """The peer's `Registry.export`, from its last frame."""
         self._their_removals: list[Removal] = []
-        self.proved = False
-        """Whether the peer has sent a frame with a valid tag."""
         self.done = False
 
     def start(self) -> bytes:
@@ -129,8 +125,7 @@ class SyncExchange:
         if len(self._buffer) < 4:
             return None
         size = int.from_bytes(self._buffer[:4], "big")
-        limit = FRAME_MAX_BYTES if self.proved or self._initiator else SUMMARY_MAX_BYTES
-        if not TAG_BYTES < size <= limit:
+        if not TAG_BYTES < size <= FRAME_MAX_BYTES:
             raise Dropped("oversized")
         if len(self._buffer) < 4 + size:
             return None
@@ -166,7 +161,6 @@ class SyncExchange:
                 unsharded_epoch, int.from_bytes(unsharded, "little"), self.view.nodes[sender.hex()]
             )
         self._their_nonce, self._their_durability = theirs, durability
-        self.proved = True
         return epoch, body
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-PROTOCOL_VERSION: Final = 9
+PROTOCOL_VERSION: Final = 10
 """A release raises this by at most one."""
-PROTOCOL_VERSION_MIN: Final = 9
+PROTOCOL_VERSION_MIN: Final = 10
 """The oldest version that this one works with, and that can start from its files."""
 PROTOCOL_VERSION_MAX: Final = PROTOCOL_VERSION + 1
 """The next version has to work with this one."""

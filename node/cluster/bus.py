@@ -57,7 +57,7 @@ from .heartbeat import BusyHeartbeat, Schedule
 from .loaded_slots import adopt_loaded_slots
 from .nodes_file import NodesFile, NodesFileError
 from .routing import ClusterRouter
-from .secret_file import read_secrets
+from .secret import ONLY_LOOPBACK, REMEDY, check_tls, is_loopback, read_secrets
 from .shard_links import ShardLinks
 from .streams import BusStreams
 
@@ -73,12 +73,13 @@ FLOOD_PAUSE_SECONDS = 0.002
 """How long the socket is left unread after a dropped datagram, so that a flood causes few wakeups."""
 HEARTBEAT_UPDATE_MS = 1000
 """How often a member of a large cluster checks the heartbeat's recipients, which takes O(members) time."""
-VERSION_WARNING_INTERVAL_MS = 300_000
+WARNING_INTERVAL_MS = 300_000
 _LEVELS = {"verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
 _WATCHED_DIRECTIVES = (
     "cluster-node-timeout",
     "cluster-busy-timeout",
     "cluster-allow-data-loss",
+    "cluster-allow-insecure-bus",
     "min-sync-replicas",
     "cluster-require-full-coverage",
     "cluster-allow-replica-migration",
@@ -117,7 +118,7 @@ class Bus(LocalReplication):
     """The cluster bus of a node. It binds the bus port and loads nodes.conf. Call `start`, then await `run`.
 
     Raises:
-        ListenError: If the port or nodes.conf is in use or invalid.
+        ListenError: If the port or nodes.conf is in use or invalid, or the secret is unusable.
     """
 
     context: NodeContext
@@ -142,20 +143,25 @@ class Bus(LocalReplication):
         port = config.cluster_port or (config.tls_port if config.tls_cluster else config.port) + BUS_PORT_OFFSET
         if not 0 < port <= PORT_MAX:
             raise ListenError("Redis port number too high for cluster mode. Use a port lower than 55536.")
-        self.keyring = Keyring(read_secrets(config.cluster_secret, config.cluster_secret_file))
         try:
+            check_tls(config)
+            self.keyring = Keyring(read_secrets(config.cluster_secret, config.cluster_secret_file))
             self._file = NodesFile(config.cluster_config_file)
             saved = self._file.load()
             hosts = list(config.bind) or ["*", "-::*"]
-            self._sockets = BusSockets(hosts, port)
+            self._sockets = BusSockets(hosts, port, self.allows_peer)
             self.streams = BusStreams(self, hosts, port)
-        except NodesFileError as error:
+        except (ConfigError, NodesFileError) as error:
             raise ListenError(str(error)) from None
         except OSError as error:
             raise ListenError(f"Failed listening on port {port} (cluster bus): {error.strerror}") from None
         self._port = port
         self._has_loaded = False
-        self._version_warnings = RateLimit(1, VERSION_WARNING_INTERVAL_MS)
+        self._version_warnings = RateLimit(1, WARNING_INTERVAL_MS)
+        self._peer_warnings = RateLimit(1, WARNING_INTERVAL_MS)
+        if not self.keyring.has_secret:
+            who = "any host that reaches the bus port" if config.cluster_allow_insecure_bus else "any user of this host"
+            log.warning("No cluster secret is set, so %s can join the cluster and obtain masterauth. %s.", who, REMEDY)
         self.filtered: frozenset[int] = frozenset()  # The message kinds to drop, set by DEBUG.
         self._is_applying = self._has_more_effects = False
         self._late_at_ms = float("inf")
@@ -165,7 +171,6 @@ class Bus(LocalReplication):
         self._nursery: trio.Nursery | None = None
         self._handlers = self._effect_handlers()
         self._cluster_config = ClusterConfig(
-            tags_prove_membership=self.keyring.has_secret,
             sync_durability=config.cluster_durability == "sync",
             unsharded_databases=sum(1 << number for number in config.cluster_unsharded_databases),
         )
@@ -204,6 +209,7 @@ class Bus(LocalReplication):
         for name in _WATCHED_DIRECTIVES:
             config.on_change(name, self._config_changed)
         config.on_change("cluster-secret-file", self._secrets_changed)
+        config.on_change("tls-cluster", lambda: check_tls(config))
         self.replication.on_link_change.append(self._link_changed)
         self.replication.on_replica_lost.append(self._replica_lost)
 
@@ -212,6 +218,14 @@ class Bus(LocalReplication):
         self._migrations = migrations
         self.apply_effects()
         self.durability.apply()
+
+    def allows_peer(self, host: str) -> bool:
+        """Return whether the bus may send to a host and receive from it, over UDP and TCP."""
+        if self.keyring.has_secret or self._config.cluster_allow_insecure_bus or is_loopback(host):
+            return True
+        if self._peer_warnings.acquire(self.now_ms()):
+            log.warning("Ignoring %s. %s.", host, ONLY_LOOPBACK)
+        return False
 
     # LocalReplication
 
@@ -348,6 +362,8 @@ class Bus(LocalReplication):
     def _on_datagram(self, data: bytes, source: Address) -> bool:
         """Pass a datagram to the core, and return whether it was valid."""
         try:
+            if not self.allows_peer(source[0]):
+                raise Dropped("no_secret")
             message = decode(data, self.keyring)
             if message.kind in self.filtered:
                 raise Dropped("filtered")
@@ -631,17 +647,16 @@ class Bus(LocalReplication):
             raise ConfigError("cluster-secret is set, which takes precedence")
         if not config.cluster_secret_file:
             raise ConfigError("the secret of a running cluster cannot be removed")
-        try:
-            found = read_secrets("", config.cluster_secret_file)
-        except ListenError as error:
-            raise ConfigError(str(error)) from None
+        found = read_secrets("", config.cluster_secret_file)
         self.keyring = Keyring(found)
+        self._read_config()
         self._schedule_heartbeat()
         log.info("Reloaded %d cluster secrets. The first one signs.", len(found))
 
     def _read_config(self) -> None:
         config, ours = self._config, self._cluster_config
         ours.node_timeout_ms = max(NODE_TIMEOUT_MIN_MS, config.cluster_node_timeout)
+        ours.tags_prove_membership = self.keyring.has_secret
         ours.require_full_coverage = config.cluster_require_full_coverage
         ours.allow_replica_migration = config.cluster_allow_replica_migration
         ours.migration_barrier = config.cluster_migration_barrier

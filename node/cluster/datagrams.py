@@ -13,13 +13,14 @@ import ipaddress
 import select
 import socket
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from pyredis_cluster.gossip.model.member import Address
 from pyredis_cluster.gossip.model.messages import TAG_BYTES
 
 from ..host import platform
 from ..host.system import HOST
+from .secret import is_loopback
 
 DRAIN_MAX = 1024
 """The most datagrams read from a socket at a time: about 3 ms of work if all are forged."""
@@ -38,9 +39,14 @@ SOCKET_BUFFER_BYTES = 4 << 20
 
 
 class BusSockets:
-    """One UDP socket for each bind address. The constructor raises OSError if the port is in use."""
+    """One UDP socket for each bind address. The constructor raises OSError if the port is in use.
 
-    def __init__(self, hosts: list[str], port: int) -> None:
+    Args:
+        allows_peer: Returns whether datagrams may be sent to a host.
+    """
+
+    def __init__(self, hosts: list[str], port: int, allows_peer: Callable[[str], bool]) -> None:
+        self._allows_peer = allows_peer
         self.sockets: list[socket.socket] = []
         self._by_family: dict[int, list[socket.socket]] = {socket.AF_INET: [], socket.AF_INET6: []}
         self._arrivals = HOST.create_poll()
@@ -117,12 +123,12 @@ class BusSockets:
     def socket_for(self, address: Address) -> socket.socket | None:
         """Return a socket of the address's family that is bound to loopback only if the address is, or None."""
         host, port = address
-        if port in self.drop_to:
+        if port in self.drop_to or not self._allows_peer(host):
             return None
         candidates = self._by_family[socket.AF_INET6 if ":" in host else socket.AF_INET]
         if len(candidates) < 2:
             return candidates[0] if candidates else None
-        local = host.startswith("127.") or host in ("::1", "localhost")
+        local = is_loopback(host)
 
         def fits(sock: socket.socket) -> bool:
             bound = ipaddress.ip_address(sock.getsockname()[0])

@@ -1,7 +1,7 @@
-"""Run anti-entropy exchanges (`SyncExchange`) over TCP on the bus port, with TLS if `tls-cluster` is set.
+"""The bus's TCP connections, for anti-entropy exchanges and the catalog. They use TLS if `tls-cluster` is set.
 
 Exchanges are limited in number and duration. A failed one is not retried, because the next digest mismatch starts
-another. An unauthenticated peer can hold a connection only briefly, and is evicted by newer ones.
+another. A peer gets nothing but a `Handshake` until it has proved the secret, and cannot displace those that have.
 """
 
 from __future__ import annotations
@@ -10,9 +10,8 @@ import errno
 import logging
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -22,6 +21,8 @@ from pyredis_cluster.gossip.model.member import Address
 
 from ..host.internal_errors import report, restart_on_error
 from ..host.system import HOST
+from ..networking.fairness import FairSet, owner_of_address
+from .handshake import ChannelError, Handshake, Purpose
 
 if TYPE_CHECKING:
     from .bus import Bus
@@ -29,35 +30,17 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 EXCHANGE_SECONDS_MAX = 5.0
-AUTH_SECONDS_MAX = 1.0
-"""How long an inbound connection has to send a frame with a valid tag."""
+HANDSHAKE_SECONDS_MAX = 2.0
+"""How long an inbound connection has to prove the secret, including the TLS handshake."""
+HANDSHAKES_MAX = 32
+"""The most inbound connections that have yet to prove the secret."""
 INBOUND_MAX = 16
-"""The most concurrent inbound exchanges."""
-UNAUTHENTICATED_PER_HOST_MAX = 4
+"""The most inbound connections that have proved it."""
 OUTBOUND_MAX = 4
 """The most concurrent exchanges that this node initiates."""
 READ_BYTES = 64 * 1024
-BACKLOG = 64
+BACKLOG = 511
 LISTEN_RETRY_SECONDS = 0.5
-CATALOG_MARKER = b"C"
-"""The first byte of a request about the catalog. That of an exchange is 0."""
-
-CatalogHandler = Callable[[trio.abc.Stream, str, bytes, Callable[[], None]], Awaitable[None]]
-"""Takes a stream, its peer's host, its first bytes, and a function to call once the peer has proved itself."""
-
-
-@dataclass(eq=False, slots=True)
-class _Inbound:
-    """An inbound exchange. It counts as authenticated once its first frame has had a valid tag."""
-
-    host: str
-    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    is_authenticated: bool = False
-
-    def on_proved(self) -> None:
-        if not self.is_authenticated:
-            self.is_authenticated = True
-            self.scope.deadline += EXCHANGE_SECONDS_MAX
 
 
 class BusStreams:
@@ -68,13 +51,13 @@ class BusStreams:
     """
 
     def __init__(self, bus: Bus, hosts: list[str], port: int) -> None:
-        self.on_catalog_request: list[CatalogHandler] = []
+        self.handlers: dict[Purpose, Callable[[Handshake], Awaitable[None]]] = {Purpose.SYNC: self._answer_exchange}
         self._bus = bus
         self._hosts = hosts
         self._port = port
         self._listening = 0
-        self._inbound: dict[_Inbound, None] = {}
-        self._outbound = 0
+        self._unproved: FairSet[trio.CancelScope] = FairSet(HANDSHAKES_MAX)
+        self._inbound = self._outbound = 0
         self._tls_failed = False
         """Whether the last TLS handshake failed. Only the first failure in a row is logged."""
 
@@ -121,48 +104,47 @@ class BusStreams:
                 log.debug("Accepting a cluster state exchange: %s", error)
                 await trio.sleep(LISTEN_RETRY_SECONDS)
                 continue
-            inbound = _Inbound(source[0])
-            if self._admit(inbound):
-                stream = HOST.wrap_stream(sock)
-                nursery.start_soon(self._serve_inbound, stream, inbound)
+            if self._bus.allows_peer(source[0]):
+                nursery.start_soon(self._serve_inbound, HOST.wrap_stream(sock), source[0])
             else:
                 sock.close()
 
-    def _admit(self, inbound: _Inbound) -> bool:
-        """Register a connection if there is capacity, evicting an unauthenticated one if necessary."""
-        unauthenticated = [other for other in self._inbound if not other.is_authenticated]
-        same_host = [other for other in unauthenticated if other.host == inbound.host]
-        if len(same_host) >= UNAUTHENTICATED_PER_HOST_MAX:
-            self._evict(same_host[0])
-        elif len(self._inbound) >= INBOUND_MAX:
-            if not unauthenticated:
-                return False
-            self._evict(unauthenticated[0])
-        self._inbound[inbound] = None
-        return True
-
-    def _evict(self, inbound: _Inbound) -> None:
-        del self._inbound[inbound]
-        inbound.scope.cancel()
-        self._bus.core.stats.dropped["sync_evicted"] += 1
-
-    async def _serve_inbound(self, raw: trio.abc.Stream, inbound: _Inbound) -> None:
-        inbound.scope.deadline = trio.current_time() + AUTH_SECONDS_MAX
+    async def _serve_inbound(self, raw: trio.abc.Stream, host: str) -> None:
         try:
-            with inbound.scope, self._watch_tls():
+            with self._watch_tls():
                 async with self._wrap_tls(raw, server_side=True) as stream:
-                    data = bytes(await stream.receive_some(READ_BYTES))
-                    if not data.startswith(CATALOG_MARKER):
-                        await self._exchange(stream, data, inbound)
-                        return
-                    for handler in self.on_catalog_request:
-                        await handler(stream, inbound.host, data, inbound.on_proved)
-            if inbound.scope.cancelled_caught and inbound in self._inbound and not inbound.is_authenticated:
-                self._bus.core.stats.dropped["sync_unproved"] += 1
+                    handshake = Handshake(stream, self._bus.keyring.keys)
+                    if (purpose := await self._authenticate(handshake, host)) and self._inbound < INBOUND_MAX:
+                        self._inbound += 1
+                        try:
+                            with trio.move_on_after(EXCHANGE_SECONDS_MAX):
+                                await self.handlers[purpose](handshake)
+                        finally:
+                            self._inbound -= 1
         except Exception as error:
             report("a cluster state exchange", error)
+
+    async def _authenticate(self, handshake: Handshake, host: str) -> Purpose | None:
+        """Return the purpose of an inbound connection, or None if it fails to prove the secret or is evicted."""
+        core, scope = self._bus.core, trio.move_on_after(HANDSHAKE_SECONDS_MAX)
+        is_member = any(node.known_ip == host for node in core.nodes.values())
+
+        def register(*, has_greeted: bool) -> None:
+            # The largest group loses a connection, so a flood displaces only connections that are like its own.
+            if evicted := self._unproved.add(scope, (is_member, has_greeted, *owner_of_address(host))):
+                evicted.cancel()
+
+        try:
+            with scope, suppress(ChannelError):
+                register(has_greeted=False)
+                purpose = await handshake.receive_greeting()
+                register(has_greeted=True)
+                await handshake.respond()
+                return purpose
+            core.stats.dropped["sync_unproved" if scope in self._unproved.owners else "sync_evicted"] += 1
+            return None
         finally:
-            self._inbound.pop(inbound, None)
+            self._unproved.discard(scope)
 
     async def initiate(self, address: Address) -> None:
         """Exchange state with the node at `address`. Failures are only logged."""
@@ -171,20 +153,24 @@ class BusStreams:
         self._outbound += 1
         try:
             with trio.move_on_after(EXCHANGE_SECONDS_MAX), self._watch_tls():
-                async with await self.connect(address) as stream:
-                    await self._exchange(stream)
-        except OSError as error:
-            log.debug("Cluster state exchange with %s:%d failed: %s", *address, error)
+                async with self.connect(address, Purpose.SYNC) as handshake:
+                    await self._exchange(handshake.stream, initiator=True)
+        except (OSError, ChannelError) as error:
+            log.debug("Cluster state exchange with %s:%d failed: %r", *address, error)
         except Exception as error:
             report("a cluster state exchange", error)
         finally:
             self._outbound -= 1
 
-    async def connect(self, address: Address) -> trio.abc.Stream:
-        """Connect to a node's bus port, or raise OSError."""
-        if self._bus.is_cut_off(address):
+    @asynccontextmanager
+    async def connect(self, address: Address, purpose: Purpose) -> AsyncIterator[Handshake]:
+        """Connect to a node's bus port and yield the completed handshake, or raise OSError or ChannelError."""
+        if self._bus.is_cut_off(address) or not self._bus.allows_peer(address[0]):
             raise ConnectionRefusedError
-        return self._wrap_tls(await HOST.open_stream(address), server_side=False)
+        async with self._wrap_tls(await HOST.open_stream(address), server_side=False) as stream:
+            handshake = Handshake(stream, self._bus.keyring.keys)
+            await handshake.initiate(purpose)
+            yield handshake
 
     def _wrap_tls(self, stream: trio.abc.Stream, *, server_side: bool) -> trio.abc.Stream:
         tls = self._bus.tls
@@ -206,22 +192,22 @@ class BusStreams:
                 log.warning("TLS with another node's cluster bus failed: %s", error.__cause__)
             self._tls_failed = failed
 
-    async def _exchange(self, stream: trio.abc.Stream, data: bytes = b"", inbound: _Inbound | None = None) -> None:
-        """Run one exchange, as the responder to the first `data` if `inbound` is given."""
+    async def _answer_exchange(self, handshake: Handshake) -> None:
+        await self._exchange(handshake.stream, initiator=False)
+
+    async def _exchange(self, stream: trio.abc.Stream, *, initiator: bool) -> None:
         bus, stats = self._bus, self._bus.core.stats
-        exchange = bus.core.start_exchange(bus.keyring, initiator=inbound is None)
-        if inbound is None:
+        exchange = bus.core.start_exchange(bus.keyring, initiator=initiator)
+        if initiator:
             await self._send(stream, exchange.start())
-        while not exchange.done and (data := data or bytes(await stream.receive_some(READ_BYTES))):
+        while not exchange.done and (data := bytes(await stream.receive_some(READ_BYTES))):
             stats.sync_received_bytes += len(data)
             try:
                 with bus.changing():
-                    answer, data = exchange.feed(data, bus.now_ms()), b""
+                    answer = exchange.feed(data, bus.now_ms())
             except Dropped as dropped:
                 stats.dropped[dropped.reason] += 1
                 return
-            if inbound is not None and exchange.proved:
-                inbound.on_proved()
             if answer:
                 await self._send(stream, answer)
 

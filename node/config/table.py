@@ -315,6 +315,7 @@ EXTENSIONS: tuple[Directive, ...] = (
     String("cluster-secret", "", SENSITIVE | IMMUTABLE | HIDDEN),
     # Volatile, so that setting it to the same path reads the file again.
     String("cluster-secret-file", "", VOLATILE | HIDDEN),
+    Bool("cluster-allow-insecure-bus", False, PROTECTED | HIDDEN),
     Int("gateway-port", 0, 0, PORT_MAX, IMMUTABLE | HIDDEN),
     Addresses("gateway-nodes", (), IMMUTABLE | HIDDEN | Flags.MULTI_ARG),
     String("debug-clock-file", "", IMMUTABLE | HIDDEN),

@@ -7,7 +7,7 @@ in-sync set). A member announces the version that it has saved in its record, an
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from hashlib import sha256
 from itertools import takewhile
@@ -19,8 +19,10 @@ from pyredis_cluster.gossip.model.protocol import PROTOCOL_VERSION, is_compatibl
 
 from ...protocol.errors import CommandError
 from ..bus import Bus
-from .channel import Channel, ChannelError
-from .model import HISTORY_MAX, SIZE_MAX_BYTES, Catalog, Change, Writes, pack
+from ..handshake import ChannelError, Handshake, Purpose
+from ..secret import REMEDY
+from .channel import Channel
+from .model import HISTORY_MAX, SIZE_MAX_BYTES, Catalog, Change, Key, Writes, has_credentials, pack
 from .store import CatalogStore, Saved
 
 log = logging.getLogger("pyredis")
@@ -30,10 +32,10 @@ CALL_TIMEOUT_S: Final = 3
 CALLS_MAX: Final = 32
 RETRY_MIN_S: Final = 0.01
 RETRY_MAX_S: Final = 1
-OLD_PASSWORDS_MAX: Final = 16
 _RANDOM_BITS: Final = 32
 _FETCH, _VOTE = range(2)
-_HINT: Final = "Nodes need each other's bus port over TCP, and the same cluster-secret or else the same masterauth"
+_HINT: Final = "Nodes need each other's bus port over TCP"
+FROZEN: Final = f"has users or passwords in its catalog, which it cannot share or change without a secret. {REMEDY}"
 
 Plan = Callable[[Catalog], Writes]
 """Returns the writes for the latest catalog, or raises CommandError. It may be called several times."""
@@ -43,7 +45,6 @@ class Agreement:
     """The proposer, acceptor and learner of one node.
 
     Args:
-        list_passwords: Returns the passwords that identify a node on a host, if the bus has no secret.
         on_learned: Puts `catalog` into effect.
 
     Attributes:
@@ -51,24 +52,26 @@ class Agreement:
         problem: Why this node is behind, or "".
     """
 
-    def __init__(
-        self,
-        bus: Bus,
-        store: CatalogStore,
-        list_passwords: Callable[[str], list[bytes]],
-        on_learned: Callable[[], None],
-    ) -> None:
+    def __init__(self, bus: Bus, store: CatalogStore, on_learned: Callable[[], None]) -> None:
         self.catalog = store.saved.catalog
         self.problem = ""
         self._bus = bus
         self._core = bus.core
         self._store = store
-        self._list_passwords = list_passwords
         self._on_learned = on_learned
-        self._old_passwords = store.saved.old_passwords
         self._highest_ballot = 0
         self._proposing = trio.Lock()
         self._announced = trio.Event()
+
+    def _may_hold(self, keys: Iterable[Key]) -> bool:
+        """Return whether these entries are safe here. Without a secret, a stranger can pose as a member."""
+        return self._bus.keyring.has_secret or not has_credentials(keys)
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether the catalog's file has credentials, although there is no secret. They then stay on this node."""
+        accepted = self._store.saved.accepted
+        return not (self._may_hold(self.catalog.entries) and self._may_hold(accepted.writes if accepted else ()))
 
     # Learning
 
@@ -131,21 +134,17 @@ class Agreement:
                 await self._run_ballot(lambda: Change(self._draw_id(), "An unfinished change was dropped", {}))
 
     def learn(self, catalog: Catalog) -> str:
-        """Apply, save and announce a version. Return the problem if it cannot be saved."""
-        known = dict.fromkeys((*self._list_passwords("127.0.0.1"), *self._old_passwords))
+        """Apply, save and announce a version. Return the problem, if any."""
+        if not self._may_hold(catalog.entries):
+            return f"needs a cluster secret to take a catalog with users or passwords. {REMEDY}"
         self.catalog = catalog
         self._on_learned()
-        current = self._list_passwords("127.0.0.1")
-        self._old_passwords = tuple(each for each in known if each not in current)[:OLD_PASSWORDS_MAX]
         return self._save()
 
     def _save(self) -> str:
         stamp, saved = self.catalog.stamp, self._store.saved
-        if self._old_passwords and {*self.list_lagging(stamp)} <= {self._core.myself}:
-            self._old_passwords = ()
-        saved = saved if saved.catalog is self.catalog else Saved(self.catalog)
         try:
-            self._store.save(saved._replace(old_passwords=self._old_passwords))
+            self._store.save(saved if saved.catalog is self.catalog else Saved(self.catalog))
         except OSError as error:
             self.wake()
             return f"cannot save the catalog: {error.strerror}"
@@ -163,11 +162,16 @@ class Agreement:
         Raises:
             CommandError: From `plan`, or with the code NOQUORUM. That says whether the change may still take effect.
         """
+        if self.is_frozen:
+            raise CommandError(f"This node {FROZEN}. Nothing was changed")
         change_id, nodes, is_offered = self._draw_id(), self._core.nodes, False
 
         def propose() -> Change:
             nonlocal is_offered
             change = Change(change_id, summary, plan(self.catalog), self._core.removals.latest_version())
+            if not self._may_hold(change.writes):
+                reason = "Without a cluster secret, a stranger could read users and passwords from the catalog"
+                raise CommandError(f"{reason}. {REMEDY}. Nothing was changed")
             if len(pack(self.catalog.apply(change))) > SIZE_MAX_BYTES:
                 raise CommandError(f"The catalog is limited to {SIZE_MAX_BYTES} bytes")
             is_offered = True
@@ -249,6 +253,8 @@ class Agreement:
         saved = self._store.saved
         if subject != self._describe_subject() or saved.catalog.stamp != self.catalog.stamp:
             return None
+        if change and not self._may_hold(Change.decode(change).writes):
+            return None
         if ballot >= saved.promised:
             voted = saved._replace(accepted_ballot=ballot, accepted=Change.decode(change)) if change else saved
             try:
@@ -260,34 +266,26 @@ class Agreement:
 
     # Connections
 
-    def _list_keys(self, host: str) -> list[bytes]:
-        return self._bus.keyring.keys if self._bus.keyring.has_secret else self._list_passwords(host)
-
     async def _call(self, node: ClusterNode, *request: object) -> Any:
         """Return a member's reply, or None."""
-        if node.address is None:
+        if node.address is None or self.is_frozen:
             return None
-        with trio.move_on_after(CALL_TIMEOUT_S):
-            for key in self._list_keys(node.known_ip):
-                with suppress(OSError, ChannelError, trio.BrokenResourceError):
-                    async with await self._bus.streams.connect(node.address) as stream:
-                        channel = Channel(stream, [key], node.boot)
-                        await channel.send((PROTOCOL_VERSION, self._core.myself.id, *request))
-                        return await channel.receive(await channel.authenticate())
+        with trio.move_on_after(CALL_TIMEOUT_S), suppress(OSError, ChannelError, trio.BrokenResourceError):
+            async with self._bus.streams.connect(node.address, Purpose.CATALOG) as handshake:
+                channel = Channel(handshake, node.boot)
+                await channel.send((PROTOCOL_VERSION, self._core.myself.id, *request))
+                return await channel.receive()
         return None
 
-    async def serve(self, stream: trio.abc.Stream, host: str, data: bytes, on_proved: Callable[[], None]) -> None:
-        """Answer the request that starts with `data`. An old password lets a member that is behind fetch."""
-        keys, old_keys = self._list_keys(host), () if self._bus.keyring.has_secret else self._old_passwords
-        channel = Channel(stream, [*keys, *old_keys], self._core.view.boot, data)
+    async def serve(self, handshake: Handshake) -> None:
+        """Answer the request of a peer that has proved the secret."""
+        channel = Channel(handshake, self._core.view.boot)
         with suppress(ChannelError):
-            size = await channel.authenticate()
-            on_proved()
-            protocol, sender, *request = await channel.receive(size)
-            if sender not in self._core.nodes or not is_compatible(protocol):
+            protocol, sender, *request = await channel.receive()
+            if sender not in self._core.nodes or not is_compatible(protocol) or self.is_frozen:
                 return
             kind, *args = request
             if kind == _FETCH:
                 await channel.send(self.catalog)
-            elif kind == _VOTE and channel.secret in keys:
+            elif kind == _VOTE:
                 await channel.send(self._vote(*args[:3]))

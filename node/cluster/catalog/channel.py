@@ -1,91 +1,51 @@
-"""One request and its reply, on a TCP connection to the bus port.
-
-A frame is a marker, a nonce, a size, a tag, the encrypted message and another tag. Without a cluster secret, a stranger
-can pose as a member, or relay between two. So frames are encrypted even without TLS, and no password is sent.
-"""
+"""One request and its reply, on a TCP connection to the bus port. They are encrypted even without TLS."""
 
 from __future__ import annotations
 
-import hmac
-from hashlib import shake_256
-from struct import Struct
+from itertools import count
 from typing import Any, Final
 
-import trio
-
-from ...host.system import HOST
-from ..streams import CATALOG_MARKER, READ_BYTES
+from ..handshake import ChannelError, Handshake, receive_exactly
 from .model import SIZE_MAX_BYTES, pack, unpack
 
-_NONCE_BYTES: Final = 16
-_TAG_BYTES: Final = 32
-_HEADER: Final = Struct(f"!c{_NONCE_BYTES}sI")
-
-
-class ChannelError(Exception):
-    """The peer has closed the connection, or has no secret in common with this node."""
+_NONCE_BYTES: Final = 12
+_HEADER_BYTES: Final = 4
+_FRAME_MAX_BYTES: Final = 3 * SIZE_MAX_BYTES
+"""Enough for both parts of a full catalog, and its history."""
 
 
 class Channel:
-    """Sends and receives frames in turn. Each is bound to the one before, and the first to the responder's process.
+    """Sends and receives frames in turn. A frame is a size and a message under AES-256-GCM.
+
+    The key belongs to this connection, and the nonce counts the frames of both directions. So no nonce is used twice,
+    and a frame is valid nowhere else.
 
     Args:
-        secrets: The first is for sending. Receiving a frame selects the one that it was sent with.
-        received: What has been read from the stream already.
+        handshake: A completed one.
+        boot: The responder's boot ID. Without that, diverting two requests to one member would give it two votes.
     """
 
-    def __init__(self, stream: trio.abc.Stream, secrets: list[bytes], boot: int, received: bytes = b"") -> None:
-        self._stream = stream
-        self._secrets = secrets
-        self._transcript = b"catalog %d" % boot
-        self._buffer = bytearray(received)
+    def __init__(self, handshake: Handshake, boot: int) -> None:
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # Many nodes never need this large library.
 
-    @property
-    def secret(self) -> bytes:
-        return self._secrets[0]
+        self._stream = handshake.stream
+        self._cipher = AESGCM(handshake.derive_key())
+        self._nonces = (number.to_bytes(_NONCE_BYTES) for number in count())
+        self._responder = b"%d" % boot
 
     async def send(self, message: object) -> None:
-        data = pack(message)
-        header = _HEADER.pack(CATALOG_MARKER, HOST.random_bytes(_NONCE_BYTES), len(data))
-        self._transcript += header
-        key = _tag(self.secret, self._transcript)
-        data = _apply_keystream(key, data)
-        await self._stream.send_all(header + _tag(key, b"header") + data + _tag(key, b"data" + data))
+        data = self._cipher.encrypt(next(self._nonces), pack(message), self._responder)
+        await self._stream.send_all(len(data).to_bytes(_HEADER_BYTES) + data)
 
-    async def authenticate(self) -> int:
-        """Receive the header of a frame, and return the size to pass to `receive`."""
-        header, tag = await self._read(_HEADER.size), await self._read(_TAG_BYTES)
-        self._transcript += header
-        tags = {secret: _tag(_tag(secret, self._transcript), b"header") for secret in self._secrets}
-        self._secrets = [secret for secret, expected in tags.items() if hmac.compare_digest(tag, expected)]
-        size: int = _HEADER.unpack(header)[-1]
-        if not self._secrets or size > 2 * SIZE_MAX_BYTES:
-            raise ChannelError
-        return size
+    async def receive(self) -> Any:
+        """Return the next message, or raise ChannelError."""
+        from cryptography.exceptions import InvalidTag
 
-    async def receive(self, size: int) -> Any:
-        data, tag = await self._read(size), await self._read(_TAG_BYTES)
-        key = _tag(self.secret, self._transcript)
-        if not hmac.compare_digest(tag, _tag(key, b"data" + data)):
+        size = int.from_bytes(await receive_exactly(self._stream, _HEADER_BYTES))
+        if size > _FRAME_MAX_BYTES:
             raise ChannelError
+        data = await receive_exactly(self._stream, size)
         try:
-            return unpack(_apply_keystream(key, data))
-        except (ValueError, TypeError):
+            return unpack(self._cipher.decrypt(next(self._nonces), data, self._responder))
+        except (InvalidTag, ValueError, TypeError):
             raise ChannelError from None
-
-    async def _read(self, size: int) -> bytes:
-        while len(self._buffer) < size:
-            if not (data := await self._stream.receive_some(READ_BYTES)):
-                raise ChannelError
-            self._buffer += data
-        taken, self._buffer = bytes(self._buffer[:size]), self._buffer[size:]
-        return taken
-
-
-def _tag(key: bytes, data: bytes) -> bytes:
-    return hmac.digest(key, data, "sha3_256")  # With SHA-256, a long password would equal its hash in ACL LIST.
-
-
-def _apply_keystream(key: bytes, data: bytes) -> bytes:
-    keystream = shake_256(_tag(key, b"keystream")).digest(len(data))
-    return (int.from_bytes(data) ^ int.from_bytes(keystream)).to_bytes(len(data))

@@ -5,11 +5,13 @@ A later release adds state under new keys, which this one stores and passes on. 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 import msgpack
 from pyredis_cluster.gossip.model.member import NO_CATALOG, CatalogStamp
+
+from ...config.table import SECRET_LINES
 
 SIZE_MAX_BYTES: Final = 24 << 20
 HISTORY_MAX: Final = 128
@@ -75,6 +77,11 @@ class Catalog(NamedTuple):
     def version_of(self, *key: object) -> int:
         """Return the version that wrote an entry, or 0 if there is none."""
         return self.entries[key].version if key in self.entries else 0
+
+
+def has_credentials(keys: Iterable[Key]) -> bool:
+    """Return whether any of the keys is that of users or of a password."""
+    return any(key[0] == USERS or (key[0] == SETTING and key[1] in SECRET_LINES) for key in keys)
 
 
 def pack(value: object) -> bytes:

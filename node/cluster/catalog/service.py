@@ -18,7 +18,8 @@ from ...storage.keyspace import metadata
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.metadata import Changes
 from ..bus import Bus
-from .agreement import Agreement, Plan
+from ..handshake import Purpose
+from .agreement import FROZEN, Agreement, Plan
 from .catching_up import CatchingUp
 from .metadata import SharedMetadata, plan_adoption, read_metadata, to_writes
 from .model import BACKUP, Catalog, Writes
@@ -53,12 +54,12 @@ class CatalogService:
         self._reactor = bus.reactor
         self._settings = settings
         self._metadata = SharedMetadata(bus)
-        self._agreement = Agreement(bus, store, self.users.list_node_passwords, self._on_learned)
+        self._agreement = Agreement(bus, store, self._on_learned)
         self._requests, self._unstarted = trio.open_memory_channel[_Request](PENDING_MAX)
         self._pending: set[_Request] = set()
         self._logged_history = self.catalog.history
         self._logged_errors: dict[str, str] = {}
-        bus.streams.on_catalog_request.append(self._agreement.serve)
+        bus.streams.handlers[Purpose.CATALOG] = self._agreement.serve
         bus.handle(effects.CatalogsChanged, lambda effect: self._agreement.wake())
         bus.after_effects.append(CatchingUp(bus, users).update)
         bus.handle(effects.DropCatalog, lambda effect: self._drop())
@@ -214,7 +215,7 @@ class CatalogService:
 
     def list_problems(self) -> Iterator[str]:
         """Say why the catalog is not in effect here, in phrases whose subject is the node."""
-        yield from filter(None, [self._agreement.problem])
+        yield from filter(None, [self._agreement.problem, FROZEN * self._agreement.is_frozen])
         for name, reason in (self._settings.errors | self.users.errors | self._metadata.errors).items():
             yield f"cannot apply {name}: {reason}"
 

@@ -155,20 +155,6 @@ class SharedUsers:
             lines[DEFAULT_USER] = default[DEFAULT_USER].line
         yield from sorted({f"user {as_text(name)}" for name, _ in lines.items() ^ own.items()} - {*self.errors})
 
-    def list_node_passwords(self, host: str) -> list[bytes]:
-        """Return the passwords with which a client on `host` could act as any user. b"" if it would need none."""
-        config, default = self._config, self._users.default
-        passwords = [config.masterauth, config.requirepass]
-        is_admin = default.allows_any_command(b"acl|setuser")
-        found = [each for each in map(_encode, passwords) if each and is_admin and default.accepts(each)]
-        if config.masterauth and (config.masteruser or config.cluster_ignore_catalog_users):
-            found.insert(0, _encode(config.masterauth))
-        with suppress(ValueError):  # A host name is not local.
-            is_reachable = (config.port or config.tls_cluster) and self._users.allows_host(host)
-            if is_admin and is_reachable and not default.needs_password:
-                found.append(b"")
-        return [*dict.fromkeys(found)]
-
     def parse_file(self, text: bytes) -> AclFile:
         """Raise CommandError if an ACL file is invalid."""
         return AclFile({name: user.line for name, user in self._users.parse(text, "users").items()}, text)
@@ -227,14 +213,12 @@ class SharedUsers:
         given = [word[1:] for word in lines.get(name, b"").split() if word.startswith(b">")]
         given.append(values.get(_PASSWORD, _encode(self._config.requirepass)))
         options = [values["masterauth"]] if "masterauth" in values else [old_password, *given]
-        # Without a secret, the catalog's own connections need a password.
         config = self._config
-        has_secret = config.cluster_secret or config.cluster_secret_file
         has_certificates = config.tls_auth_clients_user != "off" and config.tls_cluster and config.tls_replication
         for password in [*options, b""] if after and _keeps_access(before, after, _NODE_COMMANDS) else ():
             # With a password, nodes send AUTH, which fails for a default user that needs none.
             needs_none = name == DEFAULT_USER and users[name].nopass
-            is_certified = has_secret and has_certificates and name != DEFAULT_USER and not options[0]
+            is_certified = has_certificates and name != DEFAULT_USER and not options[0]
             if (users[name].accepts(password) and not needs_none) if password else (needs_none or is_certified):
                 return {} if password == old_password and "masterauth" not in values else {"masterauth": password}
         raise CommandError(

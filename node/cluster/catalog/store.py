@@ -19,13 +19,13 @@ class Saved(NamedTuple):
     """The contents of the file.
 
     Attributes:
-        old_passwords: Those of the nodes under earlier versions, until every member has this one.
+        unused: Keeps the place of a field of version 0.3.0.
         promised: The ballot below which this node accepts no change.
         accepted: The last change that it has accepted, in `accepted_ballot`.
     """
 
     catalog: Catalog = Catalog()
-    old_passwords: tuple[bytes, ...] = ()
+    unused: tuple[()] = ()
     promised: int = 0
     accepted_ballot: int = 0
     accepted: Change | None = None
@@ -40,9 +40,9 @@ def read_saved(path: PurePath) -> Saved:
     header, _, data = HOST.read_file(path).partition(b"\n")
     if header != _checksum(data):
         raise ValueError("wrong checksum")
-    catalog, old_passwords, promised, accepted_ballot, accepted, *_ = unpack(data)
+    catalog, _, promised, accepted_ballot, accepted, *_ = unpack(data)
     change = Change.decode(accepted) if accepted else None
-    return Saved(Catalog.decode(catalog), old_passwords, promised, accepted_ballot, change)
+    return Saved(Catalog.decode(catalog), (), promised, accepted_ballot, change)
 
 
 class CatalogStore:

@@ -5,6 +5,10 @@ The handlers only parse arguments; `gossip.admin` implements the rules. Changes 
 
 from __future__ import annotations
 
+from contextlib import suppress
+from ipaddress import ip_address
+
+from ...cluster.secret import ONLY_LOOPBACK
 from itertools import islice
 
 from pyredis_cluster.gossip import admin
@@ -78,6 +82,9 @@ def meet(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         if bus_port is None:
             raise CommandError(f"Invalid bus port specified: {as_text(args[4])}")
     host = as_text(args[2])
+    with suppress(ValueError):  # `meet` reports an invalid address.
+        if not cluster.bus.allows_peer(str(ip_address(host))):
+            raise CommandError(ONLY_LOOPBACK)
     with cluster.bus.changing() as core:
         admin.meet(core, host, port, bus_port, cluster.bus.now_ms())
     return OK

@@ -8,7 +8,7 @@ import msgpack
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from pyredis_cluster.gossip.membership.anti_entropy import MEMBERS_MAX, SUMMARY_MAX_BYTES, SyncExchange
+from pyredis_cluster.gossip.membership.anti_entropy import FRAME_MAX_BYTES, MEMBERS_MAX, SyncExchange
 from pyredis_cluster.gossip.membership.replay_protection import CHALLENGE_TTL_MS
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import COUNTER_MAX
@@ -194,9 +194,8 @@ def test_frame_with_one_invalid_field_is_dropped(
             assert recipient.view.digest == digest
 
 
-def test_unauthenticated_peer_cannot_announce_a_large_frame() -> None:
+def test_oversized_frame_is_dropped_before_it_arrives() -> None:
     side = Bench(record(1), record(2)).core.start_exchange(RING, initiator=False)
     with pytest.raises(Dropped) as caught:
-        side.feed((SUMMARY_MAX_BYTES + 1).to_bytes(4, "big"), 1000.0)
+        side.feed((FRAME_MAX_BYTES + 1).to_bytes(4, "big"), 1000.0)
     assert caught.value.reason == "oversized"
-    assert not side.proved

@@ -83,7 +83,7 @@ def test_every_flipped_byte_is_noticed() -> None:
     data = encode(PING, RING)
     for position in range(len(data)):
         changed = bytearray(data)
-        changed[position] ^= 1
+        changed[position] ^= 0x80
         assert reason(bytes(changed)) in ("tag", "version")
 
 

@@ -13,6 +13,7 @@ from unittest.mock import Mock, patch
 import pytest
 from pyredis_cluster.node.cluster.datagrams import BusSockets
 from pyredis_cluster.node.cluster.nodes_file import NodesFile, NodesFileError
+from pyredis_cluster.node.cluster.secret import is_loopback
 from pyredis_cluster.node.host.system import HOST
 
 from tests.support.processes import free_port, wait_until
@@ -23,7 +24,7 @@ VARS = "vars currentEpoch 1 lastVoteEpoch 0\n"
 
 @pytest.fixture
 def sockets() -> Iterator[BusSockets]:
-    found = BusSockets(["127.0.0.1"], free_port())
+    found = BusSockets(["127.0.0.1"], free_port(), is_loopback)
     yield found
     found.close()
 
@@ -72,8 +73,8 @@ def test_sending_continues_after_a_refusal(sockets: BusSockets) -> None:
 def test_a_port_in_use_is_an_error_and_a_missing_optional_address_is_not(sockets: BusSockets) -> None:
     port = sockets.sockets[0].getsockname()[1]
     with pytest.raises(OSError):
-        BusSockets(["127.0.0.1"], port)
-    two = BusSockets(["127.0.0.1", "-192.0.2.123"], free_port())
+        BusSockets(["127.0.0.1"], port, is_loopback)
+    two = BusSockets(["127.0.0.1", "-192.0.2.123"], free_port(), is_loopback)
     assert [sock.family for sock in two.sockets] == [socket.AF_INET]
     two.close()
 

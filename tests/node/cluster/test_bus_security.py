@@ -25,7 +25,7 @@ from pyredis_cluster.gossip.model.messages import (
     encode,
 )
 from pyredis_cluster.local.ports import BUS_PORT_OFFSET
-from pyredis_cluster.node.cluster.streams import INBOUND_MAX
+from pyredis_cluster.node.cluster.streams import HANDSHAKES_MAX
 
 from tests.support.processes import Processes, ServerProcess, wait_until
 
@@ -107,7 +107,7 @@ def test_idle_connections_are_closed_and_do_not_lock_out_peers(processes: Proces
     one, other = (processes.node(cluster_enabled="yes", cluster_secret="secret") for _ in range(2))
     bus = ("127.0.0.1", one.port + BUS_PORT_OFFSET)
     wait_until(lambda: info(one)["cluster_bus_tcp_port"] == "listening", "listening")
-    idle = [socket.create_connection(bus) for _ in range(3 * INBOUND_MAX)]
+    idle = [socket.create_connection(bus) for _ in range(3 * HANDSHAKES_MAX)]
     try:
         one.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         other.call("CLUSTER", "MEET", "127.0.0.1", one.port)
@@ -119,7 +119,7 @@ def test_idle_connections_are_closed_and_do_not_lock_out_peers(processes: Proces
         for stream in idle:
             stream.close()
     counted = info(one)
-    assert int(counted["cluster_stats_messages_dropped_sync_evicted"]) > INBOUND_MAX
+    assert int(counted["cluster_stats_messages_dropped_sync_evicted"]) > HANDSHAKES_MAX
 
 
 def test_connection_that_sends_garbage_is_closed_at_once(processes: Processes) -> None:

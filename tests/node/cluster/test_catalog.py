@@ -9,13 +9,14 @@ from functools import partial
 
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
-from pyredis_cluster.errors import NodeRefused, NodeUnreachable, OperatorError
+from pyredis_cluster.errors import NodeRefused, OperatorError
 
 from tests.simulator.nodes.script import partitioned, settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
 
 cluster = simulated(topology="cluster", shards=2, replicas=1, password="old")
+CATALOG_FILE = "/data/nodes.conf.catalog"
 INDEX = ("FT.CREATE", "books", "SCHEMA", "n", "NUMERIC")
 
 
@@ -64,7 +65,7 @@ def test_password_rotates_while_a_node_is_down(world: World, change: tuple[str, 
     assert away.call("CATALOG", "STATUS") == [2, [], []]
     events = str(away.call("CLUSTER", "EVENTS"))
     assert "Catalog: User default" in events and "hunter" not in events
-    wait_for(world, lambda: b"hunter2" not in first.machine.disk.find("/data/nodes.conf.catalog").data)
+    assert b"hunter2" not in first.machine.disk.find(CATALOG_FILE).data
 
 
 @cluster
@@ -189,7 +190,7 @@ def test_operator_without_a_password_gets_back_in(world: World) -> None:
 
 @pytest.mark.parametrize("own", ["old", "other", '""'])
 @cluster
-def test_joining_node_contributes_nothing_and_needs_the_password(world: World, own: str) -> None:
+def test_joining_node_contributes_nothing(world: World, own: str) -> None:
     first, new = world.data_nodes[0], Node(world, "new")
     first.call("CATALOG", "SET", "users", "user app on")
     new.install(("cluster-enabled", "yes"), ("requirepass", own))
@@ -204,11 +205,7 @@ def test_joining_node_contributes_nothing_and_needs_the_password(world: World, o
             stranger.call("CATALOG", "SET", "users", "user intruder on", "hz", hz)
         stranger.call("CLUSTER", "MEET", first.address.host, first.address.port)
         world.scheduler.sleep(1)
-        assert (b"app" in stranger.call("ACL", "USERS")) == (own == "old")
-        if own != "old":
-            with pytest.raises((NodeRefused, NodeUnreachable)):
-                stranger.call("CATALOG", "SET", "users", "user intruder on")
-    assert first.call("ACL", "USERS") == [b"app", b"default"]
+    assert first.call("ACL", "USERS") == new.call("ACL", "USERS") == [b"app", b"default"]
     assert first.data.config.hz == new.data.config.hz == 10
 
 
@@ -255,7 +252,7 @@ def test_indexes_are_adopted_from_the_files_of_a_release_without_a_catalog(world
         node.call("SAVE")
     kill(*world.data_nodes)
     for node in world.data_nodes:
-        node.machine.disk.remove("/data/nodes.conf.catalog")
+        node.machine.disk.remove(CATALOG_FILE)
     start(world, *world.data_nodes)
     first, second = world.list_primaries()
     first.call("FT.CREATE", "films", *INDEX[2:])

@@ -29,6 +29,7 @@ def prepare() -> None:
     """Import all that runs need, which a node would otherwise do late, or in a real thread."""
     discover()
     import_module("pyredis_cluster.client.sync.client")
+    import_module("cryptography.hazmat.primitives.ciphers.aead")
     for module in pkgutil.walk_packages(builtin.__path__, f"{builtin.__name__}."):
         import_module(module.name)
     gc.disable()  # It would finalize the tasks of dead nodes at an unpredictable time, on another node's host.

@@ -14,6 +14,7 @@ Persistence = Literal["none", "rdb", "no", "everysec", "always"]
 TIMEOUT_MS = 500
 """When a silent node counts as failed. A longer time would only add idle work."""
 PASSWORD = "secret"
+CLUSTER_SECRET = "0123456789abcdef0123456789abcdef"
 SESSION_USER = "session"
 
 _DIRECTIVES: dict[str, list[object]] = {
@@ -22,7 +23,7 @@ _DIRECTIVES: dict[str, list[object]] = {
     "auto-aof-rewrite-min-size": ["4kb", "64mb"],
     "busy-reply-threshold": [20, 5000],
     "cluster-require-full-coverage": ["no", "no", "yes"],
-    "cluster-secret": ['""', "0123456789abcdef0123456789abcdef"],
+    "cluster-secret": ['""', CLUSTER_SECRET],
     "cluster-unsharded-databases": ['""', 1],
     "maxmemory": [0, "1gb"],
     "maxmemory-policy": ["noeviction", "volatile-random", "volatile-lru"],
@@ -33,6 +34,7 @@ _DIRECTIVES: dict[str, list[object]] = {
     "zset-max-listpack-entries": [2, 128],
 }
 _COMMON_DIRECTIVES = {
+    "cluster-allow-insecure-bus": "yes",
     "cluster-databases": 2,
     "databases": 2,
     "user": f"{SESSION_USER} on >{PASSWORD} ~session:* &* +@all",

@@ -27,7 +27,7 @@ from .machine.event_loop import run_trio
 from .machine.network import Network
 from .machine.process import Machine, Process
 from .machine.scheduler import Scheduler
-from .settings import TIMEOUT_MS, Settings
+from .settings import CLUSTER_SECRET, TIMEOUT_MS, Settings
 from .timeline import Timeline, Violation
 
 CONFIG_FILE = "/etc/node.conf"
@@ -79,7 +79,8 @@ class Node:
         return self.server.sentinel.core.monitors[SERVICE_NAME]
 
     def install(self, *directives: tuple[str, object]) -> None:
-        """Write the config file."""
+        """Write the config file. It has the usual cluster secret, unless `directives` has another."""
+        directives = ("cluster-secret", CLUSTER_SECRET), *directives
         own = {"bind": self.machine.ip, "port": self.address.port, "dir": DATA_DIRECTORY, "protected-mode": "no"}
         disk = self.machine.disk
         for directory in (os.path.dirname(CONFIG_FILE), DATA_DIRECTORY):
