@@ -27,12 +27,12 @@ def open_socket(host: str, port: int, timeout_ms: float) -> socket.socket:
         return socket.create_connection((host, port), timeout=None if timeout_ms == inf else max(timeout_ms, 1) / 1000)
 
 
-def open_tls_socket(host: str, port: int, timeout_ms: float, tls: ssl.SSLContext) -> TlsSocket:
+def open_tls_socket(host: str, port: int, timeout_ms: float, tls: ssl.SSLContext, name: str = "") -> TlsSocket:
     """Open a non-blocking TLS socket, or raise RequestTimeoutError or ConnectionLostError."""
     deadline = time.monotonic() + timeout_ms / 1000
     raw = open_socket(host, port, timeout_ms)
     with _convert_errors(host, port, timeout_ms):
-        return start_tls(raw, host, tls, (deadline - time.monotonic()) * 1000)
+        return start_tls(raw, name or host, tls, (deadline - time.monotonic()) * 1000)
 
 
 @contextmanager
@@ -57,6 +57,7 @@ class Connection:
         resp: The protocol version, 2 or 3.
         handshake: The commands to send first. By default they follow from `username`, `password` and `resp`.
         tls: The TLS context, or None for plaintext.
+        tls_name: The name that the server's certificate must have, if that is not `host`.
         keepalive: The TCP keepalive settings, or None to turn keepalive off.
     """
 
@@ -74,10 +75,15 @@ class Connection:
         decode_responses: bool = False,
         handshake: Handshake | None = None,
         tls: ssl.SSLContext | None = None,
+        tls_name: str = "",
         keepalive: Keepalive | None = DEFAULT_KEEPALIVE,
     ) -> None:
         self.timeout_ms = timeout_ms
-        sock = open_socket(host, port, timeout_ms) if tls is None else open_tls_socket(host, port, timeout_ms, tls)
+        sock = (
+            open_socket(host, port, timeout_ms)
+            if tls is None
+            else open_tls_socket(host, port, timeout_ms, tls, tls_name)
+        )
         self.wire = Wire(sock, (host, port), decode_responses=decode_responses, keepalive=keepalive)
         if handshake is None:
             commands = handshake_commands(username=username, password=password, resp=resp, client_name=None)

@@ -16,7 +16,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from ..protocol.errors import ConnectionLostError, ResponseError
 from ..protocol.resp import Argument, encode_commands, to_args
 from .socket_stream import DEFAULT_KEEPALIVE, Address, Keepalive, configure_socket
-from .tls import make_context
+from .tls import is_system_store, make_context
 from .unsupported import explain_rejection
 
 if TYPE_CHECKING:
@@ -156,7 +156,7 @@ class ClientOptions:
         ssl_keyfile: The client's private key file.
         ssl_password: The password of the private key.
         ssl_cert_reqs: Whether the server's certificate is verified: "required", "optional", or "none" or None.
-        ssl_check_hostname: Whether the server's certificate must match its host.
+        ssl_check_hostname: Whether the server's certificate must match its host. With the system's CAs it always must.
         ssl_min_version: The minimum TLS version.
         ssl_ciphers: The allowed ciphers, in OpenSSL's format.
     """
@@ -246,6 +246,9 @@ class ClientOptions:
             option.name: getattr(self, option.name) for option in fields(self) if option.name.startswith(_SSL_PREFIX)
         }
         if self.ssl:
+            paths = self.ssl_ca_certs, self.ssl_ca_path
+            if not (any(paths) or self.ssl_ca_data) or is_system_store(*paths):
+                given["ssl_check_hostname"] = True
             context = make_context(**{name.removeprefix(_SSL_PREFIX): value for name, value in given.items()})
             object.__setattr__(self, "tls", context)
         elif unused := [name for name, value in given.items() if value and value != _defaults()[name]]:

@@ -13,6 +13,10 @@ from .polling import READABLE, WRITABLE, create_poller, poll_timeout
 from .tls_socket import TlsSocket
 
 _CERT_REQS = {"none": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
+_SYSTEM_STORES = (
+    *("/etc/ssl/certs", "/etc/ssl/certs/ca-certificates.crt", "/etc/ssl/cert.pem", "/etc/ssl/ca-bundle.pem"),
+    *("/etc/pki/tls/certs", "/etc/pki/tls/certs/ca-bundle.crt"),
+)
 
 FileVersions = tuple[tuple[int, int, int], ...]
 
@@ -54,6 +58,13 @@ def make_context(
     if ciphers is not None:
         context.set_ciphers(ciphers)
     return context
+
+
+def is_system_store(*paths: str | None) -> bool:
+    """Return whether a CA file or directory is the system's. Its CAs certify anyone, so only the name means much."""
+    default = ssl.get_default_verify_paths()
+    stores = {os.path.realpath(each) for each in (default.openssl_cafile, default.openssl_capath, *_SYSTEM_STORES)}
+    return any(os.path.realpath(path) in stores for path in paths if path)
 
 
 def read_file_versions(paths: Iterable[str | None]) -> FileVersions:

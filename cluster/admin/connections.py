@@ -51,7 +51,7 @@ class TlsFiles:
 
     @property
     def client_options(self) -> dict[str, Any]:
-        """The equivalent `ClusterClient` options. As in redis-cli, the hostname is not checked."""
+        """The equivalent `ClusterClient` options. They check the host name only if the system's CAs are trusted."""
         return {
             "ssl": True,
             "ssl_ca_certs": self.cacert,
@@ -102,6 +102,7 @@ class Access:
                 username=self.username,
                 password=self.password,
                 tls=self.context,
+                tls_name=address.hostname,
             )
         except ResponseError as error:
             raise NodeRefused(address, "AUTH", error.message) from error

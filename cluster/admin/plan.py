@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from math import floor, inf
 
@@ -18,10 +18,11 @@ REBALANCE_THRESHOLD_PERCENT = 2.0
 
 @dataclass(frozen=True, slots=True, order=True)
 class Address:
-    """A node's host and client port."""
+    """A node's host and client port. `hostname` is the one that it announces, which its certificate should have."""
 
     host: str
     port: int
+    hostname: str = field(default="", compare=False, repr=False)
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"

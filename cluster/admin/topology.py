@@ -112,9 +112,10 @@ def _parse_line(line: str) -> NodeView:
 
 def _parse_endpoint(endpoint: str) -> tuple[Address | None, int | None]:
     """Parse `ip:port@busport[,hostname[,...]]`. Unknown parts are None."""
-    client_part, _, bus_port = endpoint.partition(",")[0].partition("@")
+    ports, hostname, *_ = *endpoint.split(","), ""
+    client_part, _, bus_port = ports.partition("@")
     host, _, port = client_part.rpartition(":")
-    address = Address(host, int(port)) if host and port.isdecimal() and int(port) else None
+    address = Address(host, int(port), hostname) if host and port.isdecimal() and int(port) else None
     return address, int(bus_port) if bus_port.isdecimal() else None
 
 

@@ -84,6 +84,7 @@ SHUTDOWN_ATTEMPTS = 10
 _SHUTDOWN_REFUSED = "Errors trying to shut down the server"
 _SHUTDOWN_COMPLETE = "is now ready to exit"
 _LOG_TAIL_LINES = 12
+_ANNOUNCED_HOSTS = ("cluster-announce-hostname", "cluster-announce-ip", "replica-announce-ip")
 # The launcher sets these directives, so a user's settings cannot.
 RESERVED_DIRECTIVES = frozenset(
     {
@@ -718,7 +719,8 @@ def prepare(
         if tls and certificates is not None:
             shutil.copytree(certificates, cluster.directory / TLS_NAME)
         elif tls:
-            make_certificates(cluster.directory / TLS_NAME, cluster.host)
+            announced = (value.strip("\"'") for name, value in settings if name in _ANNOUNCED_HOSTS)
+            make_certificates(cluster.directory / TLS_NAME, cluster.host, *filter(None, announced))
         for index, port in enumerate(ports):
             left = len(ports) - index
             cluster.add_node(
@@ -830,11 +832,11 @@ def directory_arguments(directory: Path) -> tuple[object, ...]:
     return () if directory.absolute() == DEFAULT_DIRECTORY.absolute() else ("--dir", directory)
 
 
-def make_certificates(directory: Path, host: str) -> None:
-    """Create a directory with a CA, and with certificates for the nodes on `host` and for their clients."""
+def make_certificates(directory: Path, *hosts: str) -> None:
+    """Create a directory with a CA, and with certificates for the nodes on `hosts` and for their clients."""
     directory.mkdir(mode=0o700)
     authority = Authority(directory)
-    authority.issue("node", ["localhost", "127.0.0.1", "::1", host, socket.gethostname()])
+    authority.issue("node", ["localhost", "127.0.0.1", "::1", *hosts, socket.gethostname()])
     authority.issue("client")
 
 
@@ -847,7 +849,7 @@ def tls_directives(directory: Path) -> list[tuple[str, str]]:
     """Return the directives that make a node use a directory of `make_certificates`."""
     files = {"cert-file": "node.crt", "key-file": "node.key", "ca-cert-file": "ca.crt"}
     paths = [(f"tls-{name}", quote_argument(str(directory / file))) for name, file in files.items()]
-    return [("tls-cluster", "yes"), ("tls-replication", "yes"), *paths]
+    return [("tls-cluster", "yes"), ("tls-replication", "yes"), ("tls-check-hostname", "yes"), *paths]
 
 
 def make_private_directory(directory: Path) -> None:

@@ -169,7 +169,7 @@ class Session(Closeable):
         try:
             connected = open_socket(address.host, address.port, CONNECT_TIMEOUT_MS)
             if tls is not None:
-                connected = tls.wrap_socket(connected, server_hostname=address.host)
+                connected = tls.wrap_socket(connected, server_hostname=address.hostname or address.host)
         except ClientError as error:
             raise NodeUnreachable(str(error)) from error
         except OSError as error:

@@ -194,6 +194,7 @@ class Bus(LocalReplication):
             self.context, self.blocking, self.dispatcher, self.core, self.pubsub, self.tracking, self.keyspace_listeners
         )
         self.dispatcher.route(self.router)
+        self.connector.find_hostname = self._find_hostname
         self.shard_links = ShardLinks(self.core, self.connector)
         self._adopt_unsharded_databases()
         self.durability = Durability(self)
@@ -226,6 +227,10 @@ class Bus(LocalReplication):
         if self._peer_warnings.acquire(self.now_ms()):
             log.warning("Ignoring %s. %s.", host, ONLY_LOOPBACK)
         return False
+
+    def _find_hostname(self, address: Address) -> str:
+        found = [node for node in self.core.nodes.values() if (node.known_ip, node.record.tls_port) == address]
+        return min(found, key=lambda node: node.failed).record.hostname if found else ""  # An IP can be reused.
 
     # LocalReplication
 
@@ -532,7 +537,7 @@ class Bus(LocalReplication):
             return
         syncs, self._pending_syncs = self._pending_syncs, []
         for sync in syncs:
-            self._nursery.start_soon(self.streams.initiate, sync.address)
+            self._nursery.start_soon(self.streams.initiate, sync)
 
     def _start_lookup(self, effect: effects.Resolve) -> None:
         if self._nursery is not None:

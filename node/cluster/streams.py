@@ -16,8 +16,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
+from pyredis_cluster.gossip.model.effects import Sync
 from pyredis_cluster.gossip.model.errors import Dropped
-from pyredis_cluster.gossip.model.member import Address
+from pyredis_cluster.gossip.model.member import Address, ClusterNode
 
 from ..host.internal_errors import report, restart_on_error
 from ..host.system import HOST
@@ -146,14 +147,15 @@ class BusStreams:
         finally:
             self._unproved.discard(scope)
 
-    async def initiate(self, address: Address) -> None:
-        """Exchange state with the node at `address`. Failures are only logged."""
-        if self._outbound >= OUTBOUND_MAX:
+    async def initiate(self, sync: Sync) -> None:
+        """Exchange state with a member. Failures are only logged."""
+        node, address = self._bus.core.nodes.get(sync.peer_id), sync.address
+        if node is None or self._outbound >= OUTBOUND_MAX:
             return
         self._outbound += 1
         try:
             with trio.move_on_after(EXCHANGE_SECONDS_MAX), self._watch_tls():
-                async with self.connect(address, Purpose.SYNC) as handshake:
+                async with self.connect(node, address, Purpose.SYNC) as handshake:
                     await self._exchange(handshake.stream, initiator=True)
         except (OSError, ChannelError) as error:
             log.debug("Cluster state exchange with %s:%d failed: %r", *address, error)
@@ -163,22 +165,29 @@ class BusStreams:
             self._outbound -= 1
 
     @asynccontextmanager
-    async def connect(self, address: Address, purpose: Purpose) -> AsyncIterator[Handshake]:
+    async def connect(self, node: ClusterNode, address: Address, purpose: Purpose) -> AsyncIterator[Handshake]:
         """Connect to a node's bus port and yield the completed handshake, or raise OSError or ChannelError."""
         if self._bus.is_cut_off(address) or not self._bus.allows_peer(address[0]):
             raise ConnectionRefusedError
-        async with self._wrap_tls(await HOST.open_stream(address), server_side=False) as stream:
+        async with await HOST.open_stream(address) as raw:
+            stream = self._wrap_tls(raw, server_side=False, name=node.record.hostname or address[0])
             handshake = Handshake(stream, self._bus.keyring.keys)
             await handshake.initiate(purpose)
             yield handshake
 
-    def _wrap_tls(self, stream: trio.abc.Stream, *, server_side: bool) -> trio.abc.Stream:
+    def _wrap_tls(self, stream: trio.abc.Stream, *, server_side: bool, name: str = "") -> trio.abc.Stream:
         tls = self._bus.tls
         if not self._bus.context.config.tls_cluster:
             return stream
         context = tls.accepting if server_side else tls.connecting
         assert context is not None, "tls-cluster is on"
-        return trio.SSLStream(stream, context, server_side=server_side, https_compatible=True)
+        checked = name if context.check_hostname else None
+        try:
+            return trio.SSLStream(
+                stream, context, server_side=server_side, server_hostname=checked, https_compatible=True
+            )
+        except ValueError:
+            raise OSError(f"no certificate can have the name {name!r}") from None
 
     @contextmanager
     def _watch_tls(self) -> Iterator[None]:

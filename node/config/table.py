@@ -170,6 +170,7 @@ TLS: tuple[Directive, ...] = (
     Int("tls-port", 0, 0, PORT_MAX),
     Bool("tls-cluster", False),
     Bool("tls-replication", False),
+    Bool("tls-check-hostname", False, HIDDEN),  # Not in Redis.
     Enum("tls-auth-clients", "yes", ("no", "yes", "optional")),
     Enum("tls-auth-clients-user", "off", ("CN", "URI", "off")),
     Int("tls-auto-reload-interval", 2, 0, INT_MAX),

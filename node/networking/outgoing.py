@@ -372,7 +372,11 @@ class TlsOutgoing(Outgoing):
             super()._finish_connecting(sock)
             context = self._connector.tls_context()
             assert context is not None, "tls-replication or tls-cluster is on"
-            self._sock = sock = TlsSocket(sock, context, server_side=False)
+            name = (self._connector.find_hostname(self.address) or self.address[0]) if context.check_hostname else None
+            try:
+                self._sock = sock = TlsSocket(sock, context, server_side=False, hostname=name)
+            except ValueError:
+                raise OSError(f"no certificate can have the name {name!r}") from None
         if sock.do_handshake():
             return True
         self._watching = READABLE | (WRITABLE if sock.has_unsent else 0)
@@ -395,6 +399,8 @@ class Connector:
         self.clock = reactor.clock
         self.tls_context = tls_context
         self.resolver = Resolver()
+        self.find_hostname: Callable[[Address], str] = lambda address: ""
+        """Returns the name that the cluster's member with this client address announces, or ""."""
         self._unreachable_ports: frozenset[int] = frozenset()
         self.silenced: dict[Outgoing, None] = {}
         """The connections whose traffic is dropped because their port is cut off (DEBUG CUT-OFF)."""

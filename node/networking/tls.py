@@ -11,7 +11,7 @@ import logging
 import ssl
 import warnings
 
-from pyredis_cluster.client.transport.tls import FileVersions, read_file_versions
+from pyredis_cluster.client.transport.tls import FileVersions, is_system_store, read_file_versions
 
 from ..config.config import Config, ConfigFileError
 from ..config.kinds import ConfigError
@@ -44,7 +44,7 @@ FILES = (
 DIRECTIVES = (
     *(*FILES, "tls-key-file-pass", "tls-client-key-file-pass", "tls-ca-cert-dir"),
     *("tls-auth-clients", "tls-protocols", "tls-ciphers", "tls-ciphersuites", "tls-prefer-server-ciphers"),
-    *("tls-session-caching", "tls-replication", "tls-cluster", "tls-port"),
+    *("tls-session-caching", "tls-replication", "tls-cluster", "tls-port", "tls-check-hostname"),
 )
 
 
@@ -75,7 +75,7 @@ def _set_sessions(context: ssl.SSLContext, config: Config) -> None:
 def _build_context(config: Config, protocol: int, certificate: tuple[str, str, str]) -> ssl.SSLContext:
     """Build a context with the settings that both directions share."""
     context = ssl.SSLContext(protocol)
-    context.check_hostname = False  # As in Redis, any certificate signed by the CA is accepted.
+    context.check_hostname = False
     _set_protocols(context, config.tls_protocols)
     context.set_ciphers(config.tls_ciphers or _CIPHERS_DEFAULT)
     if config.tls_ciphersuites:
@@ -108,7 +108,9 @@ def _build_client_context(config: Config) -> ssl.SSLContext:
     if config.tls_client_cert_file and config.tls_client_key_file:
         certificate = config.tls_client_cert_file, config.tls_client_key_file, config.tls_client_key_file_pass
     context = _build_context(config, ssl.PROTOCOL_TLS_CLIENT, certificate)
-    context.verify_mode = ssl.CERT_REQUIRED if config.tls_ca_cert_file or config.tls_ca_cert_dir else ssl.CERT_NONE
+    authorities = config.tls_ca_cert_file, config.tls_ca_cert_dir
+    context.verify_mode = ssl.CERT_REQUIRED if any(authorities) else ssl.CERT_NONE
+    context.check_hostname = config.tls_check_hostname or is_system_store(*authorities)
     return context
 
 

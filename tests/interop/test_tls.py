@@ -48,7 +48,8 @@ def test_a_replica_follows_its_primary(
 
 
 def test_running_cluster_can_switch_to_tls(processes: Processes, certificates: Certificates) -> None:
-    primary, replica = (processes.node(**certificates.directives(cluster_enabled="yes", **DEBUG)) for _ in range(2))
+    options = {"cluster_enabled": "yes", "cluster_secret": "secret", **DEBUG}
+    primary, replica = (processes.node(**certificates.directives(**options)) for _ in range(2))
     primary.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     replica.call("CLUSTER", "MEET", "127.0.0.1", primary.port)
     node_id = primary.call("CLUSTER", "MYID")

@@ -271,7 +271,7 @@ class Agreement:
         if node.address is None or self.is_frozen:
             return None
         with trio.move_on_after(CALL_TIMEOUT_S), suppress(OSError, ChannelError, trio.BrokenResourceError):
-            async with self._bus.streams.connect(node.address, Purpose.CATALOG) as handshake:
+            async with self._bus.streams.connect(node, node.address, Purpose.CATALOG) as handshake:
                 channel = Channel(handshake, node.boot)
                 await channel.send((PROTOCOL_VERSION, self._core.myself.id, *request))
                 return await channel.receive()

@@ -92,6 +92,7 @@ def test_client_never_runs_as_the_user_of_the_nodes_certificate(
 ) -> None:
     tls = {"tls_cluster": "yes", "tls_auth_clients_user": "CN"}
     options = {"cluster_enabled": "yes", "cluster_databases": "16", "cluster_unsharded_databases": "1-15", **tls}
+    options["cluster_secret"] = "secret"
     if "+@all" not in node_rules:
         options["masteruser"] = "server"
     port, relay_port, directives = free_port(), free_port(), certificates.directives(**options)
