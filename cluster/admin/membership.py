@@ -12,14 +12,14 @@ from pyredis_cluster.node.cluster.catalog.model import USERS
 
 from .._util.terminal import counted
 from ..errors import NodeRefused, NodeUnreachable, OperatorError, PlanError
-from .acl import DEFAULT_USER, list_users
+from .acl import list_users
 from .catalog import NODE_LOGIN, change_catalog, read_catalog, read_status
 from .connections import AdminConnection, in_parallel
 from .durability import SYNC_SETTINGS, allowing_data_loss, override_needed
 from .placement import Location, place_replica
 from .plan import Address
 from .recovery import choose_successor, describe_irreplaceable
-from .settings import apply_settings, find_missing_settings, read_settings
+from .settings import find_missing_settings, read_settings
 from .topology import Member, NodeView, Topology, read_member
 from .waiting import describe_unjoined, describe_unready, describe_unsynced, wait_for_catalog, wait_until_members
 

@@ -22,7 +22,7 @@ from ..bus import Bus
 from ..handshake import ChannelError, Handshake, Purpose
 from ..secret import REMEDY
 from .channel import Channel
-from .model import HISTORY_MAX, SIZE_MAX_BYTES, Catalog, Change, Key, Writes, has_credentials, pack
+from .model import HISTORY_MAX, Catalog, Change, Key, Writes, has_credentials, pack
 from .store import CatalogStore, Saved
 
 log = logging.getLogger("pyredis")
@@ -156,8 +156,8 @@ class Agreement:
 
     # Proposing
 
-    async def change(self, summary: str, plan: Plan) -> None:
-        """Make a change, and return once a majority has it on disk.
+    async def change(self, summary: str, plan: Plan, queue: trio.Lock) -> None:
+        """Make a change, and return once a majority has it on disk. Changes from different queues take turns.
 
         Raises:
             CommandError: From `plan`, or with the code NOQUORUM. That says whether the change may still take effect.
@@ -172,13 +172,12 @@ class Agreement:
             if not self._may_hold(change.writes):
                 reason = "Without a cluster secret, a stranger could read users and passwords from the catalog"
                 raise CommandError(f"{reason}. {REMEDY}. Nothing was changed")
-            if len(pack(self.catalog.apply(change))) > SIZE_MAX_BYTES:
-                raise CommandError(f"The catalog is limited to {SIZE_MAX_BYTES} bytes")
+            self.catalog.apply(change).check_size()
             is_offered = True
             return change
 
         with trio.move_on_after(CHANGE_TIMEOUT_S):
-            async with self._proposing:
+            async with queue, self._proposing:
                 await self._repeat_ballots(change_id, propose)
             if change_id in self.catalog.history:
                 stamp = self.catalog.stamp

@@ -12,8 +12,10 @@ import msgpack
 from pyredis_cluster.gossip.model.member import NO_CATALOG, CatalogStamp
 
 from ...config.table import SECRET_LINES
+from ...protocol.errors import CommandError
 
 SIZE_MAX_BYTES: Final = 24 << 20
+"""The limit on the metadata, which applications write, and separately on the rest, which administrators write."""
 HISTORY_MAX: Final = 128
 
 USERS: Final = "users"
@@ -73,6 +75,13 @@ class Catalog(NamedTuple):
         """Return the entries whose keys continue a prefix, by the rest of their keys."""
         size = len(prefix)
         return {key[size:]: entry for key, entry in self.entries.items() if key[:size] == prefix and key[size:]}
+
+    def check_size(self) -> None:
+        """Raise CommandError if the metadata or the rest is too large."""
+        for part, is_metadata in {"module metadata": True, "users and settings": False}.items():
+            entries = {key: entry for key, entry in self.entries.items() if (key[0] == METADATA) == is_metadata}
+            if len(pack(entries)) > SIZE_MAX_BYTES:
+                raise CommandError(f"The catalog is limited to {SIZE_MAX_BYTES} bytes of {part}")
 
     def version_of(self, *key: object) -> int:
         """Return the version that wrote an entry, or 0 if there is none."""

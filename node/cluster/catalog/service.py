@@ -29,6 +29,7 @@ from .store import CatalogStore
 log = logging.getLogger("pyredis")
 
 PENDING_MAX: Final = 1024
+"""The most changes in each `_Queue`."""
 SUMMARY_MAX: Final = 256
 SPREAD_TIMEOUT_S: Final = 2
 """How long a change that a majority has waits for the other members that have not failed."""
@@ -38,7 +39,16 @@ Outcome = Callable[[], Awaitable[CommandError | None]]
 
 
 @dataclass(eq=False)
+class _Queue:
+    """Unfinished changes. Metadata has a queue of its own, so that applications cannot hold up an administrator."""
+
+    pending: set[_Request] = field(default_factory=set)
+    turn: trio.Lock = field(default_factory=trio.Lock)
+
+
+@dataclass(eq=False)
 class _Request:
+    queue: _Queue
     summary: str
     plan: Plan
     error: CommandError | None = None
@@ -55,8 +65,8 @@ class CatalogService:
         self._settings = settings
         self._metadata = SharedMetadata(bus)
         self._agreement = Agreement(bus, store, self._on_learned)
-        self._requests, self._unstarted = trio.open_memory_channel[_Request](PENDING_MAX)
-        self._pending: set[_Request] = set()
+        self._requests, self._unstarted = trio.open_memory_channel[_Request](2 * PENDING_MAX)
+        self._admin_queue, self._metadata_queue = _Queue(), _Queue()
         self._logged_history = self.catalog.history
         self._logged_errors: dict[str, str] = {}
         bus.streams.handlers[Purpose.CATALOG] = self._agreement.serve
@@ -78,24 +88,23 @@ class CatalogService:
     # Changes
 
     def change(self, caller: Client, action: str, plan: Plan) -> Outcome:
-        """Begin a change, or raise CommandError."""
+        """Begin an administrator's change, or raise CommandError."""
+        return self._begin(self._admin_queue, caller, action, partial(self._plan_if_member, plan))
 
-        def plan_if_member(catalog: Catalog) -> Writes:
-            # 1. A member loses its files. 2. Being alone, it is a majority. 3. It joins again, and drops its catalog.
-            if not catalog.stamp.version and not any(node.owned for node in self._bus.core.nodes.values()):
-                raise CommandError("This node has not joined a cluster with slots. Nothing was changed", "CLUSTERDOWN")
-            return plan(catalog)
-
-        return self._begin(caller, action, plan_if_member)
+    def _plan_if_member(self, plan: Plan, catalog: Catalog) -> Writes:
+        # 1. A member loses its files. 2. Being alone, it is a majority. 3. It joins again, and drops its catalog.
+        if not catalog.stamp.version and not any(node.owned for node in self._bus.core.nodes.values()):
+            raise CommandError("This node has not joined a cluster with slots. Nothing was changed", "CLUSTERDOWN")
+        return plan(catalog)
 
     def create(self, caller: Client) -> Outcome:
         """Begin an empty change, after which even a cluster without slots accepts others."""
-        return self._begin(caller, "created the catalog", lambda catalog: {})
+        return self._begin(self._admin_queue, caller, "created the catalog", lambda catalog: {})
 
-    def _begin(self, caller: Client, action: str, plan: Plan) -> Outcome:
+    def _begin(self, queue: _Queue, caller: Client, action: str, plan: Plan) -> Outcome:
         if not caller.may_block:
             raise CommandError("A change of the cluster's catalog is not supported in a transaction or a script")
-        if len(self._pending) >= PENDING_MAX:
+        if len(queue.pending) >= PENDING_MAX:
             raise CommandError("Too many changes of the catalog are in progress", "TRYAGAIN")
         user = caller.user
         rights = user.permissions_id, user.credentials_digest()
@@ -105,12 +114,12 @@ class CatalogService:
                 raise CommandError("The user's permissions have changed. Nothing was changed", "NOPERM")
             return plan(catalog)
 
-        request = self._submit(f"User {as_text(user.name)} at {as_text(caller.peer)} {action}", plan_if_allowed)
+        request = self._submit(queue, f"User {as_text(user.name)} at {as_text(caller.peer)} {action}", plan_if_allowed)
         return partial(self._wait, request)
 
-    def _submit(self, summary: str, plan: Plan) -> _Request:
-        request = _Request(summary[:SUMMARY_MAX].encode("unicode_escape").decode(), plan)
-        self._pending.add(request)
+    def _submit(self, queue: _Queue, summary: str, plan: Plan) -> _Request:
+        request = _Request(queue, summary[:SUMMARY_MAX].encode("unicode_escape").decode(), plan)
+        queue.pending.add(request)
         self._requests.send_nowait(request)
         return request
 
@@ -121,14 +130,14 @@ class CatalogService:
     async def _carry_out(self, request: _Request) -> None:
         agreement = self._agreement
         try:
-            await agreement.change(request.summary, request.plan)
+            await agreement.change(request.summary, request.plan, request.queue.turn)
             stamp = self.catalog.stamp
             with trio.move_on_after(SPREAD_TIMEOUT_S):
                 await agreement.wait_until(lambda: all(node.failed for node in agreement.list_lagging(stamp)))
         except CommandError as error:
             request.error = error.with_traceback(None)  # No reference cycle
         finally:
-            self._pending.remove(request)
+            request.queue.pending.remove(request)
         self._reactor.wake(request.ended)
 
     # The `MetadataCatalog` of modules
@@ -147,7 +156,8 @@ class CatalogService:
             for module, changed in changes.items()
             for name, value in changed.items()
         )
-        return self.change(caller, f"in database {index} {', '.join(actions)}", plan)
+        action = f"in database {index} {', '.join(actions)}"
+        return self._begin(self._metadata_queue, caller, action, partial(self._plan_if_member, plan))
 
     def is_current(self, database: Database) -> bool:
         return self._metadata.is_current(self.catalog, database)
@@ -182,8 +192,9 @@ class CatalogService:
 
     def on_time_slice(self) -> None:
         needed = self._metadata.apply(self.catalog) if self._bus.scripting.running is None else None
-        if needed and len(self._pending) < PENDING_MAX and all(each.summary != needed[0] for each in self._pending):
-            self._submit(*needed)
+        pending = self._metadata_queue.pending
+        if needed and len(pending) < PENDING_MAX and all(each.summary != needed[0] for each in pending):
+            self._submit(self._metadata_queue, *needed)
 
     def cron(self) -> None:
         if self._settings.errors:

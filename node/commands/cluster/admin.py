@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from ipaddress import ip_address
-
-from ...cluster.secret import ONLY_LOOPBACK
 from itertools import islice
 
 from pyredis_cluster.gossip import admin
@@ -16,6 +14,7 @@ from pyredis_cluster.gossip.model.errors import ClusterError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...cluster.cluster import Cluster
+from ...cluster.secret import ONLY_LOOPBACK
 from ...execution.client import CLIENT_ASKING, CLIENT_READONLY, Client
 from ...protocol.arguments.numbers import integer_or_none, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error

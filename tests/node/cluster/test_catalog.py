@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.errors import NodeRefused, OperatorError
+from pyredis_cluster.node.cluster.catalog import model, service
 
 from tests.simulator.nodes.script import partitioned, settle, wait_for
 from tests.simulator.nodes.world import Node, World
@@ -17,6 +18,7 @@ from tests.support.simulated import simulated
 
 cluster = simulated(topology="cluster", shards=2, replicas=1, password="old")
 CATALOG_FILE = "/data/nodes.conf.catalog"
+APPLICATION = "user app on >app ~* +@all -@admin -@dangerous"
 INDEX = ("FT.CREATE", "books", "SCHEMA", "n", "NUMERIC")
 
 
@@ -257,3 +259,39 @@ def test_indexes_are_adopted_from_the_files_of_a_release_without_a_catalog(world
     first, second = world.list_primaries()
     first.call("FT.CREATE", "films", *INDEX[2:])
     assert second.call("FT._LIST") == [b"books", b"films"]
+
+
+@simulated(topology="cluster", replicas=0, directives={"cluster-databases": 2})
+def test_applications_cannot_use_up_the_administrators_space(world: World) -> None:
+    [node], model.SIZE_MAX_BYTES = world.data_nodes, 10_000
+    node.call("CATALOG", "SET", "users", APPLICATION)
+    with log_in(world, node, "app", "app") as session:
+        for database in range(2):
+            session.call("SELECT", database)
+            session.call(*INDEX)
+        for size in (4096 >> shift for shift in range(12)):  # Fill every gap.
+            with pytest.raises(NodeRefused, match="bytes of module metadata"):
+                for number in range(10):
+                    session.call("FT.ALIASADD", f"{number}".ljust(size, "x"), "books")
+        node.call("CATALOG", "SET", "users", f"{APPLICATION}\nuser {'x' * 9000} on")
+        session.call("FT.DROPINDEX", "books")
+    with pytest.raises(NodeRefused, match="bytes of users and settings"):
+        node.call("CATALOG", "SET", "users", f"user {'x' * 10_000} on")
+
+
+@cluster
+def test_applications_cannot_hold_up_the_administrators_changes(world: World) -> None:
+    def add_alias(name: str) -> None:
+        with suppress(NodeRefused), log_in(world, first, "app", "app") as session:
+            session.call("FT.ALIASADD", name, "books")
+
+    first, service.PENDING_MAX = world.data_nodes[0], 8
+    first.call(*INDEX)
+    version = first.call("CATALOG", "SET", "users", APPLICATION)
+    for node in world.data_nodes[1:]:
+        node.machine.delay_s = 0.02
+    for number in range(8):
+        world.operator.spawn("alias", partial(add_alias, f"alias{number}"))
+    wait_for(world, lambda: first.data.catalog.catalog.stamp.version > version)
+    first.call("CATALOG", "SET", "hz", 20)
+    assert first.data.catalog.catalog.version_of("setting", "hz") <= version + 4

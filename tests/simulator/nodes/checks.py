@@ -69,7 +69,8 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
             "has another catalog": core.view.find_later_catalogs(core.myself.record.catalog),
             "has not applied the catalog": data.catalog is None
             or any(data.catalog.list_problems())
-            or data.catalog._pending
+            or data.catalog._admin_queue.pending
+            or data.catalog._metadata_queue.pending
             or not all(map(data.catalog.is_current, data.keyspace.databases)),
             "sees failed nodes": core.failed,
             "does not lead": core.leadership.is_recovering or core.leadership.halt_reason,
