@@ -1,7 +1,7 @@
 """The start of each TCP connection to the bus port, in which both nodes prove that they know the cluster secret.
 
 The initiator sends its purpose and a nonce, the responder a nonce, and the initiator a confirmation. Each message ends
-with an HMAC of all that has been sent. A stranger therefore receives nothing, and a replayed greeting gets only a nonce.
+with an HMAC of all that has been sent. So a stranger receives nothing, and a replayed greeting gets only a nonce.
 """
 
 from __future__ import annotations
