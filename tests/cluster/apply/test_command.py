@@ -33,7 +33,7 @@ def write_file(path: Path, nodes: Sequence[ServerProcess], shards: int, replicas
 
 @pytest.mark.system
 def test_file_forms_a_cluster_and_keeps_its_users_and_settings(processes: Processes, tmp_path: Path) -> None:
-    nodes, path = [processes.node(cluster_enabled="yes") for _ in range(3)], tmp_path / "cluster.toml"
+    nodes, path = [processes.node(cluster_enabled="yes", cluster_secret="s") for _ in range(3)], tmp_path / "cluster.toml"
     admin = 'durability = "sync"\nusers.default = { password = "first", rules = "~* &* +@all" }\n'
     rest = 'users.app = { password = "app", rules = "+ping" }\nsettings.maxmemory = "1gb"'
 
@@ -99,7 +99,7 @@ def test_watchers_restore_wiped_nodes_and_replaced_hosts(
     processes: Processes, tmp_path: Path, wipes: int, hosts: int
 ) -> None:
     def start(index: int) -> ServerProcess:
-        return processes.node(cluster_enabled="yes", availability_zone="aabbcc"[index])
+        return processes.node(cluster_enabled="yes", cluster_secret="s", availability_zone="aabbcc"[index])
 
     def is_whole() -> bool:
         time.sleep(0.3)

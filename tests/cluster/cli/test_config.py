@@ -103,8 +103,8 @@ def test_sync_cluster_without_config_files_survives_a_crash(processes: Processes
 
 @pytest.mark.parametrize(("password", "own"), [("old", ""), ("new", ""), ("new", "old"), ("old", "other")])
 def test_node_that_is_added_by_address_gets_the_catalog(processes: Processes, password: str, own: str) -> None:
-    first = processes.node(cluster_enabled="yes", availability_zone="a")
-    new = processes.node(cluster_enabled="yes", timeout="500")
+    first = processes.node(cluster_enabled="yes", cluster_secret="s", availability_zone="a")
+    new = processes.node(cluster_enabled="yes", cluster_secret="s", timeout="500")
     succeed("create", first.port)
     first.call("CONFIG", "SET", "requirepass", "old", "masterauth", "old")
     new.call("CONFIG", "SET", "requirepass", own, "masterauth", own)
