@@ -19,6 +19,7 @@ import trio
 from pyredis_cluster.gossip.model.effects import Sync
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import Address, ClusterNode
+from pyredis_cluster.gossip.state.rate_limit import RateLimit
 
 from ..host.internal_errors import report, restart_on_error
 from ..host.system import HOST
@@ -42,6 +43,7 @@ OUTBOUND_MAX = 4
 READ_BYTES = 64 * 1024
 BACKLOG = 511
 LISTEN_RETRY_SECONDS = 0.5
+TLS_WARNING_INTERVAL_MS = 60_000
 
 
 class BusStreams:
@@ -59,8 +61,7 @@ class BusStreams:
         self._listening = 0
         self._unproved: FairSet[trio.CancelScope] = FairSet(HANDSHAKES_MAX)
         self._inbound = self._outbound = 0
-        self._tls_failed = False
-        """Whether the last TLS handshake failed. Only the first failure in a row is logged."""
+        self._tls_warnings = RateLimit(1, TLS_WARNING_INTERVAL_MS)
 
     @property
     def listening(self) -> bool:
@@ -194,12 +195,9 @@ class BusStreams:
         """End the block if the connection breaks, and log that if TLS is the cause."""
         try:
             yield
-            self._tls_failed = False
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-            failed = isinstance(error.__cause__, ssl.SSLError)
-            if failed and not self._tls_failed:
+            if isinstance(error.__cause__, ssl.SSLError) and self._tls_warnings.acquire(self._bus.now_ms()):
                 log.warning("TLS with another node's cluster bus failed: %s", error.__cause__)
-            self._tls_failed = failed
 
     async def _answer_exchange(self, handshake: Handshake) -> None:
         await self._exchange(handshake.stream, initiator=False)

@@ -33,7 +33,10 @@ def write_file(path: Path, nodes: Sequence[ServerProcess], shards: int, replicas
 
 @pytest.mark.system
 def test_file_forms_a_cluster_and_keeps_its_users_and_settings(processes: Processes, tmp_path: Path) -> None:
-    nodes, path = [processes.node(cluster_enabled="yes", cluster_secret="s") for _ in range(3)], tmp_path / "cluster.toml"
+    nodes, path = (
+        [processes.node(cluster_enabled="yes", cluster_secret="s") for _ in range(3)],
+        tmp_path / "cluster.toml",
+    )
     admin = 'durability = "sync"\nusers.default = { password = "first", rules = "~* &* +@all" }\n'
     rest = 'users.app = { password = "app", rules = "+ping" }\nsettings.maxmemory = "1gb"'
 
