@@ -170,6 +170,7 @@ TLS: tuple[Directive, ...] = (
     Int("tls-port", 0, 0, PORT_MAX),
     Bool("tls-cluster", False),
     Bool("tls-replication", False),
+    Bool("tls-check-hostname", False, HIDDEN),  # Not in Redis.
     Enum("tls-auth-clients", "yes", ("no", "yes", "optional")),
     Enum("tls-auth-clients-user", "off", ("CN", "URI", "off")),
     Int("tls-auto-reload-interval", 2, 0, INT_MAX),
@@ -315,6 +316,7 @@ EXTENSIONS: tuple[Directive, ...] = (
     String("cluster-secret", "", SENSITIVE | IMMUTABLE | HIDDEN),
     # Volatile, so that setting it to the same path reads the file again.
     String("cluster-secret-file", "", VOLATILE | HIDDEN),
+    Bool("cluster-allow-insecure-bus", False, PROTECTED | HIDDEN),
     Int("gateway-port", 0, 0, PORT_MAX, IMMUTABLE | HIDDEN),
     Addresses("gateway-nodes", (), IMMUTABLE | HIDDEN | Flags.MULTI_ARG),
     String("debug-clock-file", "", IMMUTABLE | HIDDEN),

@@ -5,13 +5,17 @@ A later release adds state under new keys, which this one stores and passes on. 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 import msgpack
 from pyredis_cluster.gossip.model.member import NO_CATALOG, CatalogStamp
 
+from ...config.table import SECRET_LINES
+from ...protocol.errors import CommandError
+
 SIZE_MAX_BYTES: Final = 24 << 20
+"""The limit on the metadata, which applications write, and separately on the rest, which administrators write."""
 HISTORY_MAX: Final = 128
 
 USERS: Final = "users"
@@ -72,9 +76,21 @@ class Catalog(NamedTuple):
         size = len(prefix)
         return {key[size:]: entry for key, entry in self.entries.items() if key[:size] == prefix and key[size:]}
 
+    def check_size(self) -> None:
+        """Raise CommandError if the metadata or the rest is too large."""
+        for part, is_metadata in {"module metadata": True, "users and settings": False}.items():
+            entries = {key: entry for key, entry in self.entries.items() if (key[0] == METADATA) == is_metadata}
+            if len(pack(entries)) > SIZE_MAX_BYTES:
+                raise CommandError(f"The catalog is limited to {SIZE_MAX_BYTES} bytes of {part}")
+
     def version_of(self, *key: object) -> int:
         """Return the version that wrote an entry, or 0 if there is none."""
         return self.entries[key].version if key in self.entries else 0
+
+
+def has_credentials(keys: Iterable[Key]) -> bool:
+    """Return whether any of the keys is that of users or of a password."""
+    return any(key[0] == USERS or (key[0] == SETTING and key[1] in SECRET_LINES) for key in keys)
 
 
 def pack(value: object) -> bytes:

@@ -5,6 +5,8 @@ The handlers only parse arguments; `gossip.admin` implements the rules. Changes 
 
 from __future__ import annotations
 
+from contextlib import suppress
+from ipaddress import ip_address
 from itertools import islice
 
 from pyredis_cluster.gossip import admin
@@ -12,6 +14,7 @@ from pyredis_cluster.gossip.model.errors import ClusterError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...cluster.cluster import Cluster
+from ...cluster.secret import ONLY_LOOPBACK
 from ...execution.client import CLIENT_ASKING, CLIENT_READONLY, Client
 from ...protocol.arguments.numbers import integer_or_none, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
@@ -78,6 +81,9 @@ def meet(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         if bus_port is None:
             raise CommandError(f"Invalid bus port specified: {as_text(args[4])}")
     host = as_text(args[2])
+    with suppress(ValueError):  # `meet` reports an invalid address.
+        if not cluster.bus.allows_peer(str(ip_address(host))):
+            raise CommandError(ONLY_LOOPBACK)
     with cluster.bus.changing() as core:
         admin.meet(core, host, port, bus_port, cluster.bus.now_ms())
     return OK

@@ -8,10 +8,12 @@ import select
 import socket
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import pytest
 from pyredis_cluster.node.cluster.datagrams import BusSockets
 from pyredis_cluster.node.cluster.nodes_file import NodesFile, NodesFileError
+from pyredis_cluster.node.cluster.secret import is_loopback
 from pyredis_cluster.node.host.system import HOST
 
 from tests.support.processes import free_port, wait_until
@@ -22,7 +24,7 @@ VARS = "vars currentEpoch 1 lastVoteEpoch 0\n"
 
 @pytest.fixture
 def sockets() -> Iterator[BusSockets]:
-    found = BusSockets(["127.0.0.1"], free_port())
+    found = BusSockets(["127.0.0.1"], free_port(), is_loopback)
     yield found
     found.close()
 
@@ -37,9 +39,27 @@ def test_a_datagram_arrives_with_its_source(sockets: BusSockets) -> None:
 def test_datagram_to_a_closed_port_is_refused(sockets: BusSockets) -> None:
     (sock,) = sockets.sockets
     dead = ("127.0.0.1", free_port())
-    sockets.send(dead, b"anybody there?")
-    assert dead in wait_until(lambda: sockets.read_refusals(sock), "the refusal")
+    sockets.send(dead, bytes(1400), probe=7)
+    assert wait_until(lambda: sockets.read_refusals(sock), "the refusal") == [(dead, 7)]
     assert [*sockets.receive(sock)] == []
+
+
+def test_refusal_counts_once_and_only_for_a_datagram_that_was_sent(sockets: BusSockets) -> None:
+    (sock,), dead = sockets.sockets, ("127.0.0.1", free_port())
+    sockets.send(dead, b"genuine", probe=7)
+    wait_until(lambda: sockets.read_refusals(sock), "the refusal")
+    for quote in (b"genuine", b"guessed", b""):
+        sock.sendto(quote, dead)
+        wait_until(lambda: sockets.has_arrivals, "the refusal")
+        assert sockets.read_refusals(sock) == []
+
+
+@pytest.mark.parametrize("code", [errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENOPROTOOPT, errno.EMSGSIZE])
+def test_icmp_errors_of_other_datagrams_do_not_lose_one(sockets: BusSockets, code: int) -> None:
+    sock = Mock(**{"sendto.side_effect": [OSError(code, "forged")] * 3 + [1]})
+    with patch.object(sockets, "socket_for", return_value=sock):
+        sockets.send(("127.0.0.1", 1), b"x")
+    assert sock.sendto.call_count == 4
 
 
 def test_sending_continues_after_a_refusal(sockets: BusSockets) -> None:
@@ -53,8 +73,8 @@ def test_sending_continues_after_a_refusal(sockets: BusSockets) -> None:
 def test_a_port_in_use_is_an_error_and_a_missing_optional_address_is_not(sockets: BusSockets) -> None:
     port = sockets.sockets[0].getsockname()[1]
     with pytest.raises(OSError):
-        BusSockets(["127.0.0.1"], port)
-    two = BusSockets(["127.0.0.1", "-192.0.2.123"], free_port())
+        BusSockets(["127.0.0.1"], port, is_loopback)
+    two = BusSockets(["127.0.0.1", "-192.0.2.123"], free_port(), is_loopback)
     assert [sock.family for sock in two.sockets] == [socket.AF_INET]
     two.close()
 
